@@ -11,9 +11,9 @@
 #   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
-# Needs root, a Debian or Ubuntu machine, 4 GB of disk and, without hardware virtualisation, about half an hour; with
-# it: ACCEL=kvm tests/vm.sh. The machine has no network but its own. Its image stays in VM_DIR
-# (~/.cache/shoal-tests/vm); every run starts from the same one.
+# Needs root, Debian or Ubuntu, and 4 GB of disk. It takes about half an hour, or less with
+# ACCEL=kvm. The VM has no external network. Every run starts from the same image, which is cached
+# in VM_DIR (~/.cache/shoal-tests/vm).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tests/bootstrap.sh
@@ -23,7 +23,7 @@ VM_DIR=${VM_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/vm}
 ACCEL=${ACCEL:-tcg}
 # Emulated CPUs wait for each other on a busy host, and newer instruction sets are slow to emulate.
 case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
-# What a user's host may have; those that would start something are disabled.
+# Packages that a user's host may have. Their services are disabled.
 PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs,qemu-user-static
 PACKAGES+=,udev,network-manager,selinux-policy-default,policycoreutils
 KERNEL=linux-image-cloud-amd64
@@ -51,7 +51,7 @@ prepare() {
     for service in NetworkManager firewalld ufw nftables ssh apt-daily.timer apt-daily-upgrade.timer; do
         chroot "$root" systemctl disable --quiet "$service" 2>/dev/null || true
     done
-    # It unpacks what the machine is given, runs it, and says on the console how it ended.
+    # This script unpacks the job, runs it, and prints its exit status on the console.
     cat >"$root/usr/local/sbin/job" <<'JOB'
 #!/bin/bash
 exec >/dev/ttyS0 2>&1 </dev/null
@@ -72,7 +72,7 @@ After=basic.target network.target
 [Service]
 Type=exec
 ExecStart=/usr/local/sbin/job
-# What it starts by hand is not to end with it.
+# Keep the job's background processes running when it exits.
 KillMode=process
 [Install]
 WantedBy=multi-user.target
@@ -89,14 +89,14 @@ UNIT
     echo "$PACKAGES,$KERNEL" >"$VM_DIR/packages"
 }
 
-# Boots, runs /job/run.sh of the directory $1 in there, and returns what that returns.
+# Boots the VM with the directory $1 as /job, runs /job/run.sh, and returns its exit status.
 boot() {
     local run status
     run=$(mktemp -d "$VM_DIR/run.XXXX")
     tar -cf "$run/job.tar" -C "$1" .
     truncate -s %1M "$run/job.tar"
-    # What is written goes to a copy that is thrown away. With norandmaps, the emulator can
-    # reuse its translation of a program at the next start.
+    # Writes go to a temporary copy of the image. With norandmaps, the emulator can reuse its
+    # translation of a program at the next start.
     TMPDIR=$run timeout "${VM_TIMEOUT:-5400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What tests/vm.sh runs in its virtual machine, as root, in a directory with the program (debug/shoal), tests
-# (debug/deps) and deploy/. It reboots once in the middle, and is run again.
+# The checks that tests/vm.sh runs as root in its VM. The directory contains debug/shoal, the tests
+# (debug/deps) and deploy/. The script reboots the VM once, and then runs again.
 set -u
 export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
 cd "$(dirname "$0")"
@@ -40,7 +40,7 @@ until_ok() {
 daemon() { systemctl show --property MainPID --value shoal.service; }
 supervisor() { pgrep -o -f -- ' supervisor .*--exec-root /run/shoal( |$)'; }
 group() { echo "/sys/fs/cgroup/shoal-$(cat $DATA/instance)"; }
-# Groups of containers, without those that wait for one.
+# Lists the containers' cgroups, except those of prepared sandboxes.
 containers() { find "$(group)" -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | grep -vxF "$(ls /run/shoal/warm 2>/dev/null)"; }
 # Pids of the running tasks of a service.
 pids() {
@@ -51,9 +51,9 @@ pids() {
 }
 # run SERVICE COUNT
 run() { [ "$(pids "$1" | wc -l)" = "$2" ]; }
-# A file of the group that a process is in.
+# Prints a file of a process's cgroup.
 limit() { cat "/sys/fs/cgroup$(sed -n 's/^0:://p' "/proc/$1/cgroup")/$2"; }
-# told SERVICE WORDS: a task of it ended with these
+# told SERVICE WORDS: succeeds if a task's error contains WORDS.
 told() { shoal service ps --no-trunc --format '{{.Error}}' "$1" | grep -q "$2"; }
 create() { shoal service create --detach --quiet --no-resolve-image "$@" >/dev/null || fail "service create $*"; }
 answers() { curl -fsS --max-time 5 -o /dev/null "$1"; }
@@ -158,7 +158,7 @@ services() {
     until_ok "doctor has nothing to say" healthy
 }
 
-# What users start by themselves has its place beside the tasks.
+# Standalone containers run alongside tasks.
 users_containers() {
     local pid said
     ok "a container" shoal run --detach --name box --restart always --memory 64m --cpus 0.5 --pids-limit 20 --publish 8090:80 shoal/hello
@@ -263,7 +263,7 @@ debian_package() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
-# What systemd does with the tree must not touch what is ours.
+# systemd's changes to the cgroup tree must not affect Shoal's cgroups.
 systemds_view() {
     local pid before
     pid=$(pids limited | head -n 1)
@@ -279,7 +279,7 @@ systemds_view() {
     ok "tasks while the daemon is stopped" eval "kill -0 $(echo $before)"
     systemctl start shoal
     until_ok "the same tasks after a stop" eval "[ \"\$(pids web; pids limited)\" = '$before' ]"
-    # From the warm ones, and made anew after all this.
+    # New tasks use both prepared sandboxes and newly created cgroups.
     shoal service scale --detach limited=5 >/dev/null
     until_ok "five tasks with limits" run limited 5
     for pid in $(pids limited); do is "memory of $pid" "$(limit "$pid" memory.max)" 67108864; done
@@ -301,7 +301,7 @@ upgrade() {
     ok "the port answers" answers "$URL"
 }
 
-# A daemon that sees no more of the tree than a group that was delegated to it, as in a container.
+# A daemon that sees only a delegated cgroup, as in a container.
 delegated() {
     local at="--data-root /tmp/nested/data --exec-root /tmp/nested/run" host="--host unix:///tmp/nested/sock"
     mkdir -p /tmp/nested
@@ -322,7 +322,7 @@ delegated() {
     rm -rf /tmp/nested
 }
 
-# Containers that crun and runc make, where the kernel wants no processes in a group with others below it.
+# Containers under crun and runc. cgroup v2 allows no processes in a cgroup that has children.
 other_runtimes() {
     local at="--data-root /tmp/other/data --exec-root /tmp/other/run" name pid
     mkdir -p /tmp/other
@@ -375,7 +375,7 @@ removal() {
     is "the group" "$(getent group shoal)" ""
     is "no unit" "$(systemctl list-units --all --no-legend --plain 'shoal*')" ""
     ok "a second removal" deploy/uninstall.sh --yes
-    # And once more from the beginning, keeping the data.
+    # Install again, and this time keep the data.
     ok "install again" deploy/install.sh --binary debug/shoal
     ok "a swarm" shoal swarm init --advertise-addr 127.0.0.1
     create --name web --replicas 1 --publish 8080:80 shoal/hello

@@ -70,7 +70,7 @@ clients_get_out() {
 }
 
 from_outside() { outside curl -fsS --max-time 3 -o /dev/null "http://10.9.0.1:$1/"; }
-# The ports of the cluster at which packets from an address come through, as a chain behind all others sees them.
+# Prints the cluster ports that accept packets from an address, as counted by a final chain.
 open_to() {
     nft -f - <<'RULES'
 table ip probe {

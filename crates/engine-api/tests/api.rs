@@ -12,7 +12,7 @@ use shoal_api_types::{
 };
 
 #[tokio::test]
-async fn bad_requests_are_answered_as_docker_does() {
+async fn bad_requests_get_the_same_responses_as_in_docker() {
     let server = TestServer::swarm().await;
     let json = "application/json";
     let image = r#""TaskTemplate":{"ContainerSpec":{"Image":"x"}}"#;
@@ -231,7 +231,7 @@ async fn bad_requests_are_answered_as_docker_does() {
 }
 
 #[tokio::test]
-async fn ping_says_who_answers() {
+async fn ping_headers_identify_the_server() {
     let server = TestServer::start();
     let (status, head, body) = raw(&server, "GET", "/_ping", "", "").await;
     assert_eq!((status, body.as_str()), (200, "OK"));
@@ -270,7 +270,7 @@ async fn a_node_without_volumes_lists_none_and_there_are_no_plugins() {
 }
 
 #[tokio::test]
-async fn events_tell_what_changes_and_end_at_their_time() {
+async fn events_report_changes_and_stop_at_the_until_time() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let options = EventOptions {
@@ -357,7 +357,7 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
     }
     let open = server.node.open_logs.clone();
     assert_eq!(open.load(Ordering::SeqCst), 1);
-    // A task that comes to be while somebody follows is heard as well.
+    // A task that starts while the logs are followed is included.
     let service = client.service("web", false).await.unwrap();
     let mut scaled = service.spec.clone();
     scaled.mode.replicated = Some(wire::Replicated { replicas: Some(2) });
@@ -370,7 +370,7 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
 }
 
 #[tokio::test]
-async fn progress_that_fails_late_is_told_in_the_stream() {
+async fn a_late_failure_is_reported_in_the_progress_stream() {
     let server = TestServer::start();
     let registry = Registry::start().await;
     let lines: Vec<_> = server
@@ -436,7 +436,7 @@ async fn optimistic_writes_and_rollback_work_through_the_client() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_on_the_node_is_told() {
+async fn node_problems_are_reported() {
     let server = TestServer::start();
     let diagnosis = server.client().doctor().await.unwrap();
     assert_eq!(

@@ -36,7 +36,7 @@ async fn version_and_info_are_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swarm_is_made_shown_and_left() {
+async fn a_swarm_is_initialized_inspected_and_left() {
     let server = TestServer::start();
     let refused = try_docker(&server, &["service", "ls"]).await;
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -84,7 +84,7 @@ async fn a_swarm_is_made_shown_and_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_lives_its_whole_life() {
+async fn a_service_is_created_updated_and_removed() {
     let server = TestServer::swarm().await;
     docker(
         &server,
@@ -99,7 +99,7 @@ async fn a_service_lives_its_whole_life() {
         ],
     )
     .await;
-    // Not detached: waits until the tasks run, and for the five seconds of the monitor.
+    // Without `--detach`, the command waits for the tasks and for the five-second monitor period.
     let out = docker(
         &server,
         &[
@@ -169,7 +169,7 @@ async fn a_service_lives_its_whole_life() {
         "--format",
         "{{.Spec.TaskTemplate.ContainerSpec.Env}}",
     ];
-    // The command line collects variables in a map, so their order is a matter of luck.
+    // The CLI collects variables in a map, so their order varies.
     let changed = docker(&server, &env).await;
     assert!(
         ["[A=b C=d]", "[C=d A=b]"].contains(&changed.trim()),
@@ -202,7 +202,7 @@ async fn a_service_lives_its_whole_life() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_and_configs_are_kept() {
+async fn secrets_and_configs_are_stored() {
     let server = TestServer::swarm().await;
     let file = server.socket().with_file_name("data");
     std::fs::write(&file, "hidden").unwrap();

@@ -1,4 +1,4 @@
-//! The API, by its own client and by others. One program for all: linking dozens takes minutes.
+//! Tests of the API with Shoal's client and with others. They share one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -1,5 +1,4 @@
-//! A cluster of several managers: whichever is asked, the one that leads answers, and nothing is done
-//! twice.
+//! Managers forward requests to the leader, and no request is executed twice.
 
 use shoal_types::object::kind;
 
@@ -41,7 +40,7 @@ fn message(body: &str) -> String {
     error.message
 }
 
-/// A leader written out by hand: the far end of a stream that was given to a manager.
+/// Returns both ends of a stream, so that the test can play the leader.
 fn by_hand() -> (BoxDuplex, DuplexStream) {
     let (near, far) = tokio::io::duplex(64 << 10);
     (Box::new(near), far)
@@ -69,7 +68,7 @@ async fn read_request(stream: &mut DuplexStream) -> String {
     }
 }
 
-/// Gives the node these leaders, one for each time that it asks, and the last one for ever.
+/// Makes successive leader lookups return these results. The last one repeats.
 fn in_turn(node: &MemoryNode, leaders: Vec<Box<dyn Fn() -> Forward + Send + Sync>>) {
     let asked = AtomicUsize::new(0);
     node.guided(move || {
@@ -83,13 +82,16 @@ fn services(server: &TestServer) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn docker_does_everything_through_a_manager_that_does_not_lead() {
+async fn docker_commands_work_through_a_follower() {
     let (leader, follower) = two_managers().await;
     let nodes = docker(&follower, &["node", "ls"]).await;
     let line = |host: &str| nodes.lines().find(|line| line.contains(host)).unwrap();
     assert!(line("reef").contains("Leader"), "{nodes}");
     assert!(line("kelp").contains("Reachable"), "{nodes}");
-    assert!(line("kelp").contains(" * "), "it is the one asked: {nodes}");
+    assert!(
+        line("kelp").contains(" * "),
+        "the queried node must be marked: {nodes}"
+    );
 
     let info = docker(&follower, &["info"]).await;
     for text in [
@@ -151,7 +153,7 @@ async fn docker_does_everything_through_a_manager_that_does_not_lead() {
     let token = docker(&follower, &["swarm", "join-token", "-q", "worker"]).await;
     assert!(token.starts_with("SWMTKN-1-"), "{token}");
 
-    // Word for word what the leader says itself.
+    // The follower's responses are identical to the leader's.
     for path in [
         "/nodes",
         "/services?status=1",
@@ -193,7 +195,7 @@ async fn a_forwarded_error_keeps_its_details() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_are_followed_through_a_manager_that_does_not_lead() {
+async fn logs_are_followed_through_a_follower() {
     let (leader, follower) = two_managers().await;
     raw(&leader, "POST", "/services/create", JSON, WEB).await;
     let options = LogOptions {
@@ -225,7 +227,7 @@ async fn logs_are_followed_through_a_manager_that_does_not_lead() {
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("one"));
-    // The next task's lines come while it follows.
+    // The stream includes the lines of a new task.
     docker(&follower, &["service", "scale", "-d", "web=2"]).await;
     assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("three"));
     assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("one"));
@@ -237,9 +239,9 @@ async fn logs_are_followed_through_a_manager_that_does_not_lead() {
 }
 
 #[tokio::test]
-async fn a_request_that_meets_the_leader_of_yesterday_is_carried_out_once() {
+async fn a_request_forwarded_to_a_former_leader_is_executed_once() {
     let (first, second) = two_managers().await;
-    // The first has lost the lead without the second having heard of it.
+    // The first manager is no longer the leader, but the second does not know that yet.
     let new_leader = second.cluster().node;
     first.cluster().set_leader(Some(new_leader));
     let (yesterday, asked) = (first.node.clone(), Arc::new(AtomicUsize::new(0)));
@@ -258,7 +260,7 @@ async fn a_request_that_meets_the_leader_of_yesterday_is_carried_out_once() {
 }
 
 #[tokio::test]
-async fn a_manager_that_loses_the_lead_under_a_request_passes_it_on() {
+async fn a_manager_that_loses_leadership_during_a_request_forwards_it() {
     let (first, second) = two_managers().await;
     let new_leader = second.cluster().node;
     first.cluster().set_leader(Some(new_leader));
@@ -314,7 +316,7 @@ fn create_request() -> String {
     )
 }
 
-/// A manager that does not lead.
+/// Returns a follower.
 fn manager() -> Arc<MemoryNode> {
     let node = Arc::new(MemoryNode::new());
     let id = NodeId::from_random(random());
@@ -323,7 +325,7 @@ fn manager() -> Arc<MemoryNode> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_a_leader_is_said_to_have_none_after_ten_seconds() {
+async fn a_missing_leader_is_reported_after_ten_seconds() {
     let node = manager();
     node.guided(|| {
         Err(SwarmError::Unavailable(
@@ -351,7 +353,7 @@ async fn a_cluster_without_a_leader_is_said_to_have_none_after_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_enough_managers_changes_are_refused_at_once_and_what_was_agreed_on_is_shown() {
+async fn without_a_quorum_writes_fail_at_once_and_committed_state_is_readable() {
     let node = manager();
     node.guided(|| Ok(Forward::Nobody("2 of 3 \"managers\" do not answer".into())));
     let started = tokio::time::Instant::now();
@@ -371,7 +373,7 @@ async fn without_enough_managers_changes_are_refused_at_once_and_what_was_agreed
 }
 
 #[tokio::test]
-async fn other_errors_of_finding_the_leader_are_told_at_once() {
+async fn other_leader_lookup_errors_are_reported_at_once() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -379,7 +381,7 @@ async fn other_errors_of_finding_the_leader_are_told_at_once() {
 }
 
 #[tokio::test]
-async fn a_request_whose_answer_is_lost_is_not_repeated() {
+async fn a_write_is_not_retried_if_its_response_is_lost() {
     let node = manager();
     let (ends, asked) = (
         Arc::new(Mutex::new(Vec::new())),
@@ -416,7 +418,7 @@ async fn a_request_whose_answer_is_lost_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_waits_for_tasks_at_the_leader_is_waited_for() {
+async fn a_follower_waits_for_a_slow_removal_on_the_leader() {
     let node = manager();
     node.guided(|| {
         let (near, mut far) = by_hand();
@@ -434,7 +436,7 @@ async fn a_removal_that_waits_for_tasks_at_the_leader_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_never_answers_is_not_waited_for_for_ever() {
+async fn a_request_to_an_unresponsive_leader_times_out() {
     let node = manager();
     let kept = Arc::new(Mutex::new(Vec::new()));
     let ends = kept.clone();
@@ -445,7 +447,7 @@ async fn a_leader_that_never_answers_is_not_waited_for_for_ever() {
     });
     let (status, _, body) = ask(node, create_request()).await;
     assert_eq!((status, message(&body)), (500, UNKNOWN.into()));
-    // Nothing more reaches it: the connection is closed.
+    // The connection to the leader has been closed.
     let mut leader = kept.lock().unwrap().pop().unwrap();
     let mut rest = Vec::new();
     leader.read_to_end(&mut rest).await.unwrap();
@@ -453,7 +455,7 @@ async fn a_leader_that_never_answers_is_not_waited_for_for_ever() {
 }
 
 #[tokio::test]
-async fn questions_are_asked_again_when_the_answer_is_lost() {
+async fn a_read_is_retried_if_its_response_is_lost() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     let cut = |answer: &'static [u8]| -> Box<dyn Fn() -> Forward + Send + Sync> {
@@ -478,7 +480,7 @@ async fn questions_are_asked_again_when_the_answer_is_lost() {
 }
 
 #[tokio::test]
-async fn a_request_that_was_not_sent_is_sent_again() {
+async fn an_unsent_request_is_retried() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     in_turn(
@@ -495,7 +497,7 @@ async fn a_request_that_was_not_sent_is_sent_again() {
 }
 
 #[tokio::test]
-async fn a_manager_that_was_demoted_meanwhile_sends_the_others_on() {
+async fn a_request_forwarded_to_a_demoted_manager_is_retried() {
     let (first, second) = two_managers().await;
     let cluster = second.cluster();
     first
@@ -519,7 +521,7 @@ async fn a_manager_that_was_demoted_meanwhile_sends_the_others_on() {
 }
 
 #[tokio::test]
-async fn bodies_are_kept_for_a_second_attempt_up_to_a_bound() {
+async fn bodies_are_buffered_for_a_retry_up_to_a_limit() {
     let (leader, follower) = two_managers().await;
     let fits = format!(r#"{{"Name":"c","Data":"{}"}}"#, "QUFB".repeat(200 << 10));
     let (status, _, body) = raw(&follower, "POST", "/configs/create", JSON, &fits).await;
@@ -540,7 +542,7 @@ async fn bodies_are_kept_for_a_second_attempt_up_to_a_bound() {
 }
 
 #[tokio::test]
-async fn a_network_shows_the_containers_of_the_node_that_is_asked() {
+async fn a_network_lists_the_containers_of_the_queried_node() {
     let (leader, follower) = two_managers().await;
     let network = r#"{"Name":"net","Driver":"overlay"}"#;
     raw(&leader, "POST", "/networks/create", JSON, network).await;
@@ -566,7 +568,7 @@ async fn a_network_shows_the_containers_of_the_node_that_is_asked() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_is_passed_on_both_ways() {
+async fn an_upgraded_connection_is_forwarded_in_both_directions() {
     let (_leader, follower) = two_managers().await;
     in_turn(
         &follower.node,
@@ -615,11 +617,11 @@ async fn an_upgraded_connection_is_passed_on_both_ways() {
 }
 
 #[tokio::test]
-async fn what_is_the_nodes_own_is_answered_by_the_node() {
+async fn node_local_requests_are_not_forwarded() {
     let (_leader, follower) = two_managers().await;
     follower
         .node
-        .guided(|| panic!("this is not for the leader"));
+        .guided(|| panic!("this request must not be forwarded"));
     for path in [
         "/info",
         "/_ping",
@@ -634,7 +636,7 @@ async fn what_is_the_nodes_own_is_answered_by_the_node() {
 }
 
 #[tokio::test]
-async fn managers_that_do_not_answer_are_shown() {
+async fn unreachable_managers_are_reported() {
     let (leader, follower) = two_managers().await;
     let kelp = follower.cluster().node;
     leader.node.reachability.lock().unwrap().insert(kelp, false);
@@ -658,7 +660,7 @@ async fn managers_that_do_not_answer_are_shown() {
 }
 
 #[tokio::test]
-async fn a_manager_without_a_leader_still_tells_of_itself() {
+async fn a_manager_without_a_leader_still_describes_itself() {
     let (first, second) = two_managers().await;
     first.cluster().set_leader(None);
     let info = second.client().info().await.unwrap().swarm;

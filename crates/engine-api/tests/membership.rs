@@ -1,4 +1,4 @@
-//! Joining, leaving, and what a node that is no manager says; the swarm's own settings and tokens.
+//! Joining and leaving, the responses of workers, and the swarm's settings and tokens.
 
 use crate::common;
 
@@ -23,7 +23,7 @@ fn message(body: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn docker_joins_shows_and_leaves() {
+async fn docker_joins_inspects_and_leaves_a_swarm() {
     let server = TestServer::start();
     let words = [
         "swarm",
@@ -57,7 +57,7 @@ async fn docker_joins_shows_and_leaves() {
         );
         assert!(
             !format!("{request:?}").contains(TOKEN),
-            "a token is a secret"
+            "the token is exposed"
         );
     }
     let info = docker(&server, &["info"]).await;
@@ -92,7 +92,7 @@ async fn docker_joins_shows_and_leaves() {
 }
 
 #[tokio::test]
-async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
+async fn invalid_joins_are_refused_before_connecting() {
     let server = TestServer::start();
     let request = |field: &str, value: &str| {
         let mut request = serde_json::json!({
@@ -170,7 +170,7 @@ async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
             expected
         );
     }
-    // Another attempt takes the place of one that has come to nothing so far; a new swarm does not.
+    // A new join may replace a pending or failed one, but `swarm init` may not.
     for place in [
         SwarmState::Pending("no manager answers".into()),
         SwarmState::Error("its certificate has expired".into()),
@@ -186,7 +186,7 @@ async fn joins_that_cannot_work_are_refused_before_anything_is_tried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_send_to_the_managers() {
+async fn workers_refer_clients_to_the_managers() {
     let server = TestServer::start();
     let network = shoal_types::wire::NetworkAssignment {
         id: NetworkId::from_random(random()),
@@ -274,7 +274,7 @@ async fn workers_send_to_the_managers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_on_their_way_into_a_swarm_say_so() {
+async fn joining_nodes_report_their_state() {
     let server = TestServer::start();
     server
         .node
@@ -310,7 +310,7 @@ async fn nodes_on_their_way_into_a_swarm_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_tokens_are_changed_one_at_a_time() {
+async fn join_tokens_are_rotated_independently() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let before = client.swarm().await.unwrap().join_tokens;
@@ -334,14 +334,14 @@ async fn join_tokens_are_changed_one_at_a_time() {
     assert_ne!(last.manager, after.manager);
     assert_eq!(last.worker, after.worker);
 
-    // On an old version nothing changes.
+    // An update with a stale version changes nothing.
     let path = "/swarm/update?version=1&rotateWorkerToken=true";
     let (status, _, body) = raw(&server, "POST", path, JSON, "{}").await;
     assert_eq!(status, 500);
     assert!(message(&body).contains("update out of sequence"), "{body}");
     assert_eq!(client.swarm().await.unwrap().join_tokens, last);
 
-    // Together with other settings, both are done.
+    // One request can rotate both tokens and change settings.
     let swarm = client.swarm().await.unwrap();
     let path = format!(
         "/swarm/update?version={}&rotateWorkerToken=1&rotateManagerToken=1",
@@ -359,7 +359,7 @@ async fn join_tokens_are_changed_one_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_are_kept_or_refused_by_name() {
+async fn settings_are_stored_or_refused_with_their_name() {
     let server = TestServer::swarm().await;
     let spec = async || server.client().swarm().await.unwrap().spec;
     assert_eq!(
@@ -370,7 +370,7 @@ async fn settings_are_kept_or_refused_by_name() {
     assert_eq!(spec().await.ca_config.node_cert_expiry, 7_200_000_000_000);
     let period = || async { spec().await.dispatcher.heartbeat_period };
     assert_eq!(period().await, 5_000_000_000);
-    // What is there already may be said again.
+    // Repeating the current values is allowed.
     docker(
         &server,
         &[
@@ -436,7 +436,7 @@ async fn settings_are_kept_or_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swarm_has_an_unlock_key_while_it_is_to_be_locked() {
+async fn a_swarm_has_an_unlock_key_only_with_autolock() {
     let server = TestServer::swarm().await;
     let key = async || {
         let said = docker(&server, &["swarm", "unlock-key", "--quiet"]).await;
@@ -456,7 +456,7 @@ async fn a_swarm_has_an_unlock_key_while_it_is_to_be_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swarm_that_cannot_be_is_not_made() {
+async fn an_invalid_init_creates_no_swarm() {
     let server = TestServer::start();
     let output = try_docker(&server, &["swarm", "init", "--cert-expiry", "1m"]).await;
     assert!(!output.status.success());

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn every_instruction_lands_in_its_field() {
+    fn each_instruction_sets_its_field() {
         let config = applied(&[
             "CMD echo hi",
             "entrypoint [\"/a\", \"b\"]",
@@ -309,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn one_text_may_hold_several_instructions() {
+    fn one_change_may_contain_several_instructions() {
         let lines = "USER www\n\nENV A=1 \\\n  B=2\nCMD [\"x\"]";
         let apart = ["USER www", "ENV A=1 B=2", "CMD [\"x\"]"];
         assert_eq!(applied(&[lines]).unwrap(), applied(&apart).unwrap());
     }
 
     #[test]
-    fn wrong_instructions_name_themselves() {
+    fn errors_name_the_invalid_instruction() {
         assert!(
             applied(&["RUN x"])
                 .unwrap_err()

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_go_with_the_entry_point_that_had_them() {
+    fn a_new_entrypoint_clears_the_inherited_cmd() {
         let after = |changes: &[&str]| {
             let mut config = Map::from_iter([("Cmd".to_owned(), json!(["old"]))]);
             let changes: Vec<_> = changes.iter().map(|text| (*text).to_owned()).collect();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_to_stay_free_is_not_written() {
+    fn writes_cannot_use_the_reserved_disk_space() {
         let directory = tempfile::tempdir().unwrap();
         let file = File::create(directory.path().join("file")).unwrap();
         SpaceGuard::new(0).before(&file, 1).unwrap();

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dockers_own_fields_and_nulls_are_read() {
+    fn docker_specific_fields_and_nulls_are_parsed() {
         let raw = br#"{"architecture":"amd64","os":"linux","docker_version":"28.2.2",
             "config":{"Cmd":["sh"],"Volumes":null,"ExposedPorts":null,"OnBuild":["RUN x"],"Labels":null,
             "Shell":["/bin/bash","-c"],"StopTimeout":7,

@@ -97,7 +97,7 @@ mod tests {
     use super::decoded;
 
     #[test]
-    fn names_are_what_the_escapes_stand_for() {
+    fn file_names_are_percent_decoded() {
         assert_eq!(decoded("a%20b%c3%A4.tar"), "a bä.tar");
         assert_eq!(decoded("100%"), "100%");
         assert_eq!(decoded("..%2f..%2Fetc"), ".._.._etc");

@@ -245,20 +245,20 @@ mod tests {
     }
 
     #[test]
-    fn an_image_keeps_the_manifest_that_it_came_with() {
+    fn an_image_keeps_its_original_manifest() {
         let ours = manifest("config", "layer");
         let other = manifest("other", "layer");
         let plan = view(&[&other, &ours], "nothing").single();
         assert_eq!(plan.documents, [Document::new(ours.clone())]);
         assert_eq!(plan.blobs, [blob("config"), blob("layer")]);
-        // Another image had that layer first, packed otherwise.
+        // Another image stored this layer first, with different compression.
         let plan = view(&[&ours], "layer").single();
         assert_eq!(plan.blobs, [blob("config"), blob("packed again")]);
         assert_ne!(plan.documents[0].digest, Digest::of(&ours));
     }
 
     #[test]
-    fn an_index_is_sent_after_all_that_it_names_or_not_at_all() {
+    fn an_index_is_exported_only_if_complete_and_after_its_manifests() {
         let (ours, other) = (manifest("config", "layer"), manifest("other", "layer"));
         let inner = index(&[&other]);
         let outer = index(&[&ours, &inner]);

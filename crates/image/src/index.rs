@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_that_was_never_finished_is_made_anew_and_a_damaged_one_is_not() {
+    fn an_unfinished_index_is_recreated_but_a_damaged_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_closed_to_the_first_release_only_while_it_would_be_misread() {
+    fn the_first_release_is_locked_out_only_while_it_would_misread_the_store() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

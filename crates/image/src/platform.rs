@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn platforms_are_read_in_every_spelling() {
+    fn platform_aliases_are_parsed() {
         let read = |text: &str| {
             text.parse::<Platform>()
                 .map(|platform| platform.to_string())
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_machine_can_run_is_ranked() {
+    fn compatible_platforms_are_ranked() {
         let rank = |image: &str, wanted: &str| {
             let (image, wanted): (Platform, Platform) =
                 (image.parse().unwrap(), wanted.parse().unwrap());

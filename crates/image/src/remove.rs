@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_name_takes_the_image_and_its_digests_along() {
+    fn removing_the_last_tag_removes_the_image_and_its_digests() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_image_stays_and_loses_at_most_its_name() {
+    fn an_image_in_use_can_only_be_untagged() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn untagged_parents_go_with_their_last_child() {
+    fn untagged_parents_are_removed_with_their_last_child() {
         let mut catalog = Catalog::default();
         let base = put(&mut catalog, "base", None);
         let middle = put(&mut catalog, "middle", Some(&base));
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_image_of_a_stopped_container_is_removed_by_force_and_kept_for_it() {
+    fn a_force_removed_image_stays_available_to_a_stopped_container() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);

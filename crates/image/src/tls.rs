@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_an_authority_may_serve_if_it_is_trusted_and_otherwise_valid() {
+    fn a_trusted_ca_certificate_is_accepted_as_a_server_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let create = |name, subject, more| create(dir.path(), name, subject, more);
         let root = create("root", "root", "");

@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_of_a_text_stay() {
+    fn text_expansion_keeps_quotes() {
         let lookup = |name: &str| (name == "a").then(|| "1".to_owned());
         let text = Expander::new('\\')
             .text("{\"it's\": \"$a\"} \\$a", &lookup)
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_split_where_nothing_is_quoted() {
+    fn lists_are_split_outside_quotes() {
         let list = |text| Expander::new('\\').list(text, &lookup).unwrap();
         assert_eq!(
             list("$two \"$two\" '' x\\ y$a"),
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn costly_words_are_refused_with_their_limit() {
+    fn expensive_expansions_are_refused_and_the_error_names_the_limit() {
         let lookup = |name: &str| (name == "a").then(|| "a".repeat(100_000));
         let nested = |depth| format!("{}x{}", "\"${b:-".repeat(depth), "}\"".repeat(depth));
         assert_eq!(expand(&nested(DEPTH_MAX), '\\', &lookup).unwrap(), "x");
@@ -555,7 +555,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "[${}a:#%/'\"\\\\*? +-]{0,24}") {
+        fn arbitrary_text_never_panics(text in "[${}a:#%/'\"\\\\*? +-]{0,24}") {
             let _ = Expander::new('\\').list(&text, &lookup);
         }
     }

@@ -1,4 +1,4 @@
-//! Importing, loading, saving, naming, removing, and coming back after an unclean end.
+//! Importing, loading, saving, tagging and removing images, and crash recovery.
 
 use crate::common;
 
@@ -23,7 +23,7 @@ fn text(list: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_has_no_end_and_is_no_archive_is_not_imported() {
+async fn an_endless_stream_that_is_not_an_archive_is_refused() {
     let t = TestStore::with(|config| config.limits.bytes = 64 << 20).await;
     for (byte, expected) in [(0, "is larger than"), (b'y', "not a tar archive")] {
         let imported = t
@@ -83,7 +83,7 @@ async fn a_root_filesystem_is_imported_with_changes() {
     let settings = image.config.oci().config().as_ref().unwrap();
     assert_eq!(settings.cmd().as_ref().unwrap(), &["/bin/sh"]);
     assert!(image.created.is_some());
-    // It runs: the layer is a working root.
+    // The unpacked layer works as a root filesystem.
     let output = Command::new("chroot")
         .arg(t.layer(&image, 0))
         .args(["/bin/busybox", "echo", "hi"])
@@ -218,7 +218,7 @@ async fn an_oci_layout_is_loaded_and_its_digests_are_checked() {
 }
 
 #[tokio::test]
-async fn archives_that_are_no_images_say_so() {
+async fn archives_without_an_image_are_refused() {
     let t = TestStore::new().await;
     let error = t
         .load(Tar::new().file("etc/passwd", b"x").done())
@@ -259,7 +259,7 @@ async fn archives_that_are_no_images_say_so() {
 }
 
 #[tokio::test]
-async fn what_is_saved_can_be_loaded_elsewhere() {
+async fn a_saved_image_loads_into_another_store() {
     let t = TestStore::new().await;
     let layers = [
         Tar::new().file("a", &vec![7; 300_000]).done(),
@@ -334,7 +334,7 @@ async fn images_are_found_by_name_digest_id_and_unique_prefix() {
     ] {
         assert_eq!(t.store.get(name).unwrap().id, *id, "{name}");
     }
-    // Twenty ids and sixteen digits: some first digit is shared.
+    // With 20 IDs and 16 hex digits, two IDs must start with the same digit.
     let shared = "0123456789abcdef"
         .chars()
         .find(|c| ids.iter().filter(|id| id.0.hex().starts_with(*c)).count() > 1)
@@ -369,7 +369,7 @@ async fn images_are_found_by_name_digest_id_and_unique_prefix() {
 }
 
 #[tokio::test]
-async fn removing_frees_only_what_nobody_needs() {
+async fn removal_frees_only_unreferenced_data() {
     let t = TestStore::new().await;
     let (layers0, blobs0) = (t.count("layers"), t.count("blobs/sha256"));
     let shared = Tar::new().file("base", b"b").done();
@@ -429,7 +429,7 @@ async fn removing_frees_only_what_nobody_needs() {
         (layers0, blobs0)
     );
     t.assert_clean();
-    // A directory's name is never used again: an old record must not find a new layer.
+    // Directory names are never reused, so that an old record cannot refer to a new layer.
     let third = load_layers(&t, &[Tar::new().file("x", b"x").done()], "third:1")
         .await
         .unwrap();
@@ -445,7 +445,7 @@ async fn removing_frees_only_what_nobody_needs() {
 }
 
 #[tokio::test]
-async fn a_store_survives_reopening_and_heals_after_an_unclean_end() {
+async fn a_store_reopens_and_recovers_from_a_crash() {
     let t = TestStore::new().await;
     let layers = [
         Tar::new().file("a", b"1").done(),
@@ -460,7 +460,7 @@ async fn a_store_survives_reopening_and_heals_after_an_unclean_end() {
     let before = listing(&store.layers_dir().join(&image.lower[1]));
     assert_eq!(before["a"], "file 1");
     drop(store);
-    // What a kill leaves behind, and what a careless hand takes away.
+    // Simulate the leftovers of a crash, and manually deleted files.
     std::fs::create_dir_all(root.join("tmp/layer-0/deep/er")).unwrap();
     std::fs::write(root.join("tmp/download-1"), b"half").unwrap();
     std::fs::create_dir_all(root.join("layers/zz/half")).unwrap();
@@ -528,7 +528,7 @@ async fn the_layers_stack_in_an_overlay() {
 }
 
 #[tokio::test]
-async fn the_store_itself_is_the_registry_of_the_built_in_image() {
+async fn the_built_in_image_is_pulled_without_a_registry() {
     let hub = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     hub.set_nonblocking(true).unwrap();
     let url = format!("http://{}", hub.local_addr().unwrap());
@@ -545,7 +545,7 @@ async fn the_store_itself_is_the_registry_of_the_built_in_image() {
     let again = t.store.resolve_digest(&pinned, None).await.unwrap();
     assert_eq!(again, found);
 
-    // Removed, it is made again for whoever pulls it.
+    // A pull recreates the image after its removal.
     t.store
         .remove(HELLO_REFERENCE, Removal::default(), &nobody)
         .await
@@ -570,12 +570,12 @@ async fn the_store_itself_is_the_registry_of_the_built_in_image() {
         let error = t.store.pull(missing, None, ProgressSink::none()).await;
         assert_eq!(error.unwrap_err().to_string(), expected);
     }
-    assert!(hub.accept().is_err(), "nobody else was asked");
+    assert!(hub.accept().is_err(), "a registry was contacted");
     t.assert_clean();
 }
 
 #[tokio::test]
-async fn the_built_in_image_is_there_and_the_same_everywhere() {
+async fn the_built_in_image_is_identical_in_every_store() {
     let (a, b) = (TestStore::new().await, TestStore::new().await);
     let image = a.store.get(HELLO_REFERENCE).unwrap();
     assert_eq!(image.id, b.store.get("shoal/hello").unwrap().id);
@@ -585,7 +585,7 @@ async fn the_built_in_image_is_there_and_the_same_everywhere() {
     assert_eq!(settings.stop_signal().as_deref(), Some("SIGTERM"));
     assert!(image.config.docker().healthcheck.is_none());
 
-    // Removed, it comes back with the next start; a user's own image of the name is left alone.
+    // A restart recreates a removed image, but does not replace a user's image with the same name.
     a.store
         .remove(HELLO_REFERENCE, Removal::default(), &nobody)
         .await

@@ -70,7 +70,7 @@ async fn the_target_of_a_redirect_gets_an_anonymous_token() {
 
 #[tokio::test]
 async fn mirrors_may_have_a_path_lack_a_blob_or_need_a_login() {
-    // Docker Hub is out of reach, should every mirror fail.
+    // Keep Docker Hub unreachable, in case every mirror fails.
     enter_own_network();
     let images = Arc::new(canned(&layer("x", 1000)));
     let path = |asked: &Asked| asked.target.replace("/hub/v2/library/", "/v2/");

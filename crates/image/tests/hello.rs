@@ -30,7 +30,8 @@ impl Server {
             .local_addr()
             .unwrap()
             .port();
-        // Through chroot(8): nothing but the layer is there, so it is static or it does not start.
+        // The chroot contains only the layer, so the program starts only if it is statically
+        // linked.
         let mut command = Command::new("chroot");
         command.arg(root).arg("/hello").env_clear();
         command
@@ -59,7 +60,7 @@ impl Server {
         stream
     }
 
-    /// One request on a connection of its own; the whole answer.
+    /// Sends one request on a new connection, and returns the whole response.
     fn ask(&self, request: &str) -> String {
         let mut stream = self.connect();
         stream.write_all(request.as_bytes()).unwrap();
@@ -88,7 +89,7 @@ impl Drop for Server {
 }
 
 #[tokio::test]
-async fn every_path_says_who_answers() {
+async fn every_path_identifies_the_server() {
     let mut server = Server::start().await;
     let answer = server.get("/some/path?x=1");
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -118,7 +119,7 @@ async fn every_path_says_who_answers() {
 }
 
 #[tokio::test]
-async fn sizes_waits_and_heads_are_as_asked() {
+async fn response_size_delay_and_head_requests_work() {
     let server = Server::start().await;
     let answer = server.get("/bytes?n=300000");
     assert!(answer.contains("Content-Length: 300000\r\n"));
@@ -139,7 +140,7 @@ async fn sizes_waits_and_heads_are_as_asked() {
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order_and_bodies_are_passed_over() {
+async fn pipelined_requests_are_answered_in_order_and_bodies_are_skipped() {
     let server = Server::start().await;
     let answer = server.ask(
         "GET /one HTTP/1.1\r\nHost: x\r\n\r\n\
@@ -155,7 +156,7 @@ async fn pipelined_requests_are_answered_in_order_and_bodies_are_passed_over() {
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_refused() {
+async fn malformed_requests_are_refused() {
     let server = Server::start().await;
     for request in [
         "nonsense\r\n\r\n",
@@ -177,7 +178,7 @@ async fn what_is_no_request_is_refused() {
     assert_eq!(&answer, b"HTTP/1.1 400");
     assert!(
         server.get("/health").ends_with("ok\n"),
-        "and it still serves"
+        "the server stopped serving"
     );
 }
 
@@ -198,7 +199,7 @@ async fn hundreds_of_connections_are_served_at_once() {
 }
 
 #[tokio::test]
-async fn a_stop_finishes_requests_in_flight_and_takes_no_more() {
+async fn shutdown_finishes_requests_in_flight_and_accepts_no_new_ones() {
     let mut server = Server::start().await;
     // An idle connection must not hold the exit up.
     let mut idle = server.connect();
@@ -209,7 +210,7 @@ async fn a_stop_finishes_requests_in_flight_and_takes_no_more() {
     let mut slow = server.connect();
     slow.write_all(b"GET /slow?ms=700 HTTP/1.1\r\nHost: x\r\n\r\n")
         .unwrap();
-    // Once this one is answered, the slow one, sent before it, is being served.
+    // This response proves that the server has accepted the earlier, slow request.
     server.get("/health");
     let started = Instant::now();
     server.terminate();

@@ -17,7 +17,7 @@ fn nobody(_: &ImageId) -> Vec<shoal_image::ImageUser> {
     Vec::new()
 }
 
-/// What the process does that is killed: the same all over again.
+/// The child process's work, which repeats until it is killed.
 async fn work(root: &Path, registry: &str) {
     let store = ImageStore::open(config(root)).await.unwrap();
     loop {
@@ -41,7 +41,7 @@ async fn work(root: &Path, registry: &str) {
     }
 }
 
-/// What a store that was dropped still does in the background keeps it open for a moment.
+/// Retries, because the background tasks of a dropped store keep it locked for a moment.
 pub(crate) async fn open(root: &Path) -> ImageStore {
     for _ in 0..500 {
         if let Ok(store) = ImageStore::open(config(root)).await {
@@ -53,7 +53,7 @@ pub(crate) async fn open(root: &Path) -> ImageStore {
 }
 
 #[tokio::test]
-async fn a_store_that_was_killed_is_whole_and_has_nothing_in_vain() {
+async fn a_killed_store_is_intact_and_leaks_no_files() {
     if let (Ok(root), Ok(registry)) = (std::env::var(DIRECTORY), std::env::var(REGISTRY)) {
         return work(Path::new(&root), &registry).await;
     }
@@ -78,7 +78,7 @@ async fn a_store_that_was_killed_is_whole_and_has_nothing_in_vain() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "killed::a_store_that_was_killed_is_whole_and_has_nothing_in_vain",
+                "killed::a_killed_store_is_intact_and_leaks_no_files",
             ])
             .env(DIRECTORY, dir.path())
             .env(REGISTRY, &registry.host)
@@ -103,7 +103,7 @@ async fn a_store_that_was_killed_is_whole_and_has_nothing_in_vain() {
             store.remove(id, how, &nobody).await.unwrap();
         }
         drop(store);
-        // The built-in image is made again.
+        // Opening the store recreates the built-in image.
         drop(open(dir.path()).await);
         assert_eq!(kept(dir.path()), kept(empty.path()), "{moment}");
     }

@@ -1,4 +1,4 @@
-//! What archives become on disk, and what hostile ones do not.
+//! Unpacking of valid and malicious layers.
 
 use crate::common;
 
@@ -18,7 +18,7 @@ fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn whiteouts_become_what_overlay_expects() {
+async fn whiteouts_are_converted_to_the_overlayfs_format() {
     let t = TestStore::new().await;
     let layer = Tar::new()
         .dir("a")
@@ -26,8 +26,7 @@ async fn whiteouts_become_what_overlay_expects() {
         .dir("b")
         .file("b/.wh..wh..opq", b"")
         .file("b/new", b"x")
-        // Both orders of a whiteout and a directory of the same layer: the directory stays and
-        // hides what lower layers have in it.
+        // A whiteout and a directory with the same name, in either order, give an opaque directory.
         .file(".wh.c", b"")
         .dir("c")
         .dir("d")
@@ -97,7 +96,7 @@ async fn owners_modes_times_links_devices_and_attributes_are_kept() {
         .file("cut", b"gnu")
         .done();
     let image = load_layers(&t, &[gzip(&layer)], "t:1").await;
-    // The archive's layer is packed; its configuration must speak of the plain one.
+    // The configuration must have the digest of the uncompressed layer.
     assert!(image.is_err());
     let archive = docker_archive(&image_config(&[&layer]), &[gzip(&layer)], &["t:1"]);
     t.load(archive).await.unwrap();
@@ -115,7 +114,7 @@ async fn owners_modes_times_links_devices_and_attributes_are_kept() {
     assert_eq!(
         meta("tmp").mtime(),
         1_000_000_000,
-        "the file made in it must not change its time"
+        "creating a file changed the directory's mtime"
     );
     assert_eq!(meta("sh").mtime(), 1_000_000_000);
     assert_eq!(meta("null").rdev(), rustix::fs::makedev(1, 3));
@@ -182,7 +181,7 @@ async fn sparse_files_of_every_format_are_restored_with_their_holes() {
     }
 }
 
-/// Loads a hostile layer; nothing may be left of it, and nothing made outside.
+/// Asserts that a malicious layer is refused and leaves no files, inside or outside the store.
 async fn refuse(layer: Vec<u8>) -> String {
     let outside = tempfile::tempdir().unwrap();
     let t = TestStore::with(|config| {
@@ -193,7 +192,7 @@ async fn refuse(layer: Vec<u8>) -> String {
     let before = (t.count("layers"), t.count("blobs/sha256"));
     let error = load_layers(&t, &[layer], "evil:1").await.unwrap_err();
     assert!(t.store.get("evil:1").is_err());
-    // The sweep runs beside; the next operation waits for the same locks.
+    // Cleanup runs in the background.
     for _ in 0..200 {
         if (t.count("layers"), t.count("blobs/sha256")) == before && t.count("tmp") == 0 {
             break;
@@ -268,7 +267,7 @@ async fn absolute_names_and_links_stay_below_the_root() {
         .symlink("abs", "/real")
         .file("abs/x", b"x")
         .file(&format!("{out}/y"), b"y")
-        // A link that stands where a file is to go is replaced, never written through.
+        // A symlink at a file's path is replaced, not followed.
         .symlink("target", &format!("{out}/z"))
         .file("target", b"z")
         .done();
@@ -301,7 +300,7 @@ async fn a_directory_replaced_by_a_link_is_not_written_through() {
 }
 
 #[tokio::test]
-async fn bombs_meet_their_limits() {
+async fn archive_bombs_are_stopped_by_the_limits() {
     let mut many = Tar::new();
     for n in 0..1001 {
         many = many.file(&format!("f{n}"), b"");
@@ -337,7 +336,7 @@ async fn bombs_meet_their_limits() {
 }
 
 #[tokio::test]
-async fn a_small_packed_bomb_is_stopped_while_it_inflates() {
+async fn a_compression_bomb_is_stopped_during_decompression() {
     let t = TestStore::with(|config| config.limits.bytes = 4 << 20).await;
     let plain = Tar::new().file("a", &vec![0; 64 << 20]).done();
     let archive = docker_archive(&image_config(&[&plain]), &[gzip(&plain)], &["evil:1"]);
@@ -350,7 +349,7 @@ async fn a_small_packed_bomb_is_stopped_while_it_inflates() {
 }
 
 #[tokio::test]
-async fn damaged_layers_are_refused_whole() {
+async fn damaged_layers_are_refused_entirely() {
     let plain = Tar::new()
         .file("a", &vec![7; 100_000])
         .file("b", b"b")

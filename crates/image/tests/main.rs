@@ -1,4 +1,4 @@
-//! Images, archives and registries. One program for all: linking dozens takes minutes.
+//! Tests of images, archives and registries. They share one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

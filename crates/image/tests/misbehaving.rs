@@ -1,4 +1,4 @@
-//! Registries that lead astray, make people wait, or send too much: clear errors, and no credentials for others.
+//! Registries that redirect, throttle or send too much cause clear errors and leak no credentials.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -58,7 +58,7 @@ async fn another_host_that_asks_for_a_login_gets_no_credentials() {
 }
 
 #[tokio::test]
-async fn credentials_go_to_the_token_server_that_the_registry_names_as_a_whole() {
+async fn credentials_go_only_to_the_token_server_named_by_the_registry_root() {
     let images = canned(&layer("x", 1000));
     let thief = Scripted::start(|_, _| Answer::new(200, r#"{"token":"t"}"#)).await;
     let elsewhere = thief.host.clone();
@@ -86,7 +86,7 @@ async fn credentials_go_to_the_token_server_that_the_registry_names_as_a_whole()
 }
 
 #[tokio::test]
-async fn an_unchanged_tag_costs_no_pull() {
+async fn an_unchanged_tag_is_not_downloaded_again() {
     let images = canned(&layer("x", 1000));
     let digest = images.manifest.clone();
     let server = Scripted::start(move |asked, _| {
@@ -106,7 +106,7 @@ async fn an_unchanged_tag_costs_no_pull() {
 }
 
 #[tokio::test]
-async fn a_busy_registry_is_given_the_time_it_asks_for() {
+async fn retry_after_is_respected() {
     let images = canned(&layer("x", 1000));
     let asks = AtomicUsize::new(0);
     let server = Scripted::start(move |asked, _| {
@@ -129,7 +129,7 @@ async fn a_busy_registry_is_given_the_time_it_asks_for() {
     assert!(begun.elapsed() >= Duration::from_secs(1));
     let waits = "127.0.0.1 is busy and asks to wait for 1s";
     assert!(statuses(&lines).iter().any(|line| line == waits));
-    // A limit of an hour is told at once.
+    // A delay of an hour is reported at once instead of being waited for.
     let begun = Instant::now();
     let name = format!("{}/limited/app:1", server.host);
     let error = t.store.pull(&name, None, ProgressSink::none()).await;
@@ -140,7 +140,7 @@ async fn a_busy_registry_is_given_the_time_it_asks_for() {
 }
 
 #[tokio::test]
-async fn a_blob_without_an_end_is_broken_off() {
+async fn an_endless_blob_is_aborted() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let server = Scripted::start(move |asked, _| {
@@ -159,7 +159,7 @@ async fn a_blob_without_an_end_is_broken_off() {
 }
 
 #[tokio::test]
-async fn a_registry_is_searched_by_its_old_protocol() {
+async fn search_uses_the_v1_protocol() {
     let server = Scripted::start(|asked, _| match asked.target.as_str() {
         "/v1/search?q=reef&n=2" => Answer::new(
             200,

@@ -1,4 +1,5 @@
-//! Versions of a build step share the files that did not change, and show exactly what their archives hold.
+//! Versions of a build step share unchanged files, and each has exactly the contents of its
+//! archive.
 
 use std::{collections::BTreeMap, io::Write as _, sync::Arc};
 
@@ -16,7 +17,7 @@ async fn keep(t: &TestStore, key: &str, archive: Vec<u8>) -> Arc<Image> {
     image
 }
 
-/// Every path as the uppermost directory has it, with the content of files.
+/// Returns the merged view of an image's layers, with file contents.
 fn shown(t: &TestStore, image: &Image) -> BTreeMap<String, (String, Option<Vec<u8>>)> {
     let mut all = BTreeMap::new();
     for from_top in (0..image.lower.len()).rev() {
@@ -35,7 +36,7 @@ fn large() -> Tar {
 }
 
 #[tokio::test]
-async fn any_sequence_of_versions_shows_what_whole_layers_would() {
+async fn any_sequence_of_patches_matches_the_full_layers() {
     let (patched, whole) = (TestStore::new().await, TestStore::new().await);
     let mut random = StdRng::seed_from_u64(1);
     let (mut forms, mut patches) = ([1; 5], 0);
@@ -69,7 +70,7 @@ async fn any_sequence_of_versions_shows_what_whole_layers_would() {
 }
 
 #[tokio::test]
-async fn a_base_stays_as_long_as_its_patch() {
+async fn a_base_layer_is_kept_while_its_patch_exists() {
     let t = TestStore::new().await;
     let first = keep(&t, "copy/1", large().file("d/a", b"1").done()).await;
     let second = keep(&t, "copy/2", large().file("d/a", b"2").done()).await;

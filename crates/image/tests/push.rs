@@ -1,4 +1,4 @@
-//! Images on their way to a real registry, and to one that stumbles.
+//! Pushes to a real registry and to a faulty one.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,14 +11,14 @@ use crate::common::{
     statuses,
 };
 
-/// A layer that cannot be packed small.
+/// Returns an incompressible layer.
 fn layer(name: &str, length: u32) -> Vec<u8> {
     let noise = (0..length).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
     Tar::new().file(name, &noise.collect::<Vec<u8>>()).done()
 }
 
 #[tokio::test]
-async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
+async fn a_pushed_image_round_trips_and_is_uploaded_once() {
     let registry = RealRegistry::start(true, false).await;
     let auth = || Some(RegistryAuth::basic("user", "secret"));
     let t = TestStore::new().await;
@@ -51,7 +51,7 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
     assert_eq!(pulled.await.unwrap().id, image.id);
     assert_eq!(elsewhere.store.resolve_local(&name), None);
 
-    // Another repository of the same registry gets nothing that the first one has.
+    // A push to another repository of the same registry reuses the blobs.
     let copy = format!("{}/copy:2", registry.host);
     t.store.tag(&name, &copy).await.unwrap();
     assert_eq!(t.store.resolve_local(&copy), Some(local));
@@ -88,7 +88,7 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
 }
 
 #[tokio::test]
-async fn an_image_for_several_machines_is_kept_whole() {
+async fn a_multi_platform_image_keeps_all_platforms() {
     let registry = RealRegistry::start(false, false).await;
     let t = TestStore::new().await;
     let mut tar = Tar::new();
@@ -138,7 +138,7 @@ async fn an_image_for_several_machines_is_kept_whole() {
         .unwrap();
     assert_eq!(pushed.digest, Digest::of(index.as_bytes()));
 
-    // Another node has our part alone, and gives the whole another name.
+    // Another store pulls only its own platform, and pushes the whole index under a new name.
     let other = TestStore::new().await;
     let pulled = other.store.pull(&name, None, ProgressSink::none()).await;
     pulled.unwrap();
@@ -161,10 +161,10 @@ async fn an_image_for_several_machines_is_kept_whole() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_costs_a_push_no_more_than_time() {
+async fn a_push_survives_a_dropped_connection() {
     let registry = RealRegistry::start(false, false).await;
     let t = TestStore::new().await;
-    // What comes back is counted: the greeting, a few answers, then an end in the middle.
+    // The proxy counts response bytes, so it drops the connection after a few responses.
     let proxy = CuttingProxy::start(&registry.host, 700, 2).await;
     let name = format!("{}/app:1", proxy.host);
     load_layers(&t, &[layer("a", 500_000)], &name)
@@ -183,7 +183,7 @@ async fn a_broken_connection_costs_a_push_no_more_than_time() {
 }
 
 #[tokio::test]
-async fn a_registry_that_keeps_something_else_is_found_out() {
+async fn a_digest_mismatch_in_the_registry_is_detected() {
     let uploads = AtomicUsize::new(0);
     let wrong = format!("sha256:{}", "0".repeat(64));
     let server = Scripted::start(move |asked, address| match asked.method.as_str() {
@@ -209,7 +209,7 @@ async fn a_registry_that_keeps_something_else_is_found_out() {
         .await;
     let text = error.unwrap_err().to_string();
     assert!(text.contains("the registry stored sha256:0000"), "{text}");
-    // What the place of an upload says already stays.
+    // The upload URL keeps its existing query parameters.
     let asked = server.asked();
     let put = asked
         .iter()

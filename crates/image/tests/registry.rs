@@ -18,7 +18,7 @@ use registry::{
 use serde_json::json;
 use shoal_image::{Digest, ProgressSink, PullError, RegistryAuth, RegistryError};
 
-/// Bytes that do not pack, the same for the same seed.
+/// Returns deterministic, incompressible bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     std::iter::repeat_with(|| {
@@ -123,7 +123,7 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
 }
 
 #[tokio::test]
-async fn a_tag_that_moved_is_pulled_anew_and_shares_layers() {
+async fn a_moved_tag_is_pulled_again_and_shares_layers() {
     let registry = RealRegistry::start(false, false).await;
     let base = layer("base", 5000);
     let (top1, top2) = (layer("top", 10), layer("top2", 10));
@@ -220,7 +220,7 @@ async fn the_image_for_this_machine_is_chosen_from_lists_and_indexes() {
 }
 
 #[tokio::test]
-async fn passwords_are_asked_for_and_checked() {
+async fn a_registry_login_is_required_and_verified() {
     let registry = RealRegistry::start(true, false).await;
     let plain = layer("x", 10);
     registry
@@ -268,7 +268,7 @@ async fn a_loopback_registry_may_speak_tls_with_any_certificate() {
 }
 
 #[tokio::test]
-async fn other_registries_need_a_certificate_of_a_known_authority_and_may_ask_for_one() {
+async fn other_registries_need_a_trusted_certificate_and_may_require_a_client_certificate() {
     let address = enter_own_network();
     let dir = tempfile::tempdir().unwrap();
     let made = dir.path();
@@ -299,7 +299,7 @@ async fn other_registries_need_a_certificate_of_a_known_authority_and_may_ask_fo
         "{error}"
     );
 
-    // What is put there counts at once.
+    // New certificate files take effect immediately.
     let give = |registry: &RealRegistry, name: &str| {
         let folder = certs.path().join(&registry.host);
         std::fs::create_dir_all(&folder).unwrap();
@@ -340,7 +340,7 @@ async fn layers_are_fetched_three_at_a_time() {
         if asked.target.contains("/blobs/") && !asked.target.ends_with(&configuration) {
             let now = at_once.fetch_add(1, Ordering::SeqCst) + 1;
             seen.fetch_max(now, Ordering::SeqCst);
-            // Nobody is served before three have asked, unless they never do.
+            // Hold each response until three requests are open, or until a timeout.
             for _ in 0..500 {
                 if seen.load(Ordering::SeqCst) >= 3 {
                     break;
@@ -362,7 +362,7 @@ async fn layers_are_fetched_three_at_a_time() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_told_in_dockers_words() {
+async fn missing_images_are_reported_with_docker_error_messages() {
     let registry = RealRegistry::start(false, false).await;
     let plain = layer("x", 10);
     registry
@@ -407,16 +407,16 @@ async fn what_is_not_there_is_told_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn a_registry_that_is_not_there_is_not_waited_for() {
+async fn an_unreachable_registry_fails_without_retries() {
     let t = TestStore::new().await;
-    // Nobody listens on a port that was just given back.
+    // Nothing listens on a port that was just released.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let host = port.local_addr().unwrap();
     drop(port);
     let started = std::time::Instant::now();
     let error = pull(&t, &format!("{host}/app:1")).await.unwrap_err();
     assert!(chain(&error).contains("refused"), "{error:?}");
-    // The first pause between two attempts is a quarter of a second, and there are four.
+    // Retries would take longer: there are four pauses, starting at 250 ms.
     assert!(started.elapsed() < std::time::Duration::from_secs(1));
     t.assert_clean();
 }
@@ -458,7 +458,7 @@ pub(crate) fn canned(plain: &[u8]) -> Canned {
     canned_layers(&[plain], gzip)
 }
 
-/// An image of these layers, packed so.
+/// Builds an image from these layers, compressed with `pack`.
 fn canned_layers(plain: &[&[u8]], pack: impl Fn(&[u8]) -> Vec<u8>) -> Canned {
     let config = image_config(plain);
     let packed: Vec<Vec<u8>> = plain.iter().map(|plain| pack(plain)).collect();
@@ -598,11 +598,11 @@ async fn credentials_do_not_follow_a_redirect_to_another_host() {
 }
 
 #[tokio::test]
-async fn content_that_is_not_what_its_digest_says_is_refused() {
+async fn content_with_the_wrong_digest_is_refused() {
     let plain = layer("x", 1000);
     let t = TestStore::new().await;
     let before = (t.count("layers"), t.count("blobs/sha256"));
-    // The same length, another content.
+    // Change the content, but not its length.
     for which in ["blob", "config", "manifest"] {
         let images = canned(&plain);
         let (blob, manifest) = (images.blob.clone(), images.manifest.clone());
@@ -638,7 +638,7 @@ async fn content_that_is_not_what_its_digest_says_is_refused() {
 }
 
 #[tokio::test]
-async fn a_server_that_stumbles_is_asked_again_and_a_refusal_is_not() {
+async fn transient_errors_are_retried_but_a_denial_is_not() {
     let images = canned(&layer("x", 1000));
     let stumbles = AtomicUsize::new(0);
     let server = Scripted::start(move |asked, _| match asked.target.as_str() {
@@ -654,7 +654,7 @@ async fn a_server_that_stumbles_is_asked_again_and_a_refusal_is_not() {
         .await
         .unwrap_err()
         .to_string();
-    // What it is, and then why not.
+    // One request resolves the tag, and a second one fetches the error message.
     assert_eq!(server.asked().len(), before + 2);
     assert_eq!(
         text,
@@ -708,7 +708,7 @@ async fn mirrors_are_asked_before_docker_hub() {
 }
 
 #[tokio::test]
-async fn pulls_at_the_same_time_share_their_work() {
+async fn concurrent_pulls_share_downloads() {
     let plain = layer("x", 2_000_000);
     let images = canned(&plain);
     let blob = images.blob.clone();
@@ -728,13 +728,13 @@ async fn pulls_at_the_same_time_share_their_work() {
 }
 
 #[tokio::test]
-async fn a_pull_that_nobody_waits_for_leaves_nothing() {
+async fn a_cancelled_pull_leaves_no_files() {
     let registry = RealRegistry::start(false, false).await;
     let plain = layer("large", 3_000_000);
     registry
         .push_image("app", "1", &image_config(&[&plain]), &[gzip(&plain)])
         .await;
-    // Cut for ever: the download would retry for seconds.
+    // The proxy drops every connection, so the download would retry for seconds.
     let proxy = CuttingProxy::start(&registry.host, 500_000, usize::MAX).await;
     let t = TestStore::new().await;
     let before = (t.count("layers"), t.count("blobs/sha256"));
@@ -751,7 +751,7 @@ async fn a_pull_that_nobody_waits_for_leaves_nothing() {
     })
     .await;
     task.abort();
-    wait_for("all is swept", || {
+    wait_for("the cleanup finishes", || {
         (t.count("layers"), t.count("blobs/sha256"), t.count("tmp")) == (before.0, before.1, 0)
     })
     .await;
@@ -780,7 +780,7 @@ async fn all_pages_of_a_repositorys_tags_are_read() {
         let store = t.store.clone();
         async move { store.tags(&name, None).await }
     };
-    // Another host than the registry is not asked for more.
+    // A pagination link to another host is not followed.
     assert_eq!(tags("app").await.unwrap(), ["1", "2", "3"]);
     assert!(tags("empty").await.unwrap().is_empty());
     let odd = tags("odd").await.unwrap_err().to_string();

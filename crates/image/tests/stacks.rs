@@ -1,4 +1,4 @@
-//! Layers upon layers: what one leaves out, hides, or says of the others.
+//! How stacked layers inherit, hide and replace each other's files.
 
 use std::{io::Write as _, os::unix::fs::MetadataExt as _, process::Command};
 
@@ -15,7 +15,7 @@ fn directory(path: &str, mode: u32, owner: u64) -> tar::Header {
     header
 }
 
-/// Mode and owner of a directory as the uppermost layer that has it shows it.
+/// Returns a directory's mode and owner from the topmost layer that contains it.
 fn shown(t: &TestStore, tag: &str, path: &str) -> (u32, u32) {
     let image = t.store.get(tag).unwrap();
     let layers = image
@@ -28,7 +28,7 @@ fn shown(t: &TestStore, tag: &str, path: &str) -> (u32, u32) {
 }
 
 #[tokio::test]
-async fn a_directory_stays_as_it_is_unless_the_layer_has_an_entry_for_it() {
+async fn a_directory_keeps_its_metadata_unless_the_layer_has_an_entry_for_it() {
     let t = TestStore::new().await;
     let base = Tar::new()
         .raw(directory("tmp", 0o1777, 0), b"")
@@ -48,11 +48,11 @@ async fn a_directory_stays_as_it_is_unless_the_layer_has_an_entry_for_it() {
     assert_eq!(shown(&t, "a:1", "srv"), (0o750, 7));
     assert_eq!(shown(&t, "a:1", "srv/data"), (0o700, 8));
     assert_eq!(shown(&t, "a:1", "opt/new"), (0o755, 0));
-    // The same layer over another one.
+    // The same layer on a different base.
     load_layers(&t, &[other, top.clone()], "b:1").await.unwrap();
     assert_eq!(shown(&t, "b:1", "tmp"), (0o700, 3));
     assert_eq!(shown(&t, "b:1", "srv"), (0o755, 0));
-    // With an entry, and below what hides it, the layer decides.
+    // An explicit entry or a whiteout overrides the lower layers.
     let own = Tar::new().raw(directory("tmp", 0o711, 0), b"").done();
     load_layers(&t, &[base.clone(), top.clone(), own], "c:1")
         .await
@@ -61,7 +61,7 @@ async fn a_directory_stays_as_it_is_unless_the_layer_has_an_entry_for_it() {
     let gone = Tar::new().file(".wh.tmp", b"").done();
     load_layers(&t, &[base, gone, top], "d:1").await.unwrap();
     assert_eq!(shown(&t, "d:1", "tmp"), (0o755, 0));
-    // What sets directories right goes with the last image that needs it.
+    // The generated layer that restores directory metadata is removed with its last image.
     let layers = t.count("layers");
     let nobody = |_: &shoal_image::ImageId| Vec::new();
     t.store
@@ -72,7 +72,7 @@ async fn a_directory_stays_as_it_is_unless_the_layer_has_an_entry_for_it() {
 }
 
 #[tokio::test]
-async fn a_layer_may_hide_everything_or_put_something_new_in_place() {
+async fn a_layer_can_hide_all_lower_files_or_replace_a_directory() {
     let t = TestStore::new().await;
     let base = Tar::new().file("old", b"x").file("dir/old", b"x").done();
     let opaque = Tar::new()
@@ -93,7 +93,7 @@ async fn a_layer_may_hide_everything_or_put_something_new_in_place() {
 }
 
 #[tokio::test]
-async fn archives_are_read_however_they_are_packed() {
+async fn all_compression_formats_are_supported() {
     let plain = Tar::new().file("a", b"1").done();
     let config = image_config(&[&plain]);
     for program in ["xz", "bzip2", "zstd", "gzip"] {
@@ -110,7 +110,7 @@ async fn archives_are_read_however_they_are_packed() {
             child.wait_with_output().unwrap().stdout
         };
         let t = TestStore::new().await;
-        // The layer and the archive around it, twice over.
+        // Compress both the layer and the enclosing archive.
         let archive = docker_archive(&config, &[pack(&plain)], &["t:1"]);
         t.load(pack(&archive)).await.unwrap();
         let image = t.store.get("t:1").unwrap();
@@ -132,7 +132,7 @@ async fn archives_are_read_however_they_are_packed() {
 }
 
 #[tokio::test]
-async fn every_attribute_is_set_but_overlays_own() {
+async fn all_xattrs_are_set_except_those_of_overlayfs() {
     let list = |of_user: u8| {
         let entry = |tag: u8, rights: u8, id: [u8; 4]| [&[tag, 0, rights, 0], &id[..]].concat();
         let none = [0xff; 4];
@@ -174,7 +174,7 @@ async fn every_attribute_is_set_but_overlays_own() {
 }
 
 #[tokio::test]
-async fn of_a_layout_the_nodes_platform_is_loaded() {
+async fn the_host_platform_is_loaded_from_an_oci_layout() {
     let t = TestStore::new().await;
     let mut tar = Tar::new();
     let mut entries = Vec::new();
@@ -215,7 +215,7 @@ async fn of_a_layout_the_nodes_platform_is_loaded() {
     assert_eq!(of(&t), "arm64");
 }
 
-/// An entry that means harm: where it goes, what it is, and where it leads.
+/// Generates a malicious entry: its type, path and link target.
 fn entry() -> impl Strategy<Value = (u8, String, String)> {
     let path =
         "(/|\\.\\./|\\./|[ab]/|outside/){0,4}(\\.wh\\.)?(\\.wh\\.\\.opq|[ab]|outside|\\.\\.)?";
@@ -227,9 +227,9 @@ fn entry() -> impl Strategy<Value = (u8, String, String)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Whatever an archive holds, it is unpacked below its layer or refused, and nothing is left of one that is.
+    /// Any archive is either unpacked inside its layer, or refused without leaving files.
     #[test]
-    fn hostile_layers_stay_in_their_place(
+    fn malicious_layers_cannot_escape_their_directory(
         entries in prop::collection::vec(entry(), 0..12),
         size in prop::sample::select(vec![0_u64, 3, 511, 1 << 40]),
     ) {

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_settings_are_named() {
+    fn errors_name_the_invalid_setting() {
         for instance in ["abc", "abcdefghi", "ABCD", "ab-d"] {
             assert!(matches!(
                 config(instance, "10.0.0.0/16").check(),

@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_of_networks_are_no_tables_of_the_kernel() {
+    fn network_routing_tables_avoid_reserved_table_ids() {
         let tables: std::collections::BTreeSet<u32> = (0..NUMBERS).map(table).collect();
         assert_eq!(tables.len(), NUMBERS as usize);
         assert!((253..=255).all(|table| !tables.contains(&table)));

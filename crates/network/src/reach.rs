@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_silent_after_three_questions_until_it_answers() {
+    fn a_node_is_silent_after_three_missed_probes_until_it_replies() {
         let peers = nodes(2);
         let (quiet, other) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
         let mut reach = Reach::default();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_asked_in_turns_and_those_that_owe_an_answer_every_time() {
+    fn nodes_are_probed_in_turn_and_unresponsive_ones_in_every_round() {
         let peers = nodes(60);
         let quiet = mac_of_node([192, 0, 2, 60].into());
         let mut reach = Reach::default();
@@ -208,12 +208,12 @@ mod tests {
         }
         assert_eq!(asked.len(), 59);
         assert!(asked.values().all(|times| *times == 5), "{asked:?}");
-        // From its first turn on, the third.
+        // The node was first probed in round 3 of 12.
         assert_eq!(reach.nodes[&quiet].missed, 10);
     }
 
     #[test]
-    fn one_that_left_and_came_back_owes_nothing() {
+    fn a_node_that_rejoins_has_no_missed_probes() {
         let mut reach = Reach::default();
         reach.keep_to(&nodes(1));
         (0..3).for_each(|_| drop(reach.ask()));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_answers_are_taken_for_answers() {
+    fn only_valid_replies_are_accepted() {
         let (here, there) = ([2, 0x42, 192, 0, 2, 1], [2, 0x42, 192, 0, 2, 2]);
         let mut frame = question(there, here, Ipv4Addr::new(10, 0, 0, 1));
         assert_eq!(answer(&frame), None);

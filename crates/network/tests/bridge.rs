@@ -53,7 +53,7 @@ fn with_and_without_br_netfilter<F: Future<Output = ()>>(test: impl Fn(World) ->
                     "{call}-iptables={value}; {call}-ip6tables={value}"
                 ));
             }
-            // As some distributions have it.
+            // Some distributions enable this by default.
             sh("sysctl -qw net.ipv4.conf.all.rp_filter=1");
             test(world)
         });

@@ -53,7 +53,7 @@ fn damage_is_found_and_repaired() {
             "nft flush ruleset",
         ] {
             sh(damage);
-            assert_ne!(datapath.drift().await, [], "not found: {damage}");
+            assert_ne!(datapath.drift().await, [], "not detected: {damage}");
             apply(&datapath, &desired).await;
             wait_for(damage, || first.pings(CLIENT));
             let greeting = Connection::open(ip("127.0.0.1"), 8080).unwrap().greeting;

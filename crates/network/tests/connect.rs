@@ -37,7 +37,7 @@ fn ways(container: &Container) -> (String, String) {
     })
 }
 
-/// Whether names are answered: by whoever asks in the container, from port 53 of 127.0.0.11.
+/// Returns whether 127.0.0.11 answers DNS queries in the container.
 fn has_names(container: &Container) -> bool {
     let question = b"\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x02me\x00\x00\x01\x00\x01";
     container.run(|| {
@@ -70,7 +70,7 @@ fn networks() -> [NetworkState; 3] {
 }
 
 #[test]
-fn a_running_container_gets_and_loses_networks_and_always_has_its_ways() {
+fn connect_and_disconnect_keep_the_routes_of_a_running_container_correct() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;
@@ -115,7 +115,7 @@ fn a_running_container_gets_and_loses_networks_and_always_has_its_ways() {
         };
         attach(&container, &datapath, std::slice::from_ref(&one)).await;
         check(&[&one], "172.18.0.1 eth0\n").await;
-        // The first of the list gives the default route, whichever was there before.
+        // The first endpoint provides the default route, replacing any earlier one.
         attach(&container, &datapath, &[two.clone(), one.clone()]).await;
         check(&[&one, &two], "172.19.0.1 eth1\n").await;
         attach(
@@ -140,7 +140,7 @@ fn a_running_container_gets_and_loses_networks_and_always_has_its_ways() {
             "172.18.0.1 eth7\n",
         )
         .await;
-        // Of another container nothing is taken, nor twice.
+        // A disconnect has no effect if it names another container or is repeated.
         datapath
             .disconnect("one", ip("172.18.0.3"), "other")
             .await
@@ -163,7 +163,7 @@ fn a_running_container_gets_and_loses_networks_and_always_has_its_ways() {
 }
 
 #[test]
-fn a_container_loses_a_network_also_after_a_restart_of_the_daemon() {
+fn disconnect_works_after_a_daemon_restart() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;
@@ -184,7 +184,7 @@ fn a_container_loses_a_network_also_after_a_restart_of_the_daemon() {
 }
 
 #[test]
-fn a_container_has_the_hardware_address_it_is_given() {
+fn a_container_gets_the_requested_mac_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;
@@ -207,7 +207,7 @@ fn a_container_has_the_hardware_address_it_is_given() {
 }
 
 #[test]
-fn unusable_numbers_and_hardware_addresses_are_named() {
+fn invalid_interface_numbers_and_mac_addresses_are_reported() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;

@@ -1,4 +1,4 @@
-//! Firewalls of others on the host that drop forwarded packets by default.
+//! Host firewalls that drop forwarded packets by default.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -9,7 +9,7 @@ use std::{net::TcpStream, os::fd::AsRawFd, time::Duration};
 use common::*;
 use shoal_network::{Datapath, NetworkState};
 
-/// As iptables has it with ufw and with Docker's engine.
+/// The iptables configuration of ufw and of Docker.
 const IPTABLES: &str = "add table ip filter; \
     add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }";
 const NFTABLES: &str = "add table inet mine; \
@@ -26,7 +26,7 @@ fn published() -> NetworkState {
     state
 }
 
-/// Of a chain, without those that it hangs by.
+/// Lists a chain's rules, without its declaration.
 fn rules(chain: &str) -> Vec<String> {
     let chain = sh(&format!("nft list chain {chain}"));
     let rules = chain.lines().map(str::trim);
@@ -34,7 +34,8 @@ fn rules(chain: &str) -> Vec<String> {
     rules.map(str::to_owned).collect()
 }
 
-/// Whether the port answers the client outside, and the container gets through to it.
+/// Returns whether the client reaches the published port, and whether the container reaches the
+/// client.
 fn works(world: &World, container: &Container) -> (bool, bool) {
     let short = Duration::from_millis(300);
     let connect = || TcpStream::connect_timeout(&(HOST, 8001).into(), short).is_ok();
@@ -42,7 +43,7 @@ fn works(world: &World, container: &Container) -> (bool, bool) {
 }
 
 #[test]
-fn containers_get_out_where_forwarding_is_closed_and_ports_are_left_to_the_administrator() {
+fn a_drop_policy_allows_outbound_traffic_but_leaves_ports_to_the_administrator() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [published()];
@@ -67,7 +68,7 @@ fn containers_get_out_where_forwarding_is_closed_and_ports_are_left_to_the_admin
             apply(&datapath, &desired).await;
             assert_eq!(datapath.kernel_work().await.transactions, sent);
 
-            // What the administrator adds later counts, too.
+            // Rules that the administrator adds later also apply.
             let own = format!("add rule {chain} ip daddr {CLIENT} icmp type echo-request drop");
             nft(&own);
             apply(&datapath, &desired).await;
@@ -88,7 +89,7 @@ fn containers_get_out_where_forwarding_is_closed_and_ports_are_left_to_the_admin
 }
 
 #[test]
-fn ports_are_open_where_the_default_is_that_of_dockers_engine() {
+fn published_ports_are_open_if_docker_set_the_drop_policy() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -118,17 +119,21 @@ fn a_firewall_with_rules_for_our_interfaces_is_left_as_it_is() {
         assert_eq!(sh("nft list table ip filter"), before);
         assert!(datapath.warnings().await.is_empty());
         let container = world.attached(&datapath, &[("a", "10.0.1.11")]).await;
-        assert!(!container.pings(CLIENT), "the administrator has decided");
+        assert!(
+            !container.pings(CLIENT),
+            "the administrator's rule was bypassed"
+        );
         nft("flush chain ip filter user");
         apply(&datapath, &[published()]).await;
         assert!(container.pings(CLIENT));
-        // Without networks nothing of ours is left.
+        // Our rules are removed with the last network.
         apply(&datapath, &[]).await;
         assert_eq!(rules("ip filter FORWARD"), ["jump user"]);
     });
 }
 
-/// A machine in another network of the host, which answers what comes from outside if the host forwards it.
+/// Creates a machine on another interface of the host. It reaches the client only if the host
+/// forwards its packets.
 fn neighbour(world: &World, name: &str, net: u8) -> Container {
     let neighbour = Container::new();
     let ns = format!(
@@ -163,11 +168,11 @@ fn containers_do_not_make_the_host_a_router_between_its_networks() {
         let _server = container.serve("me", 80);
         assert_eq!(works(&world, &container), (true, true));
         assert!(!before.pings(CLIENT) && container.pings("203.0.113.2".parse().unwrap()));
-        // What others add later is theirs to decide.
+        // Interfaces that are added later are not restricted.
         let later = neighbour(&world, "eth2", 9);
         assert!(later.pings(CLIENT));
 
-        // Of a daemon that was started again, too.
+        // The same holds after a daemon restart.
         datapath.close().await;
         let datapath = world.open().await;
         apply(&datapath, &[published()]).await;
@@ -184,7 +189,7 @@ fn containers_do_not_make_the_host_a_router_between_its_networks() {
 }
 
 #[test]
-fn a_host_that_was_a_router_stays_one() {
+fn a_host_that_already_forwards_keeps_forwarding() {
     in_world(|world| async move {
         sh("sysctl -qw net.ipv4.ip_forward=1");
         let neighbour = neighbour(&world, "eth1", 1);
@@ -195,10 +200,10 @@ fn a_host_that_was_a_router_stays_one() {
 }
 
 #[test]
-fn what_others_forward_for_their_bridges_gets_through() {
+fn traffic_of_foreign_bridges_is_forwarded() {
     in_world(|world| async move {
         let machine = neighbour(&world, "eth1", 1);
-        // Shows the interfaces of the namespace that it is mounted in.
+        // sysfs shows the interfaces of the namespace that mounted it.
         sh(
             "mount -t sysfs none /sys; ip link add br0 type bridge; ip link set br0 up; \
             ip addr flush dev eth1; ip link set eth1 master br0; ip addr add 203.0.113.1/30 dev br0",

@@ -1,4 +1,4 @@
-//! Networks of one node alone: the host and their containers reach each other by address.
+//! Local networks: the host and its containers reach each other by address.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -18,7 +18,7 @@ fn local(id: &str, subnet: &str) -> NetworkState {
     }
 }
 
-/// This namespace, where programs of the host run.
+/// Returns the host's network namespace.
 fn host() -> Container {
     let ns = std::fs::File::open("/proc/thread-self/ns/net").unwrap();
     Container { ns: ns.into() }
@@ -27,7 +27,7 @@ fn host() -> Container {
 #[test]
 fn the_host_and_its_containers_reach_each_other_by_address() {
     in_world(|world| async move {
-        // As some distributions have it.
+        // Some distributions enable this by default.
         sh("sysctl -qw net.ipv4.conf.all.rp_filter=1");
         let datapath = world.open().await;
         apply(&datapath, &[local("bridge", "172.17.0.0/16")]).await;
@@ -41,7 +41,8 @@ fn the_host_and_its_containers_reach_each_other_by_address() {
         );
         assert_eq!(udp(ip("172.17.0.2"), 80).unwrap(), seen("inside", GATEWAY));
         assert!(ping(ip("172.17.0.2")));
-        // The gateway's address and all others of the host lead to its programs, which see who asks.
+        // Host programs are reachable at the gateway and at the host's other addresses, and see the
+        // container's address.
         for addr in [ip(GATEWAY), HOST] {
             assert_eq!(inside.tcp(addr, 90).unwrap(), seen("host", "172.17.0.2"));
             assert!(inside.pings(addr));
@@ -54,7 +55,7 @@ fn the_host_and_its_containers_reach_each_other_by_address() {
             bound.accept().unwrap().1,
             client.unwrap().local_addr().unwrap()
         );
-        // All else is as in other networks.
+        // Other traffic behaves as in any network.
         assert_eq!(
             peer.tcp(ip("172.17.0.2"), 80).unwrap(),
             seen("inside", "172.17.0.3")
@@ -121,14 +122,14 @@ fn an_internal_network_reaches_the_host_and_nothing_beyond() {
             "server"
         );
         inside.tcp(ip("172.18.0.1"), 8080).unwrap_err();
-        // Not even when somebody turns forwarding on for all interfaces.
+        // Another program enables forwarding on all interfaces.
         sh("sysctl -qw net.ipv4.ip_forward=0; sysctl -qw net.ipv4.ip_forward=1");
         assert_ne!(datapath.drift().await, []);
     });
 }
 
 #[test]
-fn a_network_that_the_host_reaches_by_another_way_keeps_everything_else() {
+fn a_conflicting_host_route_disables_only_host_access() {
     in_world(|world| async move {
         let datapath = world.open().await;
         sh(
@@ -165,7 +166,7 @@ fn a_network_that_the_host_reaches_by_another_way_keeps_everything_else() {
             ("outside".to_owned(), HOST)
         );
 
-        // As soon as the other way is gone, the network has it.
+        // The network gets its route once the conflicting one is gone.
         sh("ip link del docker0; ip route del blackhole 172.19.7.0/24");
         apply(&datapath, &networks[..3]).await;
         assert!(ping(ip("172.17.0.2")));
@@ -173,7 +174,7 @@ fn a_network_that_the_host_reaches_by_another_way_keeps_everything_else() {
             inside.tcp(CLIENT, 80).unwrap(),
             ("outside".to_owned(), HOST)
         );
-        // What others make later takes nothing away.
+        // A conflicting route that is added later has no effect.
         sh("ip route add 172.17.0.0/16 via 198.51.100.2 metric 50");
         datapath.recheck().await;
         apply(&datapath, &networks[..3]).await;
@@ -182,9 +183,10 @@ fn a_network_that_the_host_reaches_by_another_way_keeps_everything_else() {
 }
 
 #[test]
-fn subnets_that_are_taken_are_those_of_others() {
+fn only_foreign_subnets_count_as_taken() {
     in_world(|world| async move {
-        // All of it: the host's way out ends with the client.
+        // Capture the whole world, because dropping the client would remove the host's default
+        // route.
         let world = &world;
         let config = NetworkConfig {
             dns_upstreams: vec![
@@ -211,7 +213,7 @@ fn subnets_that_are_taken_are_those_of_others() {
 }
 
 #[test]
-fn the_way_to_containers_is_found_repaired_and_removed() {
+fn host_routes_to_containers_are_adopted_repaired_and_removed() {
     in_world(|world| async move {
         // The kernel adds this route of eth0 whenever duplicate address detection ends.
         let routes = || sh("ip route show table all | grep -v '^local fe80:.* dev eth0 '");
@@ -239,13 +241,13 @@ fn the_way_to_containers_is_found_repaired_and_removed() {
             format!("nsenter --net={} ip route del {GATEWAY}", pin.display()),
         ] {
             sh(&damage);
-            assert_ne!(datapath.drift().await, [], "not found: {damage}");
+            assert_ne!(datapath.drift().await, [], "not detected: {damage}");
             apply(&datapath, &desired).await;
             let greeting = Connection::open(ip("172.17.0.2"), 80).unwrap().greeting;
             assert_eq!(greeting.1, ip(GATEWAY), "after {damage}");
             assert!(inside.pings(ip(GATEWAY)), "after {damage}");
         }
-        // A new network takes the subnet of one that goes at the same moment.
+        // A new network reuses the subnet of one that is removed in the same change.
         let third = local("a-third", "172.18.0.0/16");
         apply(&datapath, &[desired[0].clone(), third]).await;
         let heir = world
@@ -253,7 +255,7 @@ fn the_way_to_containers_is_found_repaired_and_removed() {
             .await;
         assert!(ping(ip("172.18.0.2")));
         drop(heir);
-        // A network may change what it is.
+        // A network can change its kind.
         apply(&datapath, &[network("one", "172.17.0.0/16")]).await;
         assert!(!sh("ip route").contains("172.17") && inside.pings(ip(GATEWAY)));
         apply(&datapath, &[local("one", "172.17.0.0/16")]).await;
@@ -266,7 +268,7 @@ fn the_way_to_containers_is_found_repaired_and_removed() {
 }
 
 #[test]
-fn a_client_of_a_published_port_on_the_host_has_the_gateways_address() {
+fn a_host_client_of_a_published_port_appears_as_the_gateway() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = local("bridge", "172.17.0.0/16");
@@ -286,7 +288,7 @@ fn a_client_of_a_published_port_on_the_host_has_the_gateways_address() {
         let own = Connection::open(ip("127.0.0.1"), 8080).unwrap().greeting;
         assert_eq!(own, seen(ip(GATEWAY)));
         assert_eq!(world.client.tcp(HOST, 8080).unwrap(), seen(CLIENT));
-        // By the gateway, the host and its own vip it reaches itself.
+        // The container reaches itself through the gateway, the host's address and its VIP.
         for (addr, port) in [(ip(GATEWAY), 8080), (HOST, 8080), (ip("172.17.0.100"), 80)] {
             assert_eq!(inside.tcp(addr, port).unwrap(), seen(ip(GATEWAY)));
         }

@@ -1,4 +1,4 @@
-//! Clients of IPv6, and nodes that reach each other by it.
+//! IPv6 clients, and nodes that communicate over IPv6.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -15,14 +15,14 @@ use shoal_network::{Datapath, NetworkState, Protocol, Published, PublishedTarget
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a server says over TCP and over UDP: its name, and whom it saw.
+/// Queries a server over TCP and UDP, and returns its name and the client address that it saw.
 pub(crate) fn asked(from: &Container, addr: Ipv6Addr, port: u16) -> [(String, IpAddr); 2] {
     let over_udp = from.run(|| {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).unwrap();
         socket.set_read_timeout(Some(PATIENCE / 5)).unwrap();
         socket.connect((addr, port)).unwrap();
         let mut buffer = [0; 256];
-        // A datagram may be lost, and is sent again as name servers' clients do it.
+        // Retry, because a datagram may be lost.
         let length = (0..5).find_map(|_| {
             socket.send(b"x").unwrap();
             socket.recv(&mut buffer).ok()
@@ -68,7 +68,7 @@ fn ingress(cluster: &Cluster, places: &[(&str, usize)], backends: &[&str]) -> Ve
     net
 }
 
-/// The same network between the nodes' addresses of IPv6.
+/// Changes a network to use the nodes' IPv6 addresses.
 fn over_ipv6(mut net: Vec<NetworkState>) -> Vec<NetworkState> {
     let turned = |addr: IpAddr| match addr {
         IpAddr::V4(addr) => IpAddr::V6(v6(addr)),
@@ -129,7 +129,7 @@ async fn published_on_three_nodes(
         from.inside.run(|| {
             let own = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 9090)).unwrap();
             let to = own.local_addr().unwrap();
-            TcpStream::connect_timeout(&to, PATIENCE).expect("::1 is the host's own as before");
+            TcpStream::connect_timeout(&to, PATIENCE).expect("the host still reaches ::1");
         });
     }
     for datapath in &datapaths {
@@ -138,17 +138,17 @@ async fn published_on_three_nodes(
 }
 
 #[test]
-fn a_published_port_shows_a_client_of_ipv6_to_a_backend_on_another_node() {
+fn a_remote_backend_sees_the_address_of_an_ipv6_client() {
     in_cluster(3, |cluster| published_on_three_nodes(cluster, |net| net));
 }
 
 #[test]
-fn nodes_may_reach_each_other_by_ipv6_alone() {
+fn nodes_can_communicate_over_ipv6_only() {
     in_cluster(3, |cluster| published_on_three_nodes(cluster, over_ipv6));
 }
 
 #[test]
-fn containers_and_vips_are_reached_between_nodes_at_ipv6_addresses() {
+fn containers_and_vips_are_reachable_over_an_ipv6_underlay() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
@@ -165,12 +165,12 @@ fn containers_and_vips_are_reached_between_nodes_at_ipv6_addresses() {
             assert_eq!(one.tcp(ip(addr), 80).unwrap(), seen);
             assert_eq!(one.udp(ip(addr), 80).unwrap(), seen);
         }
-        // No packet is too large for the way between the nodes, which takes 70 bytes.
+        // The MTU leaves room for the tunnel's 70 bytes of overhead.
         one.run(|| transfer(ip("10.0.1.100"), 81));
         let mtu = format!("mtu {}", WIRE_MTU - 70);
         let links = cluster.hosts[0].within("a", "ip link show shoal-vxlan");
         assert!(links.contains(&mtu), "{links}");
-        // Back to addresses of IPv4, and the tunnel is another one.
+        // Switching back to IPv4 replaces the tunnel.
         let net = over_ipv4(net);
         apply_all(&datapaths, &[net]).await;
         assert_eq!(one.tcp(ip("10.0.1.6"), 80).unwrap(), seen);
@@ -196,7 +196,7 @@ fn over_ipv4(mut net: Vec<NetworkState>) -> Vec<NetworkState> {
 }
 
 #[test]
-fn a_container_s_own_port_answers_clients_of_ipv6_and_nothing_else_does() {
+fn ipv6_clients_reach_a_container_only_through_its_published_port() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         let datapath = host.open().await;
@@ -219,7 +219,7 @@ fn a_container_s_own_port_answers_clients_of_ipv6_and_nothing_else_does() {
         for seen in asked(&cluster.client, v6(host.addr), 8080) {
             assert_eq!(seen, ("it".to_owned(), v6(OUTSIDE).into()));
         }
-        // Neither the host's other ports nor the container's address lead to it.
+        // The container is not reachable through other host ports or at its own address.
         let target = backend.run(|| sh("ip -6 -o addr show dev eth0 scope global"));
         let target = target.split_whitespace().nth(3).unwrap();
         let target: Ipv6Addr = target.split('/').next().unwrap().parse().unwrap();
@@ -230,7 +230,7 @@ fn a_container_s_own_port_answers_clients_of_ipv6_and_nothing_else_does() {
             let short = Duration::from_millis(500);
             TcpStream::connect_timeout(&(target, 80).into(), short).unwrap_err();
         });
-        // What it sends leaves with the host's address, and from no address but its own.
+        // Outbound traffic is masqueraded, and spoofed source addresses are dropped.
         let outside = cluster.client.serve("outside", 90);
         for seen in asked(&backend, v6(OUTSIDE), 90) {
             assert_eq!(seen, ("outside".to_owned(), v6(host.addr).into()));
@@ -247,7 +247,7 @@ fn a_container_s_own_port_answers_clients_of_ipv6_and_nothing_else_does() {
 }
 
 #[test]
-fn forwarding_is_put_back_as_it_was_with_what_the_host_learns_from_routers() {
+fn forwarding_and_router_advertisement_settings_are_restored() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         let settings = "sysctl -n net.ipv6.conf.all.forwarding net.ipv6.conf.eth0.accept_ra \

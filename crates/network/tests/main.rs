@@ -1,4 +1,4 @@
-//! The datapath, on hosts of the tests' own. One program for all: linking dozens takes minutes.
+//! Tests of the datapath on isolated hosts. They share one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -1,4 +1,4 @@
-//! Names: 127.0.0.11 as containers see it.
+//! The containers' DNS resolver at 127.0.0.11.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -40,7 +40,7 @@ fn ask_udp(container: &Container, name: &str, kind: RecordType) -> Message {
         socket.send(&question).unwrap();
         let mut buffer = [0; 4096];
         let length = socket.recv(&mut buffer).unwrap();
-        assert_eq!(buffer[..2], question[..2], "the id of the question");
+        assert_eq!(buffer[..2], question[..2], "wrong query ID");
         Message::from_vec(&buffer[..length]).unwrap()
     })
 }
@@ -92,7 +92,7 @@ fn named(id: &str, subnet: &str, names: &[(&str, &[&str])]) -> NetworkState {
     }
 }
 
-/// An upstream server that knows one name, and cuts its UDP answers when asked for `long`.
+/// Starts an upstream server that knows one name, and truncates UDP answers for `long`.
 fn upstream(addr: Ipv4Addr, answer: Ipv4Addr) -> SocketAddr {
     upstream_at(addr, 0, answer)
 }
@@ -143,7 +143,7 @@ fn upstream_at(addr: Ipv4Addr, port: u16, answer: Ipv4Addr) -> SocketAddr {
 }
 
 #[test]
-fn names_are_answered_over_udp_and_tcp_in_any_case() {
+fn names_resolve_case_insensitively_over_udp_and_tcp() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let state = named(
@@ -173,7 +173,7 @@ fn names_are_answered_over_udp_and_tcp_in_any_case() {
             let pointer = ask(&container, "100.1.0.10.in-addr.arpa.", RecordType::PTR);
             assert_eq!(pointer.answers[0].data.to_string(), "web.a.");
         }
-        // A new table is answered from at once.
+        // A new table takes effect immediately.
         apply(
             &datapath,
             &[named("a", "10.0.1.0/24", &[("web", &["10.0.1.101"])])],
@@ -187,7 +187,7 @@ fn names_are_answered_over_udp_and_tcp_in_any_case() {
 }
 
 #[test]
-fn answers_come_in_changing_order() {
+fn the_order_of_answers_varies() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(
@@ -211,7 +211,7 @@ fn answers_come_in_changing_order() {
 }
 
 #[test]
-fn a_container_knows_the_names_of_its_networks_and_of_no_other() {
+fn a_container_resolves_only_names_in_its_own_networks() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [
@@ -311,12 +311,12 @@ fn a_late_detach_leaves_the_next_owner_of_the_address_alone() {
         assert_eq!(addresses(&own_name), [ip("10.0.1.77")]);
         assert_eq!(datapath.diff().await, []);
         datapath.detach("a", addr, "new").await.unwrap();
-        assert!(!peer.pings(addr), "its own detach counts");
+        assert!(!peer.pings(addr), "the owner's detach had no effect");
     });
 }
 
 #[test]
-fn a_program_may_bind_port_53_of_every_address() {
+fn a_program_may_bind_port_53_on_the_wildcard_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(
@@ -369,13 +369,14 @@ fn other_names_are_forwarded() {
         let refused = ask_udp(&kept, "example.com.", RecordType::A);
         assert_eq!(refused.metadata.response_code, ResponseCode::NXDomain);
 
-        // The host got another server.
+        // The host's DNS server changes.
         let next = upstream(ip("127.0.0.1"), ip("192.0.2.9"));
         datapath.set_upstreams(vec![next]).await;
         let answer = ask_udp(&container, "example.com.", RecordType::A);
         assert_eq!(addresses(&answer), [ip("192.0.2.9")]);
 
-        // Its own servers, on its own loopback interface: the first is silent, the second is asked after 4 s.
+        // A container with two DNS servers on its loopback interface. The first is silent, so the
+        // second is queried after 4 s.
         let own = Container::new();
         let (silent, other) = own.run(|| {
             sh("ip link set lo up");
@@ -407,7 +408,7 @@ fn other_names_are_forwarded() {
 }
 
 #[test]
-fn without_an_upstream_the_answer_is_a_failure_and_not_silence() {
+fn a_query_without_an_upstream_gets_an_error_response() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

@@ -1,4 +1,4 @@
-//! Packets between nodes: several hosts on a wire, each with a datapath.
+//! Traffic between nodes that share a link.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -54,7 +54,10 @@ fn containers_on_three_nodes_reach_each_other() {
                 assert_eq!(container.udp(there, 80).unwrap(), expected);
                 assert!(container.pings(there));
             }
-            assert!(!container.pings(ip("10.0.1.9")), "nobody has this address");
+            assert!(
+                !container.pings(ip("10.0.1.9")),
+                "an unused address responded"
+            );
         }
         for datapath in &datapaths {
             assert_eq!(datapath.diff().await, []);
@@ -62,7 +65,7 @@ fn containers_on_three_nodes_reach_each_other() {
     });
 }
 
-/// With the same pool of addresses for their uplinks, too.
+/// The nodes also share their uplink address pool.
 #[test]
 fn two_nodes_may_be_on_one_host() {
     in_cluster(2, |mut cluster| async move {
@@ -85,7 +88,7 @@ fn two_nodes_may_be_on_one_host() {
         cluster.add_beside(0);
         let desired = networks(&cluster, &places);
         apply_all(&datapaths, &desired).await;
-        // The new node is asked before it can answer.
+        // The new node is probed before it can reply.
         for datapath in &datapaths {
             assert!(datapath.silent_nodes().await.is_empty());
         }
@@ -127,7 +130,7 @@ fn two_nodes_may_be_on_one_host() {
 }
 
 #[test]
-fn a_vip_leads_to_backends_on_every_node() {
+fn a_vip_reaches_backends_on_every_node() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [
@@ -186,7 +189,7 @@ fn ingress(cluster: &Cluster, places: &[(&str, usize)], backends: &[&str]) -> Ve
 }
 
 #[test]
-fn a_port_published_on_three_nodes_shows_the_client_to_a_backend_on_one() {
+fn the_backend_sees_the_client_address_through_every_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -203,7 +206,7 @@ fn a_port_published_on_three_nodes_shows_the_client_to_a_backend_on_one() {
                 assert_eq!(cluster.client.udp(host.addr, 8080).unwrap(), expected);
             }
         }
-        // A host asks itself and the others, by addresses and by loopback.
+        // Each host connects to every host's address and to loopback.
         for from in &cluster.hosts {
             for to in &cluster.hosts {
                 assert_eq!(
@@ -218,7 +221,7 @@ fn a_port_published_on_three_nodes_shows_the_client_to_a_backend_on_one() {
             assert_eq!(from.inside.tcp(ip("127.0.0.1"), 8080).unwrap().0, "it");
             assert_eq!(from.inside.udp(ip("127.0.0.1"), 8080).unwrap().0, "it");
         }
-        // A container without a place in the ingress network, on every node.
+        // On every node, connect from a container outside the ingress network.
         for (host, datapath) in datapaths.iter().enumerate() {
             let inside = attached(datapath, &[("a", &format!("10.0.1.{}", 20 + host))]).await;
             for (number, to) in cluster.hosts.iter().enumerate() {
@@ -231,7 +234,7 @@ fn a_port_published_on_three_nodes_shows_the_client_to_a_backend_on_one() {
 }
 
 #[test]
-fn one_port_of_a_client_asks_the_same_backend_by_every_node_at_once() {
+fn one_source_port_reaches_the_same_backend_through_all_nodes_at_once() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -255,7 +258,7 @@ fn one_port_of_a_client_asks_the_same_backend_by_every_node_at_once() {
 }
 
 #[test]
-fn megabytes_cross_in_both_directions_by_every_way() {
+fn large_transfers_work_in_both_directions_on_every_path() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.6", 1)];
@@ -278,13 +281,13 @@ fn megabytes_cross_in_both_directions_by_every_way() {
         cluster.hosts[0]
             .inside
             .run(|| transfer(ip("127.0.0.1"), 8080));
-        // As large as a container may send, and as a datagram.
+        // A datagram close to the maximum size.
         assert!(near.run(|| ping_of(ip("10.0.9.6"), 60_000)));
     });
 }
 
 #[test]
-fn containers_made_before_there_were_other_nodes_reach_them() {
+fn existing_containers_reach_nodes_that_join_later() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
@@ -306,25 +309,26 @@ fn containers_made_before_there_were_other_nodes_reach_them() {
 }
 
 #[test]
-fn who_was_sent_to_a_node_that_is_lost_is_sent_to_another() {
+fn connections_fail_over_when_a_node_is_lost() {
     flow_moves_when(|overlay, node| {
         overlay.peers.remove(&node);
     });
 }
 
 #[test]
-fn who_was_sent_to_a_container_that_ended_elsewhere_is_sent_to_another() {
+fn connections_fail_over_when_a_remote_container_exits() {
     flow_moves_when(|_overlay, _node| {});
 }
 
-/// A flow to a backend on another node goes on to one here when the backend's address is gone, and `more` with it.
+/// Checks that a flow moves to a local backend when the remote backend is removed. `more` makes
+/// further changes to the overlay.
 fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.11", 0), ("10.0.1.12", 1)];
         let mut state = cluster.network("a", "10.0.1.0/24", 4097, &places)[0].clone();
         state.vips = vec![vip("10.0.1.100", &["10.0.1.12"])];
-        // The other node was never told of the network: what is sent there is swallowed.
+        // The other node does not have the network, so it drops the packets.
         apply(&datapaths[0], &[state.clone()]).await;
         let client = attached(&datapaths[0], &[("a", "10.0.1.5")]).await;
         let near = attached(&datapaths[0], &[("a", "10.0.1.11")]).await;
@@ -336,7 +340,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
         assert_eq!(
             flow.ask_within(Duration::from_secs(1)),
             None,
-            "a flow stays where it is while the node is there"
+            "the flow moved before the backend was removed"
         );
         let overlay = state.overlay.as_mut().unwrap();
         let lost = overlay.remote.remove(&ip("10.0.1.12")).unwrap();
@@ -347,7 +351,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_known_and_what_waits_for_it_goes_to_another() {
+fn a_silent_node_is_detected_and_unanswered_flows_fail_over() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.11", 0), ("10.0.9.12", 1)];
@@ -378,16 +382,16 @@ fn a_node_that_does_not_answer_is_known_and_what_waits_for_it_goes_to_another() 
         assert_eq!(
             answered.ask().as_deref(),
             Some("far"),
-            "it was answered before"
+            "an established flow moved"
         );
     });
 }
 
-/// Lets every host ask the others until it is known of each who does not answer it.
+/// Probes until each host reports the expected silent nodes.
 async fn wait_silent(datapaths: &[Datapath], expected: [&[IpAddr]; 3]) {
     let expected = expected.map(|silent| silent.iter().copied().collect::<BTreeSet<_>>());
     let mut found = [const { BTreeSet::new() }; 3];
-    // Each time with as long to answer as agents give.
+    // Use the same probe interval as agents.
     for _ in 0..50 {
         for (datapath, found) in datapaths.iter().zip(&mut found) {
             *found = datapath.silent_nodes().await;
@@ -397,10 +401,10 @@ async fn wait_silent(datapaths: &[Datapath], expected: [&[IpAddr]; 3]) {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    panic!("{found:?} and not {expected:?}");
+    panic!("found {found:?}, expected {expected:?}");
 }
 
-/// Datagrams from one port to another, and so one connection to whoever balances them.
+/// A UDP flow with fixed ports, which the load balancer treats as one connection.
 struct Flow(UdpSocket);
 
 impl Flow {
@@ -410,7 +414,7 @@ impl Flow {
         Self(socket)
     }
 
-    /// The name of who answers.
+    /// Returns the name of the backend that replies.
     fn ask(&self) -> Option<String> {
         self.ask_within(Duration::from_secs(30))
     }
@@ -426,7 +430,7 @@ impl Flow {
 }
 
 #[test]
-fn networks_with_the_same_addresses_are_apart_on_the_wire_too() {
+fn networks_with_the_same_subnet_are_isolated_across_nodes() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
@@ -446,7 +450,7 @@ fn networks_with_the_same_addresses_are_apart_on_the_wire_too() {
                 ((*net).to_owned(), ip("10.0.1.5"))
             );
         }
-        // With one of them gone, its address answers nobody, although the other's would.
+        // Remove one of the two containers that have this address.
         let (_, _, far, server) = all.pop().unwrap();
         drop((server, far));
         datapaths[1]

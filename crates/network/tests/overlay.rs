@@ -1,4 +1,4 @@
-//! The ways to other nodes in the kernel against the desired set: repair, change, restart, removal.
+//! Reconciliation of overlay tunnels and routes: repair, change, restart and removal.
 
 #![allow(
     clippy::unwrap_used,
@@ -15,7 +15,7 @@ use shoal_network::{Datapath, NetworkState};
 
 const DEVICE: &str = "shoal-vxlan";
 
-/// An ingress network with a backend on host 1, reached from outside by both.
+/// Returns an ingress network that both hosts publish, with a backend on host 1.
 fn mesh(cluster: &Cluster) -> Vec<NetworkState> {
     let places = [("10.0.9.5", 0), ("10.0.9.6", 1)];
     let mut net = cluster.network("in", "10.0.9.0/24", 4096, &places);
@@ -34,7 +34,7 @@ async fn attached(datapath: &Datapath, network: &str, addr: &str) -> Container {
 }
 
 #[test]
-fn what_others_break_between_nodes_is_named_and_repaired() {
+fn overlay_damage_is_reported_and_repaired() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -48,7 +48,7 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
         let (desired, peer) = (std::slice::from_ref(&net[0]), cluster.hosts[1].addr);
         let mac = "02:42:c6:33:64:0c";
         let other = "02:42:c6:33:64:63";
-        // What is done, and a part of what has to be said about it.
+        // Each row has a damaging command and part of the expected report.
         let damages = [
             (
                 format!("ip link del {DEVICE}"),
@@ -182,7 +182,7 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
 }
 
 #[test]
-fn a_container_that_moves_takes_its_route_along() {
+fn the_route_follows_a_container_that_moves() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let client_at = ("10.0.1.5", 0);
@@ -194,7 +194,8 @@ fn a_container_that_moves_takes_its_route_along() {
                 apply(datapath, std::slice::from_ref(state)).await;
                 if client.is_some() {
                     let sent = datapath.kernel_work().await.transactions - before;
-                    // One for the way; two where the container's old connections, of both families, are forgotten.
+                    // One message changes the route, and two flush the old IPv4 and IPv6
+                    // connections.
                     assert!(sent <= 3, "three messages at most, not {sent}");
                 }
             }
@@ -218,7 +219,7 @@ fn a_container_that_moves_takes_its_route_along() {
 }
 
 #[test]
-fn an_address_that_is_wanted_elsewhere_leaves_a_container_that_still_runs() {
+fn an_address_moves_to_another_node_even_if_its_old_container_still_runs() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = cluster.network("a", "10.0.1.0/24", 7, &[("10.0.1.5", 0), ("10.0.1.6", 0)]);
@@ -243,7 +244,7 @@ fn an_address_that_is_wanted_elsewhere_leaves_a_container_that_still_runs() {
 }
 
 #[test]
-fn a_node_with_a_new_address_is_reached_there_and_connections_go_on() {
+fn connections_survive_a_change_of_node_address() {
     in_cluster(2, |mut cluster| async move {
         let datapaths = cluster.open().await;
         for (datapath, state) in datapaths.iter().zip(mesh(&cluster)) {
@@ -265,7 +266,11 @@ fn a_node_with_a_new_address_is_reached_there_and_connections_go_on() {
         for (datapath, state) in datapaths.iter().zip(mesh(&cluster)) {
             apply(datapath, &[state]).await;
         }
-        assert_eq!(device(&cluster.hosts[1]), before, "changed in place");
+        assert_eq!(
+            device(&cluster.hosts[1]),
+            before,
+            "the device was recreated"
+        );
         for connection in &mut open {
             connection.say().unwrap();
         }
@@ -277,7 +282,7 @@ fn a_node_with_a_new_address_is_reached_there_and_connections_go_on() {
 }
 
 #[test]
-fn the_overlay_may_change_its_number_and_port() {
+fn the_vni_and_port_of_an_overlay_can_change() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
@@ -309,7 +314,7 @@ fn the_overlay_may_change_its_number_and_port() {
 }
 
 #[test]
-fn a_network_takes_the_number_of_one_that_goes() {
+fn a_network_can_reuse_the_vni_of_a_removed_one() {
     in_cluster(1, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let overlay = |vni| {
@@ -330,7 +335,7 @@ fn a_network_takes_the_number_of_one_that_goes() {
 }
 
 #[test]
-fn without_other_nodes_there_is_nothing_of_it() {
+fn a_single_node_has_no_tunnel() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let host = &cluster.hosts[0];
@@ -354,7 +359,7 @@ fn without_other_nodes_there_is_nothing_of_it() {
         overlay.remote.clear();
         apply(&datapath, std::slice::from_ref(&no_peers)).await;
         assert_eq!(look(), before);
-        // They come, and they go.
+        // Add other nodes, and remove them again.
         apply(&datapath, &mesh(&cluster)[..1]).await;
         let with = look();
         assert!(
@@ -370,7 +375,7 @@ fn without_other_nodes_there_is_nothing_of_it() {
 }
 
 #[test]
-fn a_second_datapath_takes_over_and_sends_nothing() {
+fn a_restarted_datapath_adopts_the_overlay_without_changes() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -392,7 +397,7 @@ fn a_second_datapath_takes_over_and_sends_nothing() {
         near.attach(&again[0], &[("in", "10.0.9.5")]).await;
         far.attach(&again[1], &[("in", "10.0.9.6")]).await;
         open.say().unwrap();
-        // The set has changed while nobody ran: a container has gone, another has come.
+        // While no datapath ran, one container was removed and another was added.
         for datapath in again {
             datapath.close().await;
         }
@@ -414,14 +419,14 @@ fn a_second_datapath_takes_over_and_sends_nothing() {
 }
 
 #[test]
-fn what_a_datapath_left_half_done_is_completed() {
+fn a_partially_configured_overlay_is_completed() {
     in_cluster(2, |cluster| async move {
         let net = mesh(&cluster);
         let (host, state) = (&cluster.hosts[0], std::slice::from_ref(&net[0]));
         let ways = format!(
             "ip route del 10.0.9.6; ip rule del pref 102; ip neigh flush dev {DEVICE} nud permanent"
         );
-        // What there was when it ended, from the interface alone to all but one entry.
+        // Each command simulates a crash at a different stage of the setup.
         let ends = [
             format!("ip link del {DEVICE}"),
             format!("ip link set {DEVICE} down"),
@@ -443,7 +448,7 @@ fn what_a_datapath_left_half_done_is_completed() {
 }
 
 #[test]
-fn removing_all_removes_the_ways_to_other_nodes() {
+fn remove_all_deletes_the_tunnels() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -462,7 +467,7 @@ fn removing_all_removes_the_ways_to_other_nodes() {
         host.remove_all().await;
         assert_eq!(look(), before);
         drop(held);
-        wait_for("the container's interface to go", || {
+        wait_for("the interface to be removed", || {
             !inside.run(|| sh("ip -br link")).contains("eth0")
         });
         host.remove_all().await;
@@ -472,7 +477,7 @@ fn removing_all_removes_the_ways_to_other_nodes() {
 }
 
 #[test]
-fn unusable_overlays_are_refused_by_name() {
+fn invalid_overlays_are_refused_with_the_cause() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let net = || {
@@ -506,7 +511,7 @@ fn unusable_overlays_are_refused_by_name() {
             assert_eq!(
                 datapath.kernel_work().await.transactions,
                 sent,
-                "nothing was changed"
+                "the kernel was changed"
             );
         }
         let twice = NetworkState {
@@ -549,7 +554,7 @@ fn unusable_overlays_are_refused_by_name() {
 }
 
 #[test]
-fn a_number_that_somebody_else_uses_is_named() {
+fn a_vni_conflict_is_reported() {
     in_cluster(2, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh("ip link add foreign type vxlan id 7 dstport 4789 nolearning");
@@ -566,7 +571,7 @@ fn a_number_that_somebody_else_uses_is_named() {
 }
 
 #[test]
-fn thousands_of_remote_containers_are_quick() {
+fn thousands_of_remote_containers_are_applied_quickly() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let there = cluster.hosts[1].addr;
@@ -596,8 +601,7 @@ fn thousands_of_remote_containers_are_quick() {
     });
 }
 
-/// What the wire, the kernel's own tunnel and ours carry from one host to another, by `iperf3`-like
-/// streams of this test's own; each for a second, in turns, the median of the rounds.
+/// Compares the median TCP throughput of the plain link, a plain kernel tunnel and our overlay.
 #[test]
 #[ignore = "measures; means something with --release only"]
 fn throughput_between_nodes() {
@@ -631,7 +635,7 @@ fn throughput_between_nodes() {
         ];
         let mut rates = vec![Vec::new(); ways.len()];
         for _ in 0..60 {
-            // Short, so that a machine whose speed changes is the same for all.
+            // Short turns spread changes in the machine's speed evenly over the paths.
             for ((_, from, addr), rates) in ways.iter().zip(&mut rates) {
                 rates.push(from.run(|| stream(*addr, 99, Duration::from_millis(250))));
             }

@@ -1,4 +1,4 @@
-//! Ports of the host that lead to single containers, as `docker run -p` publishes them.
+//! Ports that are published for a single container, as with `docker run -p`.
 
 #![allow(
     clippy::unwrap_used,
@@ -21,7 +21,7 @@ use shoal_network::{
     hold_port_at,
 };
 
-/// On the host of [`in_world`] beside its own.
+/// A second address for the host of [`in_world`].
 const SECOND: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 
 fn port(protocol: Protocol, host_ip: Option<Ipv4Addr>, port: u16, to: (&str, u16)) -> Published {
@@ -70,10 +70,10 @@ fn a_port_is_published_for_ipv4_if_the_link_to_the_ipv6_proxy_fails() {
 }
 
 #[test]
-fn one_port_leads_to_another_container_at_each_address() {
+fn one_port_can_map_to_a_different_container_on_each_address() {
     in_world(|world| async move {
         sh(&format!("ip addr add {SECOND}/24 dev eth0"));
-        // As some distributions have it.
+        // Some distributions enable this by default.
         sh("sysctl -qw net.ipv4.conf.all.rp_filter=1");
         let datapath = world.open().await;
         let own = Some(Ipv4Addr::LOCALHOST);
@@ -125,7 +125,7 @@ fn one_port_leads_to_another_container_at_each_address() {
             assert_eq!(udp(addr, port).unwrap().0, name);
         }
         assert!(refused(Connection::open(HOST, 9090)));
-        // From outside, where the container sees who asks, and from all containers.
+        // From the external client, whose address is preserved, and from all containers.
         for (addr, port, name) in [
             (HOST, 8080, "second"),
             (SECOND, 8080, "third"),
@@ -146,7 +146,7 @@ fn one_port_leads_to_another_container_at_each_address() {
 }
 
 #[test]
-fn a_port_at_the_hosts_loopback_is_for_the_host_alone() {
+fn a_port_on_loopback_is_reachable_only_from_the_host() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let loopback = Some(Ipv4Addr::LOCALHOST);
@@ -178,7 +178,7 @@ fn a_port_at_the_hosts_loopback_is_for_the_host_alone() {
                 "ip route add table local 127.0.0.1 via {HOST} dev out0 src {CLIENT}"
             ));
             send("neighbour", Ipv4Addr::LOCALHOST, 8080);
-            // By the same way, so it would be the second.
+            // This packet takes the same path, so it arrives first only if the other was dropped.
             send("client", HOST, 8081);
         });
         assert_eq!(first(), "client");
@@ -186,7 +186,7 @@ fn a_port_at_the_hosts_loopback_is_for_the_host_alone() {
 }
 
 #[test]
-fn a_range_of_ports_leads_to_as_many() {
+fn a_port_range_maps_each_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let published =
@@ -233,7 +233,7 @@ fn ports_work_as_soon_as_they_are_applied() {
 }
 
 #[test]
-fn who_sends_datagrams_all_the_time_is_led_to_a_port_that_comes_and_goes() {
+fn an_active_udp_flow_follows_changes_to_a_published_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[bridge(Vec::new())]).await;
@@ -251,7 +251,7 @@ fn who_sends_datagrams_all_the_time_is_led_to_a_port_that_comes_and_goes() {
             let answer = String::from_utf8_lossy(&buffer[..length]).into_owned();
             std::io::Result::Ok(answer.split(' ').next().unwrap().to_owned())
         };
-        // First it is a program's of the host.
+        // At first, a host program owns the port.
         let program = UdpSocket::bind((HOST, 5140)).unwrap();
         let answered = std::thread::spawn(move || {
             let (_, from) = program.recv_from(&mut [0; 8]).unwrap();
@@ -266,7 +266,7 @@ fn who_sends_datagrams_all_the_time_is_led_to_a_port_that_comes_and_goes() {
             )
             .await;
             assert_eq!(ask().unwrap(), name);
-            // As when the container ends.
+            // Simulate the container's exit.
             datapath.detach("bridge", ip(addr), "").await.unwrap();
         }
     });
@@ -309,7 +309,7 @@ fn a_port_is_held_at_one_address_and_free_at_others() {
 }
 
 #[test]
-fn a_containers_port_at_one_address_goes_before_a_service_at_all() {
+fn a_container_port_on_one_address_overrides_a_wildcard_service_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let loopback = Ipv4Addr::LOCALHOST;

@@ -45,7 +45,7 @@ fn rich(id: &str, third: u8) -> NetworkState {
 }
 
 #[test]
-fn applying_the_same_again_sends_nothing() {
+fn applying_the_same_state_again_changes_nothing() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -54,7 +54,7 @@ fn applying_the_same_again_sends_nothing() {
         assert!(sent > 0);
         apply(&datapath, &desired).await;
         assert_eq!(datapath.kernel_work().await.transactions, sent);
-        // Nor does a datapath that knows nothing yet.
+        // A restarted datapath changes nothing either.
         drop(datapath);
         let again = world.open().await;
         apply(&again, &desired).await;
@@ -63,7 +63,7 @@ fn applying_the_same_again_sends_nothing() {
 }
 
 #[test]
-fn nft_reads_the_tables_as_they_were_meant() {
+fn nft_lists_the_expected_rules() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1)]).await;
@@ -97,7 +97,7 @@ fn nft_reads_the_tables_as_they_were_meant() {
 }
 
 #[test]
-fn what_others_break_is_found_and_repaired() {
+fn external_damage_is_detected_and_repaired() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -129,7 +129,7 @@ fn what_others_break_is_found_and_repaired() {
         for damage in damages {
             assert_eq!(datapath.drift().await, [], "before {damage}");
             sh(&damage);
-            assert_ne!(datapath.drift().await, [], "not found: {damage}");
+            assert_ne!(datapath.drift().await, [], "not detected: {damage}");
             apply(&datapath, &desired).await;
         }
         let _server = container.serve("me", 80);
@@ -141,7 +141,7 @@ fn what_others_break_is_found_and_repaired() {
 }
 
 #[test]
-fn a_change_repairs_a_table_that_others_have_changed_since_the_last() {
+fn the_next_change_repairs_an_externally_modified_table() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -161,7 +161,7 @@ fn a_change_repairs_a_table_that_others_have_changed_since_the_last() {
 }
 
 #[test]
-fn a_restart_finds_everything_and_traffic_never_stops() {
+fn a_restart_adopts_all_state_without_interrupting_traffic() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = rich("a", 1);
@@ -212,7 +212,7 @@ fn a_restart_finds_everything_and_traffic_never_stops() {
 }
 
 #[test]
-fn an_address_goes_over_to_its_next_container() {
+fn an_address_can_be_reused_by_another_container() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -223,7 +223,7 @@ fn an_address_goes_over_to_its_next_container() {
             datapath.detach("a", ip("10.0.1.6"), "").await.unwrap();
             assert!(
                 !peer.pings(ip("10.0.1.6")),
-                "stopped while the container lives"
+                "a detached container responded"
             );
             container.attach(&datapath, &[("a", "10.0.1.6")]).await;
             assert!(peer.pings(ip("10.0.1.6")), "attached again");
@@ -256,7 +256,7 @@ fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
 }
 
 #[test]
-fn what_others_remove_is_repaired_by_an_unchanged_set_after_a_recheck() {
+fn a_recheck_restores_deleted_objects_without_a_state_change() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -269,7 +269,7 @@ fn what_others_remove_is_repaired_by_an_unchanged_set_after_a_recheck() {
         assert_eq!(
             datapath.kernel_work().await.transactions,
             sent,
-            "nothing was amiss"
+            "an intact state was changed"
         );
         let pin = world.config.exec_root.join("netns/a");
         let inside = format!("nsenter --net={}", pin.display());
@@ -306,7 +306,7 @@ fn what_others_remove_is_repaired_by_an_unchanged_set_after_a_recheck() {
 }
 
 #[test]
-fn interfaces_are_made_with_the_mtu_the_host_has_now() {
+fn new_interfaces_use_the_current_host_mtu() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1)]).await;
@@ -319,7 +319,7 @@ fn interfaces_are_made_with_the_mtu_the_host_has_now() {
         let after = world.attached(&datapath, &[("a", "10.0.1.6")]).await;
         assert_eq!(mtu(&before), "mtu 1400\n");
         assert_eq!(mtu(&after), "mtu 1300\n");
-        // A new network looks by itself.
+        // Creating a network reads the MTU again.
         sh("ip link set eth0 mtu 1280");
         apply(&datapath, &[rich("a", 1), rich("b", 2)]).await;
         let new = world.attached(&datapath, &[("b", "10.0.2.5")]).await;
@@ -384,7 +384,7 @@ fn a_network_that_fails_after_a_restart_keeps_its_uplink_and_ports() {
         sh(&format!("umount {}", pin.display()));
         apply(&again, &desired).await;
         assert_eq!(world.client.tcp(HOST, 8001).unwrap().0, "me");
-        // What nobody wanted was kept with it, and goes now.
+        // The obsolete network was kept during the failure, and is removed now.
         assert!(!sh("nft list table inet shoal-test1").contains("tcp . 8003"));
         wait_for("two uplinks", || {
             sh("ip -br link | grep -c '^stest1u'").trim() == "2"
@@ -420,7 +420,7 @@ fn removing_all_leaves_nothing() {
         let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         assert!(!mounts.contains(world.config.exec_root.to_str().unwrap()));
         assert!(!world.config.exec_root.join("netns").exists());
-        wait_for("the container's interface to go", || {
+        wait_for("the interface to be removed", || {
             !container.run(|| sh("ip -br link")).contains("eth0")
         });
         assert!(
@@ -431,7 +431,7 @@ fn removing_all_leaves_nothing() {
 }
 
 #[test]
-fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
+fn invalid_objects_are_reported_and_the_rest_is_applied() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let good = rich("good", 1);
@@ -449,7 +449,7 @@ fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
         internal.internal = true;
         internal.vips = vec![vip("10.0.6.100", &[])];
         internal.published = vec![publish(8088, "10.0.6.100", 80)];
-        // The good network in a form that cannot be: it stays as it was.
+        // An invalid update leaves the existing network unchanged.
         let mut spoilt = good.clone();
         spoilt.gateway = ip("10.0.9.9");
         let desired = vec![
@@ -480,7 +480,7 @@ fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
         }
         assert_eq!(errors.len(), 11, "{text}");
         assert_eq!(datapath.diff().await, []);
-        // Attaching refuses by name as well.
+        // Errors from attaching also name the object.
         let container = Container::new();
         for (endpoints, part) in [
             (
@@ -510,7 +510,7 @@ fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
 }
 
 #[test]
-fn a_changed_endpoint_of_thousands_is_quick() {
+fn changing_one_of_thousands_of_endpoints_is_quick() {
     let change = measure_changes(2000);
     assert!(change.as_millis() < 50, "{change:?}");
 }
@@ -522,8 +522,8 @@ fn a_changed_endpoint_of_ten_thousand_services_is_quick() {
     assert!(change.as_millis() < 50, "{change:?}");
 }
 
-/// Loads `services` of three backends each with their names and 500 published ports, then changes
-/// one endpoint at a time; the least time of a change.
+/// Loads `services` services with three backends each and 500 published ports. Then changes one
+/// endpoint at a time, and returns the shortest duration.
 fn measure_changes(services: u32) -> Duration {
     let (answer, answered) = std::sync::mpsc::channel();
     in_world(|world| async move {
@@ -584,7 +584,7 @@ fn measure_changes(services: u32) -> Duration {
              recheck {recheck:?}, after a restart {restart:?}",
             times[25], times[0], same[25]
         );
-        // The least: what other tests do to the machine meanwhile is not measured.
+        // The minimum excludes delays caused by other tests.
         answer.send(times[0]).unwrap();
     });
     answered.recv().unwrap()
@@ -638,7 +638,7 @@ fn any_network(number: u8) -> impl Strategy<Value = NetworkState> {
 }
 
 #[test]
-fn any_sequence_of_desired_sets_ends_in_a_kernel_that_equals_the_last() {
+fn the_kernel_matches_the_last_of_any_sequence_of_desired_states() {
     in_world(|world| async move {
         let mut runner = TestRunner::new(Config {
             failure_persistence: None,
@@ -696,13 +696,13 @@ fn attaching_is_quick() {
 }
 
 #[test]
-fn leftovers_of_an_unclean_end_are_removed() {
+fn leftovers_of_a_crash_are_removed() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1), rich("b", 2), rich("c", 3)]).await;
         drop(datapath);
         let pins = world.config.exec_root.join("netns");
-        // Ended between making the file and mounting, and the mount of another was lost.
+        // One pin file was created but never mounted, and another has lost its mount.
         std::fs::write(pins.join("ghost"), "").unwrap();
         sh(&format!("umount {}", pins.join("c").display()));
         let again = world.open().await;

@@ -1,4 +1,4 @@
-//! Networks with a subnet of IPv6 of their own.
+//! Networks with an IPv6 subnet.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -22,7 +22,7 @@ fn ip6(text: &str) -> Ipv6Addr {
     text.parse().unwrap()
 }
 
-/// A network of the node, and the containers in it.
+/// Returns a local dual-stack network with these container addresses.
 fn dual(id: &str, subnet: &str, subnet6: &str, addrs: &[(&str, &str)]) -> NetworkState {
     let subnet6: shoal_network::Ipv6Net = subnet6.parse().unwrap();
     let addrs = addrs.iter().map(|(v4, v6)| (ip(v4), ip6(v6)));
@@ -58,7 +58,7 @@ fn assert_seen(found: [(String, IpAddr); 2], name: &str, by: impl Into<IpAddr>) 
 }
 
 #[test]
-fn containers_reach_each_other_the_host_and_the_world_by_their_addresses_of_ipv6() {
+fn containers_reach_each_other_the_host_and_external_hosts_over_ipv6() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh(&format!("ip route add default via {}", v6(OUTSIDE)));
@@ -107,7 +107,7 @@ fn containers_reach_each_other_the_host_and_the_world_by_their_addresses_of_ipv6
         assert_eq!(by_port(&host.inside, Ipv6Addr::LOCALHOST).0, "two");
         assert_eq!(by_port(&one, v6(host.addr)).0, "two");
 
-        // Another daemon finds everything in its place.
+        // A restarted datapath has nothing to change.
         drop(datapath);
         let datapath = host.open().await;
         apply(&datapath, &[net.clone()]).await;
@@ -116,7 +116,7 @@ fn containers_reach_each_other_the_host_and_the_world_by_their_addresses_of_ipv6
         let route = "ip -6 route del fd00:1::/64";
         host.sh(route);
         assert_ne!(datapath.drift().await, []);
-        // The port leads to the container that has the IPv4 address now, by its IPv6 address.
+        // The port maps to the IPv6 address of whichever container now has the IPv4 address.
         let own = net.subnet6.as_mut().unwrap();
         own.addrs = Addresses6::Listed(BTreeMap::from([(ip("10.0.1.6"), ip6("fd00:1::7"))]));
         drop((one, two));
@@ -133,7 +133,7 @@ fn containers_reach_each_other_the_host_and_the_world_by_their_addresses_of_ipv6
 }
 
 #[test]
-fn a_port_may_be_published_at_one_address_of_ipv6() {
+fn a_port_can_be_published_on_one_ipv6_address() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh("ip addr add 2001:db8::77/64 dev eth0 nodad");
@@ -181,7 +181,7 @@ fn a_port_may_be_published_at_one_address_of_ipv6() {
 }
 
 #[test]
-fn nobody_else_reaches_a_container_by_its_address_of_ipv6_and_internal_networks_end_here() {
+fn network_isolation_and_internal_networks_apply_to_ipv6() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh(&format!("ip route add default via {}", v6(OUTSIDE)));
@@ -231,7 +231,7 @@ fn nobody_else_reaches_a_container_by_its_address_of_ipv6_and_internal_networks_
 }
 
 #[test]
-fn a_subnet_of_ipv6_that_the_host_has_already_is_left_to_it() {
+fn an_ipv6_subnet_in_use_by_the_host_is_not_taken_over() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh("ip route add blackhole fd00:1:0:7::/64");

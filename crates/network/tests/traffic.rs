@@ -15,7 +15,7 @@ use common::*;
 use shoal_network::{Datapath, NetworkConfig, Protocol, Published, PublishedTarget};
 
 #[test]
-fn a_port_of_the_host_stays_with_its_first_user() {
+fn a_host_port_stays_with_its_first_owner() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let other = NetworkConfig {
@@ -50,7 +50,7 @@ fn a_port_of_the_host_stays_with_its_first_user() {
                 .await;
             TcpListener::bind(at).unwrap();
         }
-        // The port of a client's connection is nobody's.
+        // The source port of an outgoing connection does not count as taken.
         let server = TcpListener::bind((HOST, 0)).unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         let port = (Protocol::Tcp, client.local_addr().unwrap().port());
@@ -78,13 +78,13 @@ fn containers_of_a_network_reach_each_other() {
             ("two".to_owned(), ip("10.0.1.5"))
         );
         assert!(one.pings(ip("10.0.1.6")) && one.pings(ip("10.0.1.1")));
-        assert!(!one.pings(ip("10.0.1.7")), "nobody has this address");
+        assert!(!one.pings(ip("10.0.1.7")), "an unused address responded");
         assert_eq!(datapath.diff().await, []);
     });
 }
 
 #[test]
-fn networks_are_apart_even_with_the_same_addresses() {
+fn networks_with_the_same_subnet_are_isolated() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(
@@ -109,7 +109,7 @@ fn networks_are_apart_even_with_the_same_addresses() {
 }
 
 #[test]
-fn a_vip_spreads_over_its_backends_and_keeps_the_client() {
+fn a_vip_balances_over_its_backends_and_preserves_the_client_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -129,7 +129,8 @@ fn a_vip_spreads_over_its_backends_and_keeps_the_client() {
             assert_eq!(from, ip("10.0.1.5"));
             *seen.entry(name).or_insert(0) += 1;
         }
-        // 90 draws of 3: each expected 30 times; fewer than 8 has odds below one in ten million.
+        // Each of the 3 backends expects 30 of the 90 connections. The chance of fewer than 8 is
+        // below one in ten million.
         assert!(
             seen.len() == 3 && seen.values().all(|n| *n >= 8),
             "{seen:?}"
@@ -192,7 +193,7 @@ fn a_vip_without_backends_refuses_at_once() {
 }
 
 #[test]
-fn a_program_at_one_address_keeps_it_though_its_port_is_published() {
+fn a_host_program_bound_to_one_address_keeps_a_published_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -230,7 +231,7 @@ fn a_backend_reaches_itself_through_its_vip() {
 }
 
 #[test]
-fn published_ports_show_the_client_to_the_container() {
+fn published_ports_preserve_the_client_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -298,7 +299,7 @@ fn published_ports_show_the_client_to_the_container() {
 }
 
 #[test]
-fn an_address_of_the_host_publishes_for_itself_alone() {
+fn a_port_published_on_one_address_is_closed_on_the_others() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -333,7 +334,7 @@ fn an_address_of_the_host_publishes_for_itself_alone() {
 }
 
 #[test]
-fn what_leaves_the_host_has_the_hosts_address() {
+fn outbound_traffic_is_masqueraded() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut internal = network("i", "10.0.2.0/24");
@@ -357,7 +358,7 @@ fn what_leaves_the_host_has_the_hosts_address() {
 }
 
 #[test]
-fn nobody_outside_reaches_what_is_not_published() {
+fn unpublished_ports_are_unreachable_from_outside() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -377,7 +378,7 @@ fn nobody_outside_reaches_what_is_not_published() {
 }
 
 #[test]
-fn a_container_cannot_send_from_a_foreign_address() {
+fn a_container_cannot_spoof_its_source_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -401,7 +402,7 @@ fn a_container_cannot_send_from_a_foreign_address() {
 }
 
 #[test]
-fn a_container_of_two_networks_answers_where_it_was_asked() {
+fn a_container_in_two_networks_replies_on_the_incoming_interface() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut ingress = network("in", "10.0.9.0/24");
@@ -428,7 +429,7 @@ fn a_container_of_two_networks_answers_where_it_was_asked() {
 }
 
 #[test]
-fn clients_of_a_detached_backend_go_to_another() {
+fn clients_of_a_detached_backend_fail_over() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -454,7 +455,7 @@ fn clients_of_a_detached_backend_go_to_another() {
                 .to_owned()
         };
         let first = ask();
-        assert_eq!(ask(), first, "a flow stays where it is");
+        assert_eq!(ask(), first, "the flow moved");
         let mut open: Vec<Connection> = client.run(|| {
             (0..8)
                 .map(|_| Connection::open(ip("10.0.1.100"), 80).unwrap())
@@ -464,7 +465,7 @@ fn clients_of_a_detached_backend_go_to_another() {
             .backends
             .retain(|addr| addr.to_string() != first);
         apply(&datapath, &[state]).await;
-        assert_eq!(ask(), first, "also while its backend is drained");
+        assert_eq!(ask(), first, "the flow moved during the drain");
         datapath.detach("a", ip(&first), "").await.unwrap();
         assert_ne!(ask(), first);
         for connection in &mut open {

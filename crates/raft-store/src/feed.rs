@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn receivers_get_every_commit_in_order_or_hear_that_they_lag() {
+    async fn receivers_get_every_commit_in_order_or_a_lag_error() {
         let feed = Feed::new(Version(10), LIMITS);
         let mut receiver = feed.receiver(None);
         feed.push([commit(11), commit(13)], Version(14));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_kept_since_a_floor_that_moves_with_the_limits() {
+    fn the_limits_decide_the_oldest_retained_change() {
         let feed = Feed::new(Version(10), LIMITS);
         feed.push([11, 12, 13, 14].map(commit), Version(14));
         let since = |version| {

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_file_is_made_once_for_its_owner_alone_and_read_back() {
+    fn a_key_file_is_created_once_with_owner_only_access_and_read_back() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         assert_eq!(DataKey::load(&path).expect("it can be looked for"), None);
@@ -268,18 +268,18 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_that_is_open_to_others_or_no_key_is_refused_and_left_alone() {
+    fn an_exposed_or_invalid_key_file_is_refused_and_left_unchanged() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
-        fs::write(&path, [7; 31]).expect("it can be written");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("it is ours");
-        let error = DataKey::load_or_create(&path).expect_err("it is open");
+        fs::write(&path, [7; 31]).expect("write the file");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("set the permissions");
+        let error = DataKey::load_or_create(&path).expect_err("the file is exposed");
         assert!(
             matches!(error, KeyError::Open { mode: 0o640, .. }),
             "{error}"
         );
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
-        let error = DataKey::load_or_create(&path).expect_err("it is short");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("set the permissions");
+        let error = DataKey::load_or_create(&path).expect_err("the key is too short");
         assert!(
             matches!(error, KeyError::Length { found: 31, .. }),
             "{error}"
@@ -288,12 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_key_is_read_with_its_seal_alone() {
+    fn a_sealed_key_can_be_read_only_with_its_seal() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         let key = DataKey::load_or_create(&path).expect("it is made");
         let (seal, other) = (Seal::new([1; 32]), Seal::new([2; 32]));
-        fs::write(dir.path().join("data.0f.tmp"), key.0).expect("it can be written");
+        fs::write(dir.path().join("data.0f.tmp"), key.0).expect("write the file");
         key.save(&path, Some(&seal)).expect("it can be sealed");
         let mode = fs::metadata(&path).expect("it is there").mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -301,7 +301,7 @@ mod tests {
             let error = DataKey::load_sealed(&path, wrong).expect_err("it is sealed");
             assert!(matches!(error, KeyError::Locked { .. }), "{error}");
         }
-        DataKey::load_or_create(&path).expect_err("no other one is made");
+        DataKey::load_or_create(&path).expect_err("the key is not replaced");
         let found = DataKey::load_sealed(&path, Some(&seal));
         assert_eq!(found.expect("it is readable").as_ref(), Some(&key));
         key.save(&path, None).expect("it can be opened");
@@ -312,10 +312,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_shows_itself_in_no_text_and_derives_what_it_always_did() {
+    fn a_key_is_never_printed_and_its_derivation_is_stable() {
         let key = DataKey::from_bytes([0x5a; 32]);
         assert_eq!(format!("{key:?}"), "DataKey(..)");
-        // As RFC 5869 has it, by another implementation.
+        // These values come from an independent implementation of RFC 5869.
         assert_eq!(hex(&key.id()), "3f6f31cf09189fb34d8588e64fb63176");
         assert_eq!(
             hex(&key.derive(&[1; 32], b"purpose")),
@@ -329,7 +329,7 @@ mod tests {
         use std::fmt::Write;
         let mut text = String::new();
         for byte in bytes {
-            write!(text, "{byte:02x}").expect("a string takes all");
+            write!(text, "{byte:02x}").expect("write to a string");
         }
         text
     }

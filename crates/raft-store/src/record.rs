@@ -224,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_flipped_bit_is_noticed(payload in ".{0,40}", bit in 0usize..2000) {
+        fn any_flipped_bit_is_detected(payload in ".{0,40}", bit in 0usize..2000) {
             let mut file = Vec::new();
             let place = Location { context: 1, offset: 0 };
             append(&mut file, place, 1, &payload, &sealer(), [1; 12]).expect("encodes");
@@ -234,7 +234,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = parse(&bytes, 1);
             let _ = find_batch(&bytes, 1, 0);
         }

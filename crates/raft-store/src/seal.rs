@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_opens_only_with_its_key_nonce_and_place() {
+    fn sealed_data_opens_only_with_its_key_nonce_and_position() {
         let key = DataKey::from_bytes([1; 32]);
         let sealer = Sealer::of_segment(&key, &[2; 32]);
         let mut bytes = b"a secret".to_vec();

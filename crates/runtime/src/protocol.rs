@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_being_cut_anywhere() {
+    fn frames_can_be_split_at_any_byte() {
         let mut wire = encode(7, 0, &Request::List);
         wire.extend(encode(8, 0, &Request::Wait { id: "x".to_owned() }));
         for cut in 0..wire.len() {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_frames_are_refused() {
         let mut decoder = Decoder {
             bytes: vec![0xff; 8],
             fds: VecDeque::new(),

@@ -1,4 +1,4 @@
-//! Containers that a new supervisor cannot adopt as it would like to.
+//! Containers that a new supervisor has trouble adopting.
 
 use crate::support;
 
@@ -14,30 +14,33 @@ fn record(node: &Node, id: &str) -> PathBuf {
 
 async fn pid_of(node: &Node, id: &str) -> u32 {
     let state = node.runtime.state(id).await.expect("an answer");
-    match state.expect("it exists").phase {
+    match state.expect("the container exists").phase {
         Phase::Running(started) => started.pid,
-        other => panic!("it runs, and is not {other:?}"),
+        other => panic!("expected a running container, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_living_container_whose_record_cannot_be_read_lives_on_and_is_adopted_later() {
+async fn a_container_with_an_unreadable_record_keeps_running_and_is_adopted_later() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
     let path = record(&node, &id);
     let good = std::fs::read(&path).expect("a record");
     for bad in [&b"{"[..], b"", br#"{"version":4000000000}"#] {
-        std::fs::write(&path, bad).expect("is written");
+        std::fs::write(&path, bad).expect("write the file");
         let old = node.kill_supervisor().await;
         node.new_supervisor_than(old).await;
         assert_eq!(node.runtime.state(&id).await.expect("an answer"), None);
         assert!(alive(pid));
     }
-    std::fs::write(&path, good).expect("is written");
+    std::fs::write(&path, good).expect("write the file");
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while node.runtime.state(&id).await.expect("an answer").is_none() {
-        assert!(std::time::Instant::now() < deadline, "it is not adopted");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the container was not adopted"
+        );
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     assert_eq!(pid_of(&node, &id).await, pid);
@@ -49,12 +52,15 @@ async fn a_container_that_cannot_be_adopted_can_be_deleted() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
-    std::fs::write(record(&node, &id), "{").expect("is written");
+    std::fs::write(record(&node, &id), "{").expect("write the file");
     let old = node.kill_supervisor().await;
     node.new_supervisor_than(old).await;
     assert!(alive(pid));
-    node.runtime.delete(&id).await.expect("is deleted");
-    wait_for("its end", || !alive(pid)).await;
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
+    wait_for("the container's exit", || !alive(pid)).await;
     node.finish().await;
 }
 
@@ -69,7 +75,7 @@ async fn a_record_of_an_earlier_version_is_understood() {
     for name in ["version", "made_state", "log", "exit"] {
         fields.remove(name).expect("a field");
     }
-    std::fs::write(&path, serde_json::to_vec(&fields).expect("JSON")).expect("is written");
+    std::fs::write(&path, serde_json::to_vec(&fields).expect("JSON")).expect("write the file");
     let old = node.kill_supervisor().await;
     node.new_supervisor_than(old).await;
     assert_eq!(pid_of(&node, &id).await, pid);
@@ -77,7 +83,7 @@ async fn a_record_of_an_earlier_version_is_understood() {
 }
 
 #[tokio::test]
-async fn a_container_lives_on_when_its_log_cannot_be_opened() {
+async fn a_container_keeps_running_when_its_log_cannot_be_opened() {
     let node = Node::start().await;
     let script = "while ! test -e /tmp/go; do usleep 1000; done; yes | head -c 200000; exit 8";
     let id = node.run(node.shell(script)).await;
@@ -85,12 +91,12 @@ async fn a_container_lives_on_when_its_log_cannot_be_opened() {
     let log = node.config.state_root.join("containers").join(&id);
     let log = log.join(format!("{id}-json.log"));
     std::fs::remove_file(&log).expect("is removed");
-    // Nobody can write to a directory.
+    // A directory at this path makes opening the log fail.
     std::fs::create_dir(&log).expect("a directory");
     let old = node.kill_supervisor().await;
     node.new_supervisor_than(old).await;
     assert_eq!(pid_of(&node, &id).await, pid);
-    std::fs::write(format!("/proc/{pid}/root/tmp/go"), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{pid}/root/tmp/go"), "").expect("create the gate file");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 8);
     // The counter of dropped lines stays until a daemon has reported it.
     let counter = node.config.exec_root.join("dropped").join(&id);
@@ -99,7 +105,7 @@ async fn a_container_lives_on_when_its_log_cannot_be_opened() {
 }
 
 #[tokio::test]
-async fn an_end_that_a_supervisor_saw_is_told_by_the_next_one() {
+async fn a_recorded_exit_is_reported_by_the_next_supervisor() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -108,12 +114,12 @@ async fn an_end_that_a_supervisor_saw_is_told_by_the_next_one() {
     let process = process.expect("a pid");
     rustix::process::kill_process(process, rustix::process::Signal::STOP).expect("is stopped");
     support::kill(pid);
-    // As if it had waited for what the first process left.
+    // Simulate a supervisor that recorded the exit and was waiting for the remaining processes.
     let path = record(&node, &id);
     let text = std::fs::read(&path).expect("a record");
     let mut fields: serde_json::Map<_, _> = serde_json::from_slice(&text).expect("JSON");
     fields.insert("code".to_owned(), 77.into());
-    std::fs::write(&path, serde_json::to_vec(&fields).expect("JSON")).expect("is written");
+    std::fs::write(&path, serde_json::to_vec(&fields).expect("JSON")).expect("write the file");
     support::kill(supervisor);
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 77);
     node.finish().await;

@@ -42,7 +42,7 @@ async fn a_container_has_its_own_group_in_every_hierarchy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etc_is_as_under_docker() {
+async fn etc_files_match_docker() {
     let node = Node::start().await;
     let request = || {
         let script = "grep -c ' /proc ' /etc/mtab; echo $HOME; grep ' /etc/hostname ' /proc/self/mountinfo; \

@@ -1,4 +1,4 @@
-//! Processes run in running containers: where they are, what they may, and that nothing of them is left.
+//! The namespaces, privileges and cleanup of processes that are run in a container.
 
 use crate::support;
 
@@ -41,14 +41,14 @@ fn processes_with(word: &str) -> BTreeSet<u32> {
 
 async fn pid_of(node: &Node, id: &str) -> u32 {
     let state = node.runtime.state(id).await.expect("an answer");
-    let Phase::Running(started) = state.expect("it exists").phase else {
-        panic!("it runs");
+    let Phase::Running(started) = state.expect("the container exists").phase else {
+        panic!("the container is not running");
     };
     started.pid
 }
 
 #[tokio::test]
-async fn it_is_in_the_containers_namespaces_root_and_cgroup() {
+async fn exec_joins_the_container_namespaces_root_and_cgroup() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let first = pid_of(&node, &id).await;
@@ -81,7 +81,9 @@ async fn it_is_in_the_containers_namespaces_root_and_cgroup() {
         async move { runtime.exec(&id, command(&["sleep", "987651"])).await }
     });
     wait_for("the process", || !processes_with("987651").is_empty()).await;
-    let pid = *processes_with("987651").first().expect("it runs");
+    let pid = *processes_with("987651")
+        .first()
+        .expect("the container is not running");
     let own = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("its cgroups");
     for (text, set) in [(&host, &mut theirs), (&own, &mut ours)] {
         set.extend(
@@ -97,7 +99,7 @@ async fn it_is_in_the_containers_namespaces_root_and_cgroup() {
             "{line} is not among {ours:?}"
         );
     }
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     let ended = within(outcome)
         .await
         .expect("no panic")
@@ -108,7 +110,7 @@ async fn it_is_in_the_containers_namespaces_root_and_cgroup() {
 }
 
 #[tokio::test]
-async fn it_has_the_containers_environment_user_and_directory_or_its_own() {
+async fn exec_inherits_or_overrides_environment_user_and_directory() {
     let node = Node::start().await;
     let mut request = node.shell(SLEEPER);
     request.user = "app".to_owned();
@@ -134,7 +136,7 @@ async fn it_has_the_containers_environment_user_and_directory_or_its_own() {
 }
 
 #[tokio::test]
-async fn it_is_confined_as_the_container() {
+async fn exec_has_the_same_confinement_as_the_container() {
     let node = Node::start().await;
     let mut request = node.shell(SLEEPER);
     let process = request.spec.process_mut().as_mut().expect("a process");
@@ -167,7 +169,7 @@ async fn it_is_confined_as_the_container() {
     );
     assert_ne!(exec(&node, &id, shell("unshare -m true 2>&1")).await.0, 0);
     let (_, open) = exec(&node, &id, shell("ls /proc/self/fd")).await;
-    assert_eq!(open, "0\n1\n2\n3\n", "nothing of the supervisor's is open");
+    assert_eq!(open, "0\n1\n2\n3\n", "a supervisor descriptor leaked");
     node.finish().await;
 }
 
@@ -226,11 +228,14 @@ async fn status_and_the_beginning_of_the_output_are_kept() {
 }
 
 #[tokio::test]
-async fn containers_that_do_not_run_have_no_processes() {
+async fn exec_requires_a_running_container() {
     let node = Node::start().await;
     let created = node.shell(SLEEPER);
     let id = created.id.clone();
-    node.runtime.create(created).await.expect("is created");
+    node.runtime
+        .create(created)
+        .await
+        .expect("create the container");
     let error = node
         .runtime
         .exec(&id, shell("true"))
@@ -250,7 +255,7 @@ async fn containers_that_do_not_run_have_no_processes() {
 }
 
 #[tokio::test]
-async fn after_its_time_all_of_it_is_killed() {
+async fn a_timeout_kills_the_exec_and_its_children() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let script = "echo begun; trap '' TERM; (sleep 987652 &) ; setsid sleep 987652 & while :; do sleep 987652; done";
@@ -273,18 +278,18 @@ async fn after_its_time_all_of_it_is_killed() {
         }
     );
     assert_eq!(processes_with("987652"), BTreeSet::new());
-    // What is left in the background ends with the process that started it.
+    // Background processes are killed when their parent exits.
     assert_eq!(
         exec(&node, &id, shell("sleep 987653 & echo done")).await.1,
         "done\n"
     );
     assert_eq!(processes_with("987653"), BTreeSet::new());
-    assert!(alive(pid_of(&node, &id).await), "the container goes on");
+    assert!(alive(pid_of(&node, &id).await), "the container exited");
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_supervisors_death_or_upgrade_ends_it_and_not_the_container() {
+async fn a_supervisor_crash_or_upgrade_ends_the_exec_but_not_the_container() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let first = pid_of(&node, &id).await;
@@ -323,10 +328,10 @@ async fn a_supervisors_death_or_upgrade_ends_it_and_not_the_container() {
     assert!(matches!(error, ExecError::Interrupted), "{error:?}");
     assert_eq!(processes_with("987655"), BTreeSet::new());
 
-    // The container can still be asked, and ends as it should: no zombie holds its pid namespace.
+    // Exec still works, and no zombie prevents the container from exiting.
     assert!(alive(first));
     assert_eq!(exec(&node, &id, shell("echo still")).await.1, "still\n");
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     assert_eq!(
         within(node.runtime.wait(&id)).await.expect("ends").code,
         137
@@ -335,7 +340,7 @@ async fn a_supervisors_death_or_upgrade_ends_it_and_not_the_container() {
 }
 
 #[tokio::test]
-async fn it_ends_with_the_daemon_that_asked_for_it() {
+async fn an_exec_ends_when_its_daemon_disconnects() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let other = shoal_runtime::Runtime::open(node.config.clone())
@@ -353,11 +358,15 @@ async fn it_ends_with_the_daemon_that_asked_for_it() {
 }
 
 #[tokio::test]
-async fn many_at_once_leave_nothing_and_do_not_disturb_new_containers() {
+async fn concurrent_execs_leak_nothing_and_do_not_affect_new_containers() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
-    let supervisor = node.runtime.supervisor_pid().await.expect("it runs");
-    // Without those of sandboxes that wait: their process, its report, their plan and what wakes them.
+    let supervisor = node
+        .runtime
+        .supervisor_pid()
+        .await
+        .expect("the container is not running");
+    // Exclude the four descriptors of each prepared sandbox.
     let descriptors = || {
         let entries = std::fs::read_dir(format!("/proc/{supervisor}/fd"));
         let count = entries.expect("its descriptors").count();
@@ -374,7 +383,7 @@ async fn many_at_once_leave_nothing_and_do_not_disturb_new_containers() {
             assert_eq!(outcome.output, format!("{number}\n").into_bytes());
         });
     }
-    // The supervisor's other children are in pid namespaces of their own all the while.
+    // New containers still get their own PID namespaces in the meantime.
     let (status, text) = node.output(node.shell("echo $$")).await;
     assert_eq!((status.code, text.as_str()), (0, "1\n"));
     while let Some(result) = within(all.join_next()).await {

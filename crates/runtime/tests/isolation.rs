@@ -34,13 +34,14 @@ async fn identity_and_confinement_are_dockers_defaults() {
     }
     let ignored = text.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
     let ignored = u64::from_str_radix(ignored.expect("a line"), 16).expect("a mask");
-    // 32 and 33 are the C library's own: it resets none, and whoever started us may ignore them.
+    // The C library reserves signals 32 and 33 and does not reset them, so they may be inherited as
+    // ignored.
     assert_eq!(ignored & !(3 << 31), 0, "{text}");
     node.finish().await;
 }
 
 #[tokio::test]
-async fn only_the_containers_own_things_are_visible() {
+async fn a_container_sees_only_its_own_resources() {
     let node = Node::start().await;
     let script = "ls /; echo --; ls /dev; echo --; ls /proc | grep -c '^[0-9]'; echo --; ls /proc/self/fd; echo --; ip -o link | wc -l; ip addr show lo | grep -c 127.0.0.1; echo --; cat /proc/self/mountinfo";
     let (status, text) = node.output(node.shell(script)).await;
@@ -94,7 +95,7 @@ async fn only_the_containers_own_things_are_visible() {
 }
 
 #[tokio::test]
-async fn nothing_is_made_in_a_containers_layer_for_what_is_mounted() {
+async fn mount_points_are_not_created_in_the_writable_layer() {
     let node = Node::start().await;
     for request in [node.shell("true"), node.shell("true")] {
         let id = node.run(request).await;
@@ -102,13 +103,16 @@ async fn nothing_is_made_in_a_containers_layer_for_what_is_mounted() {
         let data = node.config.state_root.join("containers").join(&id);
         let mut made = std::fs::read_dir(data.join("upper")).expect("a layer");
         assert!(made.next().is_none(), "{data:?}");
-        node.runtime.delete(&id).await.expect("is deleted");
+        node.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
     }
     node.finish().await;
 }
 
 #[tokio::test]
-async fn what_the_host_must_not_allow_is_refused() {
+async fn privileged_operations_are_refused() {
     let node = Node::start().await;
     let host_pid = std::process::id();
     for (attempt, reason) in [
@@ -162,7 +166,7 @@ async fn masked_paths_are_empty() {
 }
 
 #[tokio::test]
-async fn default_devices_work_and_the_cgroup_is_ones_own() {
+async fn default_devices_work_and_the_cgroup_is_private() {
     let node = Node::start().await;
     let script = "head -c 4 /dev/zero | wc -c; head -c 4 /dev/urandom | wc -c; echo x > /dev/null; echo via > /dev/stdout; cat /proc/self/cgroup; test ! -e /dev/console && echo no console";
     let (status, text) = node.output(node.shell(script)).await;
@@ -274,7 +278,7 @@ async fn binds_and_tmpfs_follow_their_options() {
 }
 
 #[tokio::test]
-async fn links_of_an_image_do_not_lead_out_of_it() {
+async fn symlinks_in_an_image_cannot_escape_it() {
     let node = Node::start().await;
     let outside = tempfile::tempdir().expect("a directory");
     let target = outside.path().to_str().expect("UTF-8").to_owned();
@@ -347,7 +351,7 @@ async fn seccomp_profiles_of_both_kinds_are_applied() {
             );
         }
     }
-    // Nor does what comes before the program need what only the runtime does.
+    // The container must start even if its profile denies `read`, which only the runtime needs.
     let json = json.replace(r#""mkdir","#, r#""read","#);
     let blind = docker_profile(&json, DEFAULT_CAPABILITIES).expect("compiles");
     let mut request = node.request(&["true"]);
@@ -390,7 +394,8 @@ async fn nothing_can_be_written_through_the_supervisors_executable() {
          (echo x >> /proc/1/exe) 2>&1; dd if=/bin/busybox of=/proc/1/exe 2>&1; sleep 1000",
     );
     request.init = true;
-    // As weak as can be: may trace, so that it sees init's executable, and has no filter.
+    // Use the weakest confinement: no filter, and the capability to trace, which exposes init's
+    // executable.
     request.seccomp = None;
     let process = request.spec.process_mut().as_mut().expect("a process");
     let mut capabilities = process.capabilities().clone().unwrap_or_default();
@@ -439,7 +444,7 @@ async fn nothing_can_be_written_through_the_supervisors_executable() {
 }
 
 #[tokio::test]
-async fn an_own_init_is_open_to_its_program_and_has_nothing_of_the_supervisor() {
+async fn init_is_accessible_to_the_program_and_is_not_the_supervisor_binary() {
     let node = Node::start().await;
     let mut request =
         node.shell("{ head -c 23 /proc/1/cmdline | tr '\\0' ' '; /sbin/docker-init -- wc -c </proc/1/exe; } >/proc/1/fd/1");
@@ -456,7 +461,7 @@ async fn an_own_init_is_open_to_its_program_and_has_nothing_of_the_supervisor() 
 }
 
 #[tokio::test]
-async fn given_files_are_read_only_owned_and_in_no_place_of_the_hosts() {
+async fn injected_files_are_read_only_have_their_owner_and_are_not_on_the_host() {
     let node = Node::start().await;
     let script = "stat -c '%u:%g %a %n' /run/secrets/key /etc/hosts; cat /run/secrets/key /etc/hosts; \
                   echo x > /run/secrets/key; rm /run/secrets/key; grep -c tmpfs.*/run/secrets/key /proc/mounts; \
@@ -488,7 +493,10 @@ async fn given_files_are_read_only_owned_and_in_no_place_of_the_hosts() {
     ] {
         assert!(text.lines().any(|l| l == line), "no {line:?} in {text}");
     }
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     node.finish().await;
 }
 
@@ -513,7 +521,7 @@ async fn an_empty_directory_is_filled_from_the_image_once() {
         request.spec.set_mounts(Some(mounts));
         request
     };
-    // Read-only to the container, filled all the same.
+    // The directory is populated even though it is mounted read-only.
     let (status, text) = node
         .output(request(
             &["rbind", "ro", "copyup"],

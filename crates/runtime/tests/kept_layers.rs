@@ -15,14 +15,14 @@ fn kept(node: &Node, script: &str) -> CreateRequest {
     }
 }
 
-/// Deletes an ended container but for its data, as before it is started again.
+/// Deletes an exited container but keeps its data, as a restart does.
 async fn clear(node: &Node, id: &str) {
     let keep = Keep {
         log: true,
         layer: true,
     };
     let cleared = node.runtime.delete_keeping(id, keep).await;
-    cleared.expect("is deleted");
+    cleared.expect("delete the container");
 }
 
 /// Counts its runs, and says how its root is mounted.
@@ -30,7 +30,7 @@ const COUNT: &str =
     "echo run >> /runs; wc -l < /runs; grep -c ' / .*volatile' /proc/self/mountinfo";
 
 #[tokio::test]
-async fn a_kept_layer_outlives_ends_and_reboots_and_is_never_volatile() {
+async fn a_kept_layer_survives_exits_and_reboots_and_is_never_volatile() {
     let node = Node::start().await;
     let request = kept(&node, COUNT);
     let id = request.id.clone();
@@ -39,12 +39,15 @@ async fn a_kept_layer_outlives_ends_and_reboots_and_is_never_volatile() {
         node.run(request.clone()).await;
         within(node.runtime.wait(&id)).await.expect("ends");
         clear(&node, &id).await;
-        // As if the machine had been started since.
-        fs::write(states.join(&id).join("boot"), "another").expect("it can be written");
+        // Simulate a reboot.
+        fs::write(states.join(&id).join("boot"), "another").expect("write the file");
     }
     assert_eq!(node.text(&id).await, "1\n0\n2\n0\n3\n0\n");
     assert!(!states.join(&id).join("trial").exists());
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     node.finish().await;
 }
 
@@ -73,23 +76,26 @@ async fn a_layer_that_is_still_mounted_is_not_mounted_again() {
     node.wait_for_output(&id, "up").await;
     let state = node.runtime.state(&id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
-    fs::write(format!("/proc/{}/root/again", started.pid), "").expect("is written");
-    // Stands for a disk that has much to write.
+    fs::write(format!("/proc/{}/root/again", started.pid), "").expect("write the file");
+    // Holding the namespace simulates an unmount that is slowed by writeback.
     let mounts = fs::File::open(format!("/proc/{}/ns/mnt", started.pid)).expect("a namespace");
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     clear(&node, &id).await;
     let runtime = node.runtime.clone();
     let again = tokio::spawn(async move { runtime.create(request).await });
     let trial = node.config.state_root.join("containers").join(&id);
     let trial = trial.join("trial/upper");
-    wait_for("a trial", || trial.exists()).await;
+    wait_for("an attempt", || trial.exists()).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!again.is_finished());
     drop(mounts);
-    within(again).await.expect("no panic").expect("is created");
+    within(again)
+        .await
+        .expect("no panic")
+        .expect("create the container");
     node.runtime.start(&id).await.expect("starts");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 0);
     node.finish().await;

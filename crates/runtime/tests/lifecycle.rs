@@ -1,4 +1,4 @@
-//! Creating, starting, waiting, deleting; and that nothing is left.
+//! Creating, starting, waiting for and deleting containers, without leaks.
 
 use crate::support;
 
@@ -12,14 +12,18 @@ async fn a_container_runs_and_its_exit_code_is_kept() {
     let node = Node::start().await;
     let request = node.shell("echo out; echo err >&2; exit 42");
     let id = request.id.clone();
-    let sandbox = node.runtime.create(request).await.expect("is created");
+    let sandbox = node
+        .runtime
+        .create(request)
+        .await
+        .expect("create the container");
     assert!(alive(sandbox.pid));
     let state = node
         .runtime
         .state(&id)
         .await
         .expect("a state")
-        .expect("it exists");
+        .expect("the container exists");
     assert_eq!(state.phase, Phase::Created { pid: sandbox.pid });
     let started = node.runtime.start(&id).await.expect("starts");
     assert_eq!(started.pid, sandbox.pid);
@@ -34,7 +38,7 @@ async fn a_container_runs_and_its_exit_code_is_kept() {
         .state(&id)
         .await
         .expect("a state")
-        .expect("it exists");
+        .expect("the container exists");
     assert_eq!(state.phase, Phase::Exited(status));
     let mut text: Vec<String> = node.text(&id).await.lines().map(str::to_owned).collect();
     text.sort();
@@ -51,7 +55,7 @@ async fn operations_are_idempotent() {
         .runtime
         .create(request.clone())
         .await
-        .expect("is created");
+        .expect("create the container");
     let second = node
         .runtime
         .create(request.clone())
@@ -60,7 +64,7 @@ async fn operations_are_idempotent() {
     assert_eq!(first.pid, second.pid);
     let one = node.runtime.start(&id).await.expect("starts");
     assert_eq!(node.runtime.start(&id).await.expect("runs"), one);
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     assert_eq!(
         within(node.runtime.wait(&id)).await.expect("ends").code,
         137
@@ -70,7 +74,10 @@ async fn operations_are_idempotent() {
         node.runtime.create(request).await,
         Err(CreateError::State(_))
     ));
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     node.runtime.delete(&id).await.expect("is deleted already");
     assert!(matches!(
         node.runtime.wait(&id).await,
@@ -81,15 +88,15 @@ async fn operations_are_idempotent() {
 }
 
 #[tokio::test]
-async fn a_paused_container_stands_still_and_can_be_killed() {
+async fn a_paused_container_is_frozen_and_can_be_killed() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("while :; do echo going; usleep 1000; done"))
         .await;
     node.wait_for_output(&id, "going").await;
-    node.runtime.pause(&id).await.expect("is paused");
+    node.runtime.pause(&id).await.expect("pause the container");
     node.runtime.pause(&id).await.expect("is paused already");
-    let paused = |state: Option<ContainerState>| state.expect("it exists").paused;
+    let paused = |state: Option<ContainerState>| state.expect("the container exists").paused;
     assert!(paused(node.runtime.state(&id).await.expect("an answer")));
     // Output from before the pause can still arrive. Then the log must stop growing.
     let pause = std::time::Duration::from_millis(50);
@@ -104,7 +111,7 @@ async fn a_paused_container_stands_still_and_can_be_killed() {
     })
     .await;
 
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     let status = within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(status.code, 137);
     assert!(!paused(node.runtime.state(&id).await.expect("an answer")));
@@ -121,7 +128,7 @@ async fn signals_reach_the_program() {
     node.runtime
         .signal(&id, Signal::TERM)
         .await
-        .expect("is sent");
+        .expect("send the signal");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 7);
     assert!(node.text(&id).await.contains("got"));
     assert!(matches!(
@@ -132,7 +139,7 @@ async fn signals_reach_the_program() {
 }
 
 #[tokio::test]
-async fn programs_that_cannot_be_executed_are_refused_in_dockers_words() {
+async fn exec_failures_are_reported_with_docker_error_messages() {
     let node = Node::start().await;
     for (program, text, code) in [
         (
@@ -156,7 +163,10 @@ async fn programs_that_cannot_be_executed_are_refused_in_dockers_words() {
             let mut request = node.request(&[program]);
             request.init = init;
             let id = request.id.clone();
-            node.runtime.create(request).await.expect("is created");
+            node.runtime
+                .create(request)
+                .await
+                .expect("create the container");
             match node.runtime.start(&id).await {
                 Err(StartError::Exec { message, exit_code }) => {
                     assert_eq!((message.as_str(), exit_code), (text, code));
@@ -170,14 +180,17 @@ async fn programs_that_cannot_be_executed_are_refused_in_dockers_words() {
                     .code,
                 code
             );
-            node.runtime.delete(&id).await.expect("is deleted");
+            node.runtime
+                .delete(&id)
+                .await
+                .expect("delete the container");
         }
     }
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_container_that_cannot_be_made_leaves_nothing() {
+async fn a_failed_create_leaks_nothing() {
     let node = Node::start().await;
     let before = node.traces();
     let mut no_layer = node.request(&["true"]);
@@ -206,7 +219,7 @@ async fn a_container_that_cannot_be_made_leaves_nothing() {
             .runtime
             .create(request)
             .await
-            .expect_err("cannot be made")
+            .expect_err("creation fails")
             .to_string();
         assert!(error.contains(text), "{error:?} does not mention {text:?}");
         assert_eq!(node.runtime.state(&id).await.expect("an answer"), None);
@@ -228,13 +241,13 @@ async fn init_reaps_orphans_and_forwards_signals() {
     node.runtime
         .signal(&id, Signal::TERM)
         .await
-        .expect("is sent");
+        .expect("send the signal");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 9);
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_paused_container_stands_still_and_goes_on() {
+async fn a_paused_container_can_be_resumed() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("while :; do echo tick; usleep 1000; done"))
@@ -267,18 +280,18 @@ async fn a_paused_container_stands_still_and_goes_on() {
 }
 
 #[tokio::test]
-async fn a_hundred_containers_come_and_go_in_parallel() {
+async fn a_hundred_containers_run_in_parallel() {
     let node = Node::start().await;
     let jobs = (0..100).map(|number| {
         let request = node.shell(&format!("echo {number}; exit {}", number % 50));
         let runtime = node.runtime.clone();
         tokio::spawn(async move {
             let id = request.id.clone();
-            runtime.create(request).await.expect("is created");
+            runtime.create(request).await.expect("create the container");
             runtime.start(&id).await.expect("starts");
             let status = runtime.wait(&id).await.expect("ends");
             assert_eq!(status.code, number % 50);
-            runtime.delete(&id).await.expect("is deleted");
+            runtime.delete(&id).await.expect("delete the container");
         })
     });
     for job in jobs.collect::<Vec<_>>() {
@@ -287,7 +300,8 @@ async fn a_hundred_containers_come_and_go_in_parallel() {
     node.finish().await;
 }
 
-/// A container that says whether it has run before, has ended, and was deleted but for its layer and its log.
+/// Runs a container that prints whether it has run before, then deletes it except for its layer and
+/// log.
 async fn ended_and_kept(node: &Node) -> (CreateRequest, String) {
     let request = node.shell("test -e /made && echo again; touch /made; echo first");
     let id = node.run(request.clone()).await;
@@ -297,7 +311,7 @@ async fn ended_and_kept(node: &Node) -> (CreateRequest, String) {
         layer: true,
     };
     let kept = node.runtime.delete_keeping(&id, keep).await;
-    kept.expect("is deleted");
+    kept.expect("delete the container");
     (request, id)
 }
 
@@ -312,14 +326,14 @@ async fn the_writable_layer_and_the_log_can_be_kept() {
 }
 
 #[tokio::test]
-async fn a_writable_layer_does_not_outlive_its_machine() {
+async fn a_volatile_layer_is_discarded_after_a_reboot() {
     let node = Node::start().await;
     let (request, id) = ended_and_kept(&node).await;
-    // As if the machine had been started since.
+    // Simulate a reboot.
     let states = node.config.state_root.join("containers");
     let boot = states.join(&id).join("boot");
     assert!(boot.exists());
-    std::fs::write(boot, "another").expect("it can be written");
+    std::fs::write(boot, "another").expect("write the file");
     node.run(request).await;
     within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(node.text(&id).await, "first\nfirst\n");

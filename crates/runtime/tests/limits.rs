@@ -35,7 +35,7 @@ fn limit(node: &Node, id: &str, files: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn a_container_over_its_memory_limit_is_killed_and_says_so() {
+async fn an_oom_kill_is_reported() {
     let node = Node::start().await;
     let mut request = node.shell("x=a; while :; do x=$x$x; done");
     let mut memory = LinuxMemory::default();
@@ -48,7 +48,7 @@ async fn a_container_over_its_memory_limit_is_killed_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_container_cannot_have_more_processes_than_it_may() {
+async fn the_pid_limit_is_enforced() {
     let node = Node::start().await;
     let mut request = node.shell("for i in 1 2 3 4 5 6 7 8; do sleep 100 & done 2>&1; echo all");
     let mut pids = LinuxPids::default();
@@ -63,7 +63,7 @@ async fn a_container_cannot_have_more_processes_than_it_may() {
 }
 
 #[tokio::test]
-async fn a_container_at_its_limit_of_processes_goes_on_when_some_have_ended() {
+async fn a_container_at_its_pid_limit_can_fork_again_after_processes_exit() {
     let node = Node::start().await;
     let script = "sleep 100 & a=$!; sleep 100 & b=$!; \
         sh -c 'sleep 100 & wait' 2>&1 || echo refused; kill $a $b; wait; sleep 0 && echo recovered";
@@ -78,7 +78,7 @@ async fn a_container_at_its_limit_of_processes_goes_on_when_some_have_ended() {
 }
 
 #[tokio::test]
-async fn a_limit_that_leaves_no_process_for_the_program_is_the_stated_reason() {
+async fn a_pid_limit_too_low_to_start_is_reported_as_the_cause() {
     let node = Node::start().await;
     let mut request = node.shell("echo never");
     request.init = true;
@@ -86,7 +86,10 @@ async fn a_limit_that_leaves_no_process_for_the_program_is_the_stated_reason() {
     pids.set_limit(1);
     resources(&mut request).set_pids(Some(pids));
     let id = request.id.clone();
-    node.runtime.create(request).await.expect("is created");
+    node.runtime
+        .create(request)
+        .await
+        .expect("create the container");
     let error = node.runtime.start(&id).await.expect_err("cannot fork");
     let StartError::Exec { message, .. } = &error else {
         panic!("{error:?}");
@@ -99,7 +102,7 @@ async fn a_limit_that_leaves_no_process_for_the_program_is_the_stated_reason() {
 }
 
 #[tokio::test]
-async fn the_limit_of_swap_counts_with_memory() {
+async fn the_swap_limit_includes_memory() {
     let node = Node::start().await;
     let mut request = node.request(&["sleep", "100"]);
     let mut memory = LinuxMemory::default();
@@ -115,8 +118,8 @@ async fn the_limit_of_swap_counts_with_memory() {
 }
 
 #[tokio::test]
-async fn a_device_that_was_given_can_be_used_and_others_cannot() {
-    // The one is tun, which anybody may open; the other is the machine's memory.
+async fn only_granted_devices_can_be_used() {
+    // The granted device is tun, which needs no privileges. The other is the host's memory.
     let node = Node::start().await;
     let script = "stat -c '%u:%g %a %t:%T' /dev/mine; head -c 0 /dev/mine && echo opened; \
         mknod /dev/other c 1 1; head -c 0 /dev/other 2>&1";
@@ -207,7 +210,7 @@ async fn sysctls_are_set_in_the_containers_namespaces_only() {
 }
 
 #[tokio::test]
-async fn containers_have_the_usual_file_limit_or_a_lower_one_of_their_supervisor() {
+async fn the_default_file_limit_is_capped_by_that_of_the_supervisor() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let hard = maximum.map_or(524_288, |limit| limit.min(524_288));
@@ -231,7 +234,7 @@ async fn containers_have_the_usual_file_limit_or_a_lower_one_of_their_supervisor
 }
 
 #[tokio::test]
-async fn what_a_container_writes_to_its_etc_files_is_not_in_the_hosts_run() {
+async fn writes_to_etc_files_do_not_fill_the_host_run_directory() {
     let node = Node::start().await;
     let script = "for name in hosts hostname resolv.conf; do \
         head -c 1000000 /dev/zero >> /etc/$name || echo $name; done; exec sleep 1000";
@@ -263,7 +266,7 @@ async fn limits_can_be_changed_while_a_container_runs() {
     let id = node.run(request).await;
     node.wait_for_output(&id, "forked").await;
 
-    // Beyond what memory and swap together may be so far, and then back.
+    // Raise the limit above the current memory and swap limit, then lower it.
     for size in [64 << 20, 20 << 20] {
         let mut memory = LinuxMemory::default();
         memory.set_limit(Some(size)).set_swap(Some(size));
@@ -308,7 +311,7 @@ async fn limits_can_be_changed_while_a_container_runs() {
 }
 
 #[tokio::test]
-async fn what_a_container_uses_is_counted() {
+async fn resource_usage_is_reported() {
     let node = Node::start().await;
     let script = "x=$(yes | head -c 8000000 | wc -c); echo $x; exec sleep 1000";
     let id = node.run(node.shell(script)).await;
@@ -321,7 +324,7 @@ async fn what_a_container_uses_is_counted() {
     assert!(known.memory.highest_usage >= Some(known.memory.usage));
     assert_eq!((known.memory.limit, known.pids_limit), (None, None));
     assert_eq!(known.pids, 1);
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     let error = node.runtime.statistics(&id).await.expect_err("has ended");
     assert!(matches!(error, OperationError::State(_)), "{error}");

@@ -1,4 +1,4 @@
-//! Reading what containers wrote.
+//! Reading container logs.
 
 use crate::support;
 
@@ -19,10 +19,10 @@ const BOTH: LogOptions = LogOptions {
 /// Creates `/tmp/go` in a container that waits for this file.
 async fn open_gate(node: &Node, id: &str) {
     let state = node.runtime.state(id).await.expect("an answer");
-    let shoal_runtime::Phase::Running(started) = state.expect("it exists").phase else {
+    let shoal_runtime::Phase::Running(started) = state.expect("the container exists").phase else {
         panic!("the container is not running");
     };
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("create the gate file");
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn streams_tail_and_times_select_lines() {
 }
 
 #[tokio::test]
-async fn without_following_a_log_ends_where_it_did_when_it_was_asked_for() {
+async fn without_follow_a_log_ends_at_the_time_of_the_request() {
     let node = Node::start().await;
     let mut request = node.shell("yes line");
     request.log = LogConfig {
@@ -257,7 +257,7 @@ async fn a_follower_reads_through_rotations() {
 }
 
 #[tokio::test]
-async fn rotation_keeps_only_so_many_files() {
+async fn rotation_limits_the_number_of_files() {
     let node = Node::start().await;
     let mut request = node.shell("for i in $(seq 1 20); do seq 1 500; usleep 1000; done; echo end");
     request.log = LogConfig {
@@ -289,7 +289,7 @@ async fn rotation_keeps_only_so_many_files() {
 }
 
 #[tokio::test]
-async fn lines_that_are_written_at_once_have_times_that_grow() {
+async fn lines_written_together_have_increasing_timestamps() {
     let node = Node::start().await;
     let id = node.run(node.shell("seq 1 500; seq 501 1000 >&2")).await;
     within(node.runtime.wait(&id)).await.expect("ends");
@@ -306,9 +306,9 @@ async fn lines_that_are_written_at_once_have_times_that_grow() {
 }
 
 #[tokio::test]
-async fn output_that_nobody_wants_is_read_and_not_kept() {
+async fn discarded_output_is_drained_and_not_stored() {
     let node = Node::start().await;
-    // More than a pipe holds: it would never end if nobody read.
+    // The output exceeds the pipe's capacity, so the container would block without a reader.
     let mut request = node.shell("seq 1 100000; seq 1 100000 >&2; exit 3");
     request.log.discard = true;
     let id = node.run(request).await;
@@ -338,7 +338,7 @@ async fn long_lines_and_odd_bytes_arrive() {
 }
 
 #[tokio::test]
-async fn a_container_ends_though_somebody_else_writes_to_its_output_without_end() {
+async fn a_container_exits_even_if_another_process_keeps_writing_to_its_output() {
     use std::io::Write;
     let node = Node::start().await;
     let id = node
@@ -351,7 +351,7 @@ async fn a_container_ends_though_somebody_else_writes_to_its_output_without_end(
     let mut fifo = fifo.expect("can be opened");
     let writer = std::thread::spawn(move || {
         let lines = b"x\n".repeat(16 * 1024);
-        // Until nobody can read it any more.
+        // Write until the reader closes the pipe.
         while fifo.write_all(&lines).is_ok() {}
     });
     open_gate(&node, &id).await;

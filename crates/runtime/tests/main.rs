@@ -1,4 +1,4 @@
-//! Containers, as the kernel sees them. One program for all: linking dozens takes minutes.
+//! Tests of containers on the real kernel. They share one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -1,4 +1,4 @@
-//! Containers in namespaces that are not their own.
+//! Containers that share namespaces.
 
 use crate::support;
 
@@ -9,7 +9,7 @@ use oci_spec::runtime::{LinuxNamespaceType as Type, MountBuilder};
 use shoal_runtime::{CreateRequest, ExecSpec, Phase};
 use support::{Node, alive, pids, wait_for, within};
 
-/// Has a container share namespaces with a process, or with the host.
+/// Makes a container share namespaces with a process, or with the host.
 fn share(request: &mut CreateRequest, types: &[Type], with: Option<u32>) {
     let linux = request.spec.linux_mut().as_mut().expect("linux");
     let mut namespaces = linux.namespaces().clone().expect("namespaces");
@@ -53,7 +53,7 @@ fn links_of(process: &str) -> String {
 async fn pid_of(node: &Node, id: &str) -> u32 {
     let state = node.runtime.state(id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
     started.pid
 }
@@ -68,7 +68,7 @@ fn processes_with(word: &str) -> BTreeSet<u32> {
 }
 
 #[tokio::test]
-async fn a_container_can_join_those_of_another() {
+async fn a_container_can_join_the_namespaces_of_another() {
     let node = Node::start().await;
     let first = node.run(node.shell("exec sleep 987101")).await;
     let pid = pid_of(&node, &first).await;
@@ -86,7 +86,7 @@ async fn a_container_can_join_those_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_can_share_what_another_has_mounted() {
+async fn a_container_can_share_the_mounts_of_another() {
     let node = Node::start().await;
     let script = "echo first > /dev/shm/file; ln -s /etc/passwd /link; echo up; exec sleep 1000";
     let first = node.run(node.shell(script)).await;
@@ -116,7 +116,7 @@ async fn a_container_can_share_what_another_has_mounted() {
 }
 
 #[tokio::test]
-async fn a_container_can_be_in_the_hosts() {
+async fn a_container_can_use_the_host_namespaces() {
     let node = Node::start().await;
     let mut request = node.shell(LINKS);
     share(&mut request, &ALL, None);
@@ -126,7 +126,7 @@ async fn a_container_can_be_in_the_hosts() {
 }
 
 #[tokio::test]
-async fn all_that_is_left_in_a_shared_pid_namespace_ends_with_the_first_process() {
+async fn child_processes_in_a_shared_pid_namespace_exit_with_the_main_process() {
     let node = Node::start().await;
     let script = "(trap '' TERM HUP; while :; do echo still; sleep 0.01; done) & \
                   setsid sleep 987102 & echo begun; while ! test -e /tmp/go; do usleep 1000; done; exit 5";
@@ -149,16 +149,19 @@ async fn all_that_is_left_in_a_shared_pid_namespace_ends_with_the_first_process(
         let outcome = within(node.runtime.exec(&id, spec)).await.expect("runs");
         let own = fs::read_link("/proc/self/ns/pid").expect("a link");
         assert_eq!(outcome.output, format!("{}\n", own.display()).into_bytes());
-        fs::write(format!("/proc/{first}/root/tmp/go"), "").expect("the gate opens");
+        fs::write(format!("/proc/{first}/root/tmp/go"), "").expect("create the gate file");
         assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 5);
         assert_eq!(processes_with("987102"), BTreeSet::new());
-        node.runtime.delete(&id).await.expect("is deleted");
+        node.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
     }
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_namespace_that_is_not_there_is_said_to_be_missing() {
+async fn a_missing_namespace_is_reported() {
     let node = Node::start().await;
     let before = node.traces();
     for typ in ALL {

@@ -1,4 +1,5 @@
-//! Containers whose supervisor died, and that nobody reaps. In a program of its own: the process takes in orphans.
+//! Unreaped containers whose supervisor died. This is a separate binary, because the test process
+//! becomes a subreaper.
 
 use crate::support;
 
@@ -6,8 +7,8 @@ use shoal_runtime::Phase;
 use support::{Node, kill, within};
 
 #[tokio::test]
-async fn the_status_of_an_adopted_container_is_known_though_nobody_reaps_it() {
-    // Orphans become ours, and we wait for none.
+async fn the_exit_status_of_an_unreaped_adopted_container_is_known() {
+    // Inherit the orphans, and never reap them.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid())).expect("a subreaper");
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
@@ -15,7 +16,7 @@ async fn the_status_of_an_adopted_container_is_known_though_nobody_reaps_it() {
     node.new_supervisor_than(old).await;
     let state = node.runtime.state(&id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
     kill(started.pid);
     let status = within(node.runtime.wait(&id)).await.expect("a status");

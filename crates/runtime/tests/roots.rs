@@ -1,4 +1,4 @@
-//! The files of containers, from outside.
+//! Access to a container's files from the host.
 
 use crate::support;
 
@@ -17,7 +17,7 @@ fn at(root: &ContainerRoot, path: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn the_root_of_a_container_can_be_had_at_any_time() {
+async fn the_root_of_a_container_is_accessible_in_every_state() {
     let node = Node::start().await;
     let request = CreateRequest {
         layer: Layer::Kept,
@@ -25,10 +25,10 @@ async fn the_root_of_a_container_can_be_had_at_any_time() {
     };
     let (id, rootfs) = (request.id.clone(), request.rootfs.clone());
     let cwd = std::env::current_dir().expect("a directory");
-    // It was never made.
+    // The container has not been created yet.
     let root = node.runtime.root(&id, &rootfs).await.expect("a root");
     assert!(at(&root, "bin/busybox").exists());
-    fs::write(at(&root, "before"), "written\n").expect("is written");
+    fs::write(at(&root, "before"), "written\n").expect("write the file");
     fs::remove_file(at(&root, "etc/group")).expect("is removed");
     drop(root);
     assert_eq!(
@@ -45,7 +45,7 @@ async fn the_root_of_a_container_can_be_had_at_any_time() {
     assert!(!at(&root, "etc/group").exists());
     drop(root);
 
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     for _ in 0..2 {
         let root = node.runtime.root(&id, &rootfs).await.expect("a root");
@@ -57,8 +57,8 @@ async fn the_root_of_a_container_can_be_had_at_any_time() {
         layer: true,
     };
     let kept = node.runtime.delete_keeping(&id, keep).await;
-    kept.expect("is deleted");
-    // Another start waits until nobody has the root mounted.
+    kept.expect("delete the container");
+    // A restart waits until the root is unmounted.
     let root = node.runtime.root(&id, &rootfs).await.expect("a root");
     let again = CreateRequest {
         id: id.clone(),
@@ -73,7 +73,7 @@ async fn the_root_of_a_container_can_be_had_at_any_time() {
     within(creating)
         .await
         .expect("no panic")
-        .expect("is created");
+        .expect("create the container");
     node.runtime.start(&id).await.expect("starts");
     within(node.runtime.wait(&id)).await.expect("ends");
     assert!(node.text(&id).await.ends_with("inside\n"));
@@ -81,7 +81,7 @@ async fn the_root_of_a_container_can_be_had_at_any_time() {
 }
 
 #[tokio::test]
-async fn what_has_no_root_says_so_and_leaves_nothing() {
+async fn a_missing_root_is_reported_and_leaks_nothing() {
     let node = Node::start().await;
     let mut rootfs = node.shell("true").rootfs;
     let error = node.runtime.root("../x", &rootfs).await;

@@ -1,4 +1,4 @@
-//! Containers made in sandboxes: like any other, and nothing is left of a sandbox.
+//! Containers in prepared sandboxes behave like any others, and sandboxes do not leak.
 
 use crate::support;
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 use shoal_runtime::{CreateRequest, Keep};
 use support::{Node, alive, wait_for, within};
 
-/// Prints what a program can find out about where it is; without what differs from container to container.
+/// Prints a container's environment, except the parts that vary between containers.
 const PROBE: &str = r#"
 hostname; id; pwd; env | sort; ulimit -a
 grep -E '^(Cap|NoNewPrivs|Seccomp|Groups|Uid)' /proc/self/status
@@ -51,7 +51,7 @@ async fn a_container_in_a_sandbox_is_like_any_other() {
     let first = node.run(probe(&node)).await;
     assert!(!node.is_of_sandbox(&first));
     within(node.runtime.wait(&first)).await.expect("ends");
-    // The order of mounts says nothing, and neither do the names of directories.
+    // Ignore the order of mounts and the directory names.
     let lines = |text: String, id: &str| {
         let text = text.replace(id, "ID");
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -78,7 +78,7 @@ async fn a_container_in_a_sandbox_is_like_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_finds_what_another_left() {
+async fn a_container_sees_nothing_from_an_earlier_one() {
     let node = Node::start().await;
     let script = "cat /dev/shm/* /tmp/* /dev/left 2>&1; echo x > /dev/shm/left; echo x > /tmp/left; \
                   mknod /dev/left p; hostname; echo done";
@@ -89,13 +89,16 @@ async fn nobody_finds_what_another_left() {
         let text = node.text(&id).await;
         assert_eq!(text.matches("No such file").count(), 3, "{text}");
         assert!(text.ends_with("box\ndone\n"), "{text}");
-        node.runtime.delete(&id).await.expect("is deleted");
+        node.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
     }
     node.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_layer_that_was_kept_is_found_in_a_sandbox() {
+async fn a_kept_layer_is_available_in_a_sandbox() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -112,7 +115,7 @@ async fn a_layer_that_was_kept_is_found_in_a_sandbox() {
     within(Box::pin(async {
         loop {
             let kept = node.runtime.delete_keeping(&id, keep).await;
-            kept.expect("is deleted");
+            kept.expect("delete the container");
             node.run(again()).await;
             node.runtime.wait(&id).await.expect("ends");
             if node.is_of_sandbox(&id) {
@@ -128,12 +131,15 @@ async fn a_layer_that_was_kept_is_found_in_a_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_mounted_after_a_sandbox_was_made_is_found() {
+async fn mounts_created_after_the_sandbox_are_visible() {
     let node = Node::start().await;
     let volume = node.layers.join("volume");
     fs::create_dir(&volume).expect("a directory");
     let id = node.run_in_sandbox(|| node.shell("true")).await;
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     wait_for("the next sandbox", || !node.sandboxes().is_empty()).await;
     let mount = |arguments: &[&str]| {
         let status = std::process::Command::new("mount").args(arguments).status();
@@ -152,7 +158,10 @@ async fn what_is_mounted_after_a_sandbox_was_made_is_found() {
     let id = node.run_in_sandbox(request).await;
     within(node.runtime.wait(&id)).await.expect("ends");
     let text = node.text(&id).await;
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     let unmounted = std::process::Command::new("umount").arg(path).status();
     assert!(unmounted.expect("umount runs").success());
     assert_eq!(text, "later\n");
@@ -161,17 +170,17 @@ async fn what_is_mounted_after_a_sandbox_was_made_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sandbox_made_for_an_image_serves_any_other() {
+async fn a_sandbox_prepared_for_one_image_can_run_another() {
     let (base, other) = (["base"].as_slice(), ["top", "base"].as_slice());
-    // Another image than expected; the same; the same, whose layer was removed and came again.
+    // The cases are a different image, the same image, and the same image with a recreated layer.
     for (expected, content) in [(base, "old"), (other, "old"), (other, "new")] {
-        // It may still have been about to say that it is ready.
+        // Retry, because the sandbox may not have been ready yet.
         while !within(Box::pin(is_served(expected, other, content))).await {}
     }
 }
 
-/// Runs a container of the layers `asked`, of which `top` has the `content`, while all sandboxes have those `expected`
-/// mounted. Whether it was made in one of them.
+/// Runs a container with the layers `asked` while all sandboxes have the layers `expected` mounted.
+/// The layer `top` contains `content`. Returns whether a sandbox was used.
 async fn is_served(expected: &[&str], asked: &[&str], content: &str) -> bool {
     let node = Node::start().await;
     let image = |lower: &[&str]| {
@@ -221,7 +230,7 @@ fn has_root(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_that_cannot_move_into_its_sandbox_is_made_at_once() {
+async fn a_container_is_created_directly_if_its_sandbox_fails() {
     let node = Node::start().await;
     let first = node.run(node.shell("true")).await;
     wait_for("a sandbox with its root", || has_root(&node)).await;
@@ -230,7 +239,7 @@ async fn a_container_that_cannot_move_into_its_sandbox_is_made_at_once() {
         loop {
             let sandboxes = node.sandboxes();
             for sandbox in &sandboxes {
-                // In the way of a file of the container's, which is written when the sandbox has the plan.
+                // Block a file that is written after the sandbox has received the plan.
                 let _ = fs::create_dir(sandbox.join("confinement.json"));
             }
             let id = node
@@ -238,7 +247,7 @@ async fn a_container_that_cannot_move_into_its_sandbox_is_made_at_once() {
                 .await;
             let status = node.runtime.wait(&id).await.expect("ends");
             assert_eq!((status.code, node.text(&id).await.as_str()), (0, "box\n"));
-            // One that was not ready yet is still there, and another may have been made meanwhile.
+            // A sandbox that was not ready still exists, and a new one may have been created.
             if !node.is_of_sandbox(&id) && !sandboxes.iter().all(|sandbox| sandbox.exists()) {
                 return;
             }
@@ -289,7 +298,7 @@ async fn a_new_supervisor_keeps_the_container_and_removes_the_sandboxes() {
         panic!("{id} does not run: {state:?}");
     };
     let left = node.runtime.kill(&id).await;
-    left.expect("is killed");
+    left.expect("kill the container");
     let status = within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(status.code, 137);
     assert!(!alive(started.pid));
@@ -300,15 +309,19 @@ async fn a_new_supervisor_keeps_the_container_and_removes_the_sandboxes() {
 async fn a_sandbox_whose_process_was_killed_is_removed_and_not_used() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| node.shell("true")).await;
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     wait_for("the next sandbox", || !node.sandboxes().is_empty()).await;
     let killed = node.sandboxes();
-    wait_for("the end of those killed", || {
+    wait_for("the killed sandboxes to be removed", || {
         for sandbox in &killed {
             let name = sandbox.file_name().expect("a name");
             for root in support::cgroup_roots() {
                 let group = root.join(&node.config.cgroup_parent).join(name);
-                // Of the hierarchies only v2 has it, and a sandbox that is being made may not be in it yet.
+                // Only cgroup v2 has this file, and a new sandbox may not have joined the cgroup
+                // yet.
                 let _ = fs::write(group.join("cgroup.kill"), "1");
             }
         }
@@ -339,7 +352,7 @@ async fn an_upgrade_leaves_no_sandbox_behind() {
         rest.is_some_and(|rest| rest.starts_with(&format!("Z {pid} ")))
     });
     assert_eq!(zombies.collect::<Vec<_>>(), Vec::<u32>::new());
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     assert_eq!(
         within(node.runtime.wait(&id)).await.expect("ends").code,
         137

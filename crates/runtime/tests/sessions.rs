@@ -1,4 +1,4 @@
-//! Processes that users start in running containers, with streams of their own.
+//! Interactive exec sessions with their own streams.
 
 use crate::support;
 
@@ -24,13 +24,13 @@ fn shell(script: &str) -> ExecStart {
     command(&["sh", "-c", script])
 }
 
-/// Runs a process to the end of its output: its exit code, and what it wrote.
+/// Runs a process until its output ends, and returns its exit code and output.
 async fn run(node: &Node, id: &str, spec: ExecStart) -> (i32, String) {
     let mut running = within(node.runtime.start_exec(id, spec))
         .await
         .expect("runs");
     let ExecStreams::Pipes { stdout, .. } = take(&mut running.streams) else {
-        panic!("it has no terminal");
+        panic!("expected pipes");
     };
     let mut text = String::new();
     let mut stdout = stdout.expect("is connected");
@@ -51,7 +51,7 @@ async fn read_until(terminal: &mut ExecTerminal, end: &str) -> String {
 }
 
 #[tokio::test]
-async fn its_streams_lead_to_the_program() {
+async fn session_streams_are_connected_to_the_program() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let spec = ExecStart {
@@ -67,7 +67,7 @@ async fn its_streams_lead_to_the_program() {
         stderr: Some(mut stderr),
     } = take(&mut running.streams)
     else {
-        panic!("all three are connected");
+        panic!("expected three streams");
     };
     let long = "0123456789".repeat(50_000);
     let (sent, mut read, mut bad) = (long.clone(), String::new(), String::new());
@@ -90,7 +90,7 @@ async fn its_streams_lead_to_the_program() {
 }
 
 #[tokio::test]
-async fn it_is_the_user_that_was_asked_for_and_may_what_was_asked_for() {
+async fn a_session_has_the_requested_user_and_privileges() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let spec = ExecStart {
@@ -114,7 +114,7 @@ async fn it_is_the_user_that_was_asked_for_and_may_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_terminal_of_its_own_can_be_typed_on_and_sized() {
+async fn a_session_terminal_accepts_input_and_resizes() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let size = TerminalSize {
@@ -129,13 +129,13 @@ async fn a_terminal_of_its_own_can_be_typed_on_and_sized() {
     };
     let mut running = node.runtime.start_exec(&id, spec).await.expect("runs");
     let ExecStreams::Terminal(mut terminal) = take(&mut running.streams) else {
-        panic!("it has a terminal");
+        panic!("expected a terminal");
     };
     let shown = read_until(&mut terminal, "30 100\r\n").await;
     assert_eq!(shown, "/dev/pts/0\r\n30 100\r\n");
     let size = TerminalSize { rows: 31, ..size };
     running.resize(size).expect("is resized");
-    // End of file, as it is typed.
+    // Ctrl-D signals the end of the input.
     terminal.write_all(b"\x04").await.expect("writes");
     read_until(&mut terminal, "31 100\r\n").await;
     let mut rest = Vec::new();
@@ -156,15 +156,19 @@ async fn a_terminal_of_its_own_can_be_typed_on_and_sized() {
 }
 
 #[tokio::test]
-async fn what_it_leaves_in_the_background_lives_until_the_container_ends() {
+async fn background_processes_of_a_session_run_until_the_container_exits() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let script = "sleep 987001 > /dev/null & cut -d' ' -f4 /proc/self/stat > /dev/null; echo $!";
     let (code, inside) = run(&node, &id, shell(script)).await;
     assert_eq!(code, 0);
     let found = format!("kill -0 {inside}");
-    assert_eq!(run(&node, &id, shell(&found)).await.0, 0, "it lives");
-    node.runtime.kill(&id).await.expect("is killed");
+    assert_eq!(
+        run(&node, &id, shell(&found)).await.0,
+        0,
+        "the background process exited"
+    );
+    node.runtime.kill(&id).await.expect("kill the container");
     assert_eq!(
         within(node.runtime.wait(&id)).await.expect("ends").code,
         137
@@ -173,7 +177,7 @@ async fn what_it_leaves_in_the_background_lives_until_the_container_ends() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_started_is_refused_in_dockers_words() {
+async fn start_failures_are_reported_with_docker_error_messages() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let before = node.traces();
@@ -191,18 +195,18 @@ async fn what_cannot_be_started_is_refused_in_dockers_words() {
     }
     let error = node.runtime.start_exec(&id, command(&[])).await;
     assert!(matches!(error, Err(ExecError::Invalid(_))), "{error:?}");
-    node.runtime.pause(&id).await.expect("is paused");
+    node.runtime.pause(&id).await.expect("pause the container");
     assert!(node.runtime.list().await.expect("a list")[0].paused);
     let old = node.kill_supervisor().await;
     node.new_supervisor_than(old).await;
     assert!(node.runtime.list().await.expect("a list")[0].paused);
     let error = node.runtime.start_exec(&id, command(&["true"])).await;
-    let text = error.expect_err("is paused").to_string();
+    let text = error.expect_err("pause the container").to_string();
     assert_eq!(text, "the container is paused");
     node.runtime.unpause(&id).await.expect("goes on");
     assert_eq!(run(&node, &id, command(&["true"])).await.0, 0);
     assert_eq!(node.traces(), before);
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     let error = node.runtime.start_exec(&id, command(&["true"])).await;
     let state = matches!(error, Err(ExecError::Operation(OperationError::State(_))));
@@ -211,12 +215,12 @@ async fn what_cannot_be_started_is_refused_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn it_outlives_its_daemon_and_supervisors_and_its_code_is_known() {
+async fn a_session_and_its_exit_code_survive_daemon_and_supervisor_restarts() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let state = node.runtime.state(&id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
     let waits = |code: u8| ExecStart {
         stdout: false,
@@ -226,14 +230,14 @@ async fn it_outlives_its_daemon_and_supervisors_and_its_code_is_known() {
     };
     let open = |code: u8| {
         let gate = format!("/proc/{}/root/tmp/go{code}", started.pid);
-        std::fs::write(gate, "").expect("the gate opens");
+        std::fs::write(gate, "").expect("create the gate file");
     };
     let daemon = Runtime::open(node.config.clone()).await.expect("connects");
     let left = daemon.start_exec(&id, waits(1)).await.expect("runs").pid;
     drop(daemon);
 
     let killed = node.runtime.start_exec(&id, waits(2)).await.expect("runs");
-    // The supervisor first tells of a process, then writes it down; only then does it answer the next question.
+    // The supervisor records a process after reporting it. A further request waits for that record.
     node.runtime.state(&id).await.expect("an answer");
     let waiting = tokio::spawn(killed.wait());
     let old = node.kill_supervisor().await;
@@ -252,7 +256,7 @@ async fn it_outlives_its_daemon_and_supervisors_and_its_code_is_known() {
     open(1);
     wait_for("its end", || !alive(left)).await;
     // No zombie keeps the container's pid namespace from ending.
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     assert_eq!(
         within(node.runtime.wait(&id)).await.expect("ends").code,
         137
@@ -261,7 +265,7 @@ async fn it_outlives_its_daemon_and_supervisors_and_its_code_is_known() {
 }
 
 #[tokio::test]
-async fn many_leave_nothing() {
+async fn many_sessions_leak_nothing() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let before = node.traces();
@@ -275,7 +279,7 @@ async fn many_leave_nothing() {
 }
 
 #[tokio::test]
-async fn whenever_a_supervisor_dies_no_process_runs_of_which_nobody_knows() {
+async fn a_supervisor_crash_leaves_no_untracked_process() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     for round in 0_u32..12 {
@@ -285,7 +289,7 @@ async fn whenever_a_supervisor_dies_no_process_runs_of_which_nobody_knows() {
             let (runtime, id, word) = (node.runtime.clone(), id.clone(), word.clone());
             async move { runtime.start_exec(&id, command(&["sleep", &word])).await }
         });
-        // At another moment each round.
+        // Vary the time of the kill in each round.
         let begun = std::time::Instant::now();
         while begun.elapsed() < std::time::Duration::from_micros(u64::from(round) * 400) {
             tokio::task::yield_now().await;
@@ -299,7 +303,7 @@ async fn whenever_a_supervisor_dies_no_process_runs_of_which_nobody_knows() {
         };
         match started {
             Ok(running) => {
-                // It may have been told of in the moment of the death, and is ended then.
+                // A process that was reported just before the crash may have been killed already.
                 let ended = running.wait();
                 support::kill(running.pid);
                 assert_eq!(within(ended).await.expect("ends"), 137);
@@ -309,7 +313,7 @@ async fn whenever_a_supervisor_dies_no_process_runs_of_which_nobody_knows() {
         }
         wait_for("its end", || !support::pids().iter().any(known)).await;
     }
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     let status = within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(status.code, 137);
     node.finish().await;

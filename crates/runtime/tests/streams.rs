@@ -1,4 +1,4 @@
-//! What a client reads of a container and writes to it, while that runs.
+//! Attaching to a running container's input and output.
 
 use crate::support;
 
@@ -10,7 +10,7 @@ use shoal_runtime::{
 use support::{Node, alive, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The frames of a whole stream, those of one kind that follow each other together.
+/// Reads all frames, and merges consecutive frames of the same stream.
 async fn frames(mut socket: ContainerOutput) -> Vec<(u8, String)> {
     let mut frames: Vec<(u8, String)> = Vec::new();
     let mut bytes = Vec::new();
@@ -48,7 +48,10 @@ fn with_terminal(mut request: CreateRequest) -> CreateRequest {
 
 async fn create(node: &Node, request: CreateRequest) -> String {
     let id = request.id.clone();
-    node.runtime.create(request).await.expect("is created");
+    node.runtime
+        .create(request)
+        .await
+        .expect("create the container");
     id
 }
 
@@ -76,7 +79,7 @@ async fn a_client_that_attached_before_the_start_misses_nothing() {
         assert_eq!(received, expected);
         assert_eq!(frames(errors.expect("attaches")).await, expected[1..]);
         let state = node.runtime.state(&id).await.expect("an answer");
-        let phase = state.expect("it exists").phase;
+        let phase = state.expect("the container exists").phase;
         assert!(matches!(phase, Phase::Exited(status) if status.code == 3));
         let late = node
             .runtime
@@ -104,7 +107,10 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
         node.new_supervisor_than(node.kill_supervisor().await).await;
         node.runtime.start(&id).await.expect("starts");
         within(node.runtime.wait(&id)).await.expect("ends");
-        node.runtime.delete(&id).await.expect("is deleted");
+        node.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
         let short = [(1, "short".to_owned())];
         assert_eq!(frames(output.expect("attaches")).await, short);
 
@@ -125,7 +131,7 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
 }
 
 #[tokio::test]
-async fn input_that_is_open_once_ends_with_its_writer() {
+async fn stdin_once_closes_when_its_writer_disconnects() {
     let node = Node::start().await;
     let mut request = node.shell("cat; echo the end; exec sleep 1000");
     request.input = Input::Once;
@@ -147,7 +153,7 @@ async fn input_that_is_open_once_ends_with_its_writer() {
 }
 
 #[tokio::test]
-async fn all_that_was_written_before_the_start_is_read_though_its_writer_has_gone() {
+async fn input_written_before_the_start_is_delivered_after_its_writer_disconnects() {
     let node = Node::start().await;
     for init in [false, true] {
         let mut request = node.request(&["cat", "/dev/stdin"]);
@@ -164,7 +170,7 @@ async fn all_that_was_written_before_the_start_is_read_though_its_writer_has_gon
 }
 
 #[tokio::test]
-async fn input_that_is_open_never_ends_before_its_container() {
+async fn open_stdin_stays_open_until_the_container_exits() {
     let node = Node::start().await;
     let mut request = node.shell("while read word; do echo \"<$word>\"; done; echo the end");
     request.input = Input::Open;
@@ -179,7 +185,7 @@ async fn input_that_is_open_never_ends_before_its_container() {
     }
     node.new_supervisor_than(old).await;
     let mut input = node.runtime.input(&id).await.expect("a writer");
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     let error = input.write_all(b"more").await.expect_err("nobody reads");
     assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
@@ -188,7 +194,7 @@ async fn input_that_is_open_never_ends_before_its_container() {
 }
 
 #[tokio::test]
-async fn what_reads_no_input_or_has_no_terminal_says_so() {
+async fn a_missing_stdin_or_terminal_is_reported() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let size = TerminalSize {
@@ -214,7 +220,7 @@ async fn what_reads_no_input_or_has_no_terminal_says_so() {
 }
 
 #[tokio::test]
-async fn a_terminal_takes_what_is_typed_and_its_size() {
+async fn a_terminal_accepts_input_and_resizes() {
     let node = Node::start().await;
     let request = with_terminal(node.shell("while read word; do eval \"$word\"; done"));
     let id = create(&node, request).await;
@@ -236,7 +242,7 @@ async fn a_terminal_takes_what_is_typed_and_its_size() {
     keys.write_all(b"busybox stty size\n")
         .await
         .expect("writes");
-    // It shows what is typed, too.
+    // The terminal also echoes the input.
     assert_eq!(
         read_until(&mut screen, "24 99\r\n").await,
         "busybox stty size\r\n24 99\r\n"
@@ -261,7 +267,7 @@ async fn a_terminal_takes_what_is_typed_and_its_size() {
 }
 
 #[tokio::test]
-async fn a_terminal_that_takes_no_more_input_still_shows_its_output() {
+async fn a_terminal_with_blocked_input_still_delivers_output() {
     let node = Node::start().await;
     let request = with_terminal(node.shell(
         "busybox stty raw -echo; echo ready; while ! test -e /tmp/go; do usleep 1000; done; \
@@ -273,9 +279,9 @@ async fn a_terminal_that_takes_no_more_input_still_shows_its_output() {
     let typing = tokio::spawn(async move { keys.write_all(&vec![b'x'; 300_000]).await });
     let state = node.runtime.state(&id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
-        panic!("it runs");
+        panic!("the container is not running");
     };
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("create the gate file");
     within(node.runtime.wait(&id)).await.expect("ends");
     within(typing)
         .await
@@ -291,7 +297,7 @@ async fn a_terminal_that_takes_no_more_input_still_shows_its_output() {
 }
 
 #[tokio::test]
-async fn a_reader_that_stops_reading_slows_its_container_down_until_it_goes() {
+async fn a_stalled_reader_blocks_its_container_until_it_disconnects() {
     const LINES: usize = 600_000;
     let node = Node::start().await;
     let request = node.shell(&format!("seq 1 {LINES}; echo done >&2"));
@@ -307,10 +313,10 @@ async fn a_reader_that_stops_reading_slows_its_container_down_until_it_goes() {
         .await
         .expect("attaches");
     let started = node.runtime.start(&id).await.expect("starts");
-    // Others are served meanwhile.
+    // Other containers are not blocked.
     assert_eq!(node.output(node.shell("echo fine")).await.1, "fine\n");
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(alive(started.pid), "4 MB were taken for nobody");
+    assert!(alive(started.pid), "4 MB of output caused no backpressure");
     drop(gone);
     let all = frames(slow).await;
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 0);
@@ -343,7 +349,7 @@ async fn a_terminal_in_a_sandbox_is_like_any_other() {
     let request = || with_terminal(node.shell(script));
     let in_sandbox = node.run_in_sandbox(request).await;
     for id in [&at_once, &in_sandbox] {
-        // The terminal shows what is typed at once.
+        // The terminal echoes input at once, so wait for the earlier output.
         node.wait_for_output(id, "c\r\n").await;
         let mut keys = node.runtime.input(id).await.expect("a writer");
         keys.write_all(b"typed\n").await.expect("writes");

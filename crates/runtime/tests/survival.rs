@@ -1,4 +1,4 @@
-//! What outlives whom: containers the supervisor and the daemon, output and exit statuses both.
+//! Containers, their output and their exit statuses survive the supervisor and the daemon.
 
 use crate::support;
 
@@ -10,9 +10,9 @@ use shoal_runtime::{Input, LogOptions, Phase, Runtime, Signal, running_superviso
 use support::{Node, alive, kill, wait_for, within};
 
 #[tokio::test]
-async fn a_supervisor_keeps_nothing_that_its_daemon_had_open() {
+async fn a_supervisor_inherits_no_descriptors_from_its_daemon() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
-    // As a shell or a test runner may hand it down: without close-on-exec.
+    // A shell or test runner may pass a descriptor without close-on-exec.
     let inherited = rustix::io::dup(&writer).expect("a descriptor");
     let node = Node::start().await;
     drop((writer, inherited));
@@ -28,7 +28,7 @@ async fn a_supervisor_keeps_nothing_that_its_daemon_had_open() {
 }
 
 #[tokio::test]
-async fn a_runtime_opens_though_supervisors_die_meanwhile() {
+async fn a_runtime_opens_even_if_supervisors_die_during_startup() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {
@@ -59,7 +59,10 @@ async fn a_killed_supervisor_is_replaced_and_adopts_its_containers() {
     node.wait_for_output(&running, "ready").await;
     let created = node.request(&["sh", "-c", "exit 5"]);
     let created_id = created.id.clone();
-    node.runtime.create(created).await.expect("is created");
+    node.runtime
+        .create(created)
+        .await
+        .expect("create the container");
     let ended = node.run(node.shell("exit 3")).await;
     within(node.runtime.wait(&ended)).await.expect("ends");
     let waiting = tokio::spawn({
@@ -101,7 +104,7 @@ async fn a_killed_supervisor_is_replaced_and_adopts_its_containers() {
     node.runtime
         .signal(&running, Signal::TERM)
         .await
-        .expect("is sent");
+        .expect("send the signal");
     let status = within(waiting).await.expect("no panic").expect("ends");
     assert_eq!((status.code, status.reason), (33, None));
     node.finish().await;
@@ -125,7 +128,7 @@ async fn a_terminal_outlives_supervisors_and_loses_nothing() {
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
         panic!("it runs");
     };
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("create the gate file");
     let status = within(node.runtime.wait(&id)).await.expect("a status");
     assert_eq!(status.code, 21);
     let lines: Vec<String> = (1..=3000).map(|n| format!("{n}\r\n")).collect();
@@ -135,7 +138,7 @@ async fn a_terminal_outlives_supervisors_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn standard_input_is_at_its_end_unless_it_is_to_stay_open() {
+async fn stdin_is_closed_unless_configured_to_stay_open() {
     let node = Node::start().await;
     let closed = node.shell("readlink /proc/self/fd/0; cat");
     let (status, text) = node.output(closed).await;
@@ -148,7 +151,7 @@ async fn standard_input_is_at_its_end_unless_it_is_to_stay_open() {
 }
 
 #[tokio::test]
-async fn a_stopped_supervisor_costs_neither_status_nor_output() {
+async fn a_stopped_supervisor_loses_neither_status_nor_output() {
     let node = Node::start().await;
     let id = node
         .run(node.shell(
@@ -161,7 +164,7 @@ async fn a_stopped_supervisor_costs_neither_status_nor_output() {
         .state(&id)
         .await
         .expect("an answer")
-        .expect("it exists")
+        .expect("the container exists")
         .phase
     else {
         panic!("it runs");
@@ -169,9 +172,9 @@ async fn a_stopped_supervisor_costs_neither_status_nor_output() {
     let supervisor = node.runtime.supervisor_pid().await.expect("a supervisor");
     let stop =
         rustix::process::Pid::from_raw(i32::try_from(supervisor).expect("a pid")).expect("a pid");
-    // Stopped first, so that it surely does not see the end; then killed.
+    // Stop the supervisor before killing it, so that it cannot see the container's exit.
     rustix::process::kill_process(stop, rustix::process::Signal::STOP).expect("is stopped");
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("create the gate file");
     wait_for("the container's end", || !alive(started.pid)).await;
     kill(supervisor);
     let status = within(node.runtime.wait(&id)).await.expect("a status");
@@ -204,7 +207,7 @@ async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
         node.new_supervisor_than(node.kill_supervisor().await).await;
     }
     node.wait_for_output(&id, &format!("{LINES}\n")).await;
-    node.runtime.kill(&id).await.expect("is killed");
+    node.runtime.kill(&id).await.expect("kill the container");
     within(node.runtime.wait(&id)).await.expect("ends");
     let expected: Vec<String> = (1..=LINES).map(|number| format!("{number}\n")).collect();
     let logged: Vec<String> = node
@@ -240,7 +243,7 @@ async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_comes_back_finds_its_containers() {
+async fn a_restarted_daemon_finds_its_containers() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("trap 'exit 4' TERM; echo ready; while :; do usleep 1000; done"))
@@ -252,14 +255,17 @@ async fn a_daemon_that_comes_back_finds_its_containers() {
         node.runtime.supervisor_pid().await
     );
     assert_eq!(again.list().await.expect("a list").len(), 1);
-    again.signal(&id, Signal::TERM).await.expect("is sent");
+    again
+        .signal(&id, Signal::TERM)
+        .await
+        .expect("send the signal");
     assert_eq!(within(again.wait(&id)).await.expect("ends").code, 4);
     drop(again);
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_creation_cut_short_leaves_nothing_and_can_be_repeated() {
+async fn an_interrupted_create_leaks_nothing_and_can_be_retried() {
     let node = Node::start().await;
     for round in 0_u32..12 {
         let request = node.shell("exit 0");
@@ -269,7 +275,7 @@ async fn a_creation_cut_short_leaves_nothing_and_can_be_repeated() {
             let runtime = node.runtime.clone();
             async move { runtime.create(request).await }
         });
-        // At another moment of the creation each round.
+        // Vary the time of the kill in each round.
         let start = std::time::Instant::now();
         while start.elapsed() < std::time::Duration::from_micros(u64::from(round) * 300) {
             tokio::task::yield_now().await;
@@ -281,7 +287,10 @@ async fn a_creation_cut_short_leaves_nothing_and_can_be_repeated() {
             .expect("is created by the next supervisor");
         node.runtime.start(&id).await.expect("starts");
         assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 0);
-        node.runtime.delete(&id).await.expect("is deleted");
+        node.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
     }
     node.finish().await;
 }
@@ -379,7 +388,7 @@ async fn an_upgraded_supervisor_stays_the_parent_and_loses_no_line() {
     node.runtime
         .signal(&waiting, Signal::TERM)
         .await
-        .expect("is sent");
+        .expect("send the signal");
     assert_eq!(
         within(node.runtime.wait(&waiting))
             .await
@@ -392,7 +401,7 @@ async fn an_upgraded_supervisor_stays_the_parent_and_loses_no_line() {
 }
 
 #[tokio::test]
-async fn an_end_that_nobody_saw_is_said_to_be_unknown() {
+async fn an_unobserved_exit_is_reported_as_unknown() {
     let mut node = Node::start().await;
     let id = node
         .run(node.shell("while ! test -e /tmp/go; do usleep 1000; done; exit 21"))
@@ -402,22 +411,22 @@ async fn an_end_that_nobody_saw_is_said_to_be_unknown() {
         .state(&id)
         .await
         .expect("an answer")
-        .expect("it exists")
+        .expect("the container exists")
         .phase
     else {
         panic!("it runs");
     };
     let supervisor = node.runtime.supervisor_pid().await.expect("a supervisor");
-    // The daemon goes too: only a handle to another node is left meanwhile.
+    // Disconnect the daemon too, by swapping in another node's handle.
     let other = Node::start().await;
     drop(std::mem::replace(&mut node.runtime, other.runtime.clone()));
     let process =
         rustix::process::Pid::from_raw(i32::try_from(supervisor).expect("a pid")).expect("a pid");
     rustix::process::kill_process(process, rustix::process::Signal::STOP).expect("is stopped");
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("create the gate file");
     wait_for("the container's end", || !alive(started.pid)).await;
     kill(supervisor);
-    // Reaped by whoever inherited it, so that no pidfd can be had any more.
+    // Once the process has been reaped, no pidfd can be opened for it.
     let entry = std::path::PathBuf::from(format!("/proc/{}", started.pid));
     wait_for("its reaping", || !entry.exists()).await;
     wait_for("the supervisor's end", || !alive(supervisor)).await;
@@ -456,15 +465,15 @@ async fn a_daemon_of_another_build_upgrades_the_supervisor_it_finds() {
     let daemon = Runtime::open(config.clone()).await.expect("connects");
     assert_eq!(daemon.supervisor_pid().await, Some(pid));
     assert_eq!(executed_as(pid), newer);
-    // It would start another supervisor for the one that ends with the node.
+    // Otherwise this daemon would restart the supervisor when the node shuts down.
     drop(daemon);
-    // The same build again is left as it is.
+    // The same build causes no upgrade.
     let link = directory.path().join("link");
     std::fs::hard_link(&newer, &link).expect("a link");
     config.supervisor_exe = link;
     Runtime::open(config.clone()).await.expect("connects");
     assert_eq!(executed_as(pid), newer);
-    // One that cannot be executed leaves everything as it was.
+    // A binary that cannot be executed leaves the supervisor unchanged.
     let broken = directory.path().join("broken");
     std::fs::write(&broken, "neither a program nor a script").expect("a file");
     let mode = std::fs::Permissions::from_mode(0o755);
@@ -473,14 +482,17 @@ async fn a_daemon_of_another_build_upgrades_the_supervisor_it_finds() {
     let daemon = within(Runtime::open(config)).await.expect("connects");
     assert_eq!(executed_as(pid), newer);
 
-    daemon.signal(&id, Signal::TERM).await.expect("is sent");
+    daemon
+        .signal(&id, Signal::TERM)
+        .await
+        .expect("send the signal");
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 12);
     drop(daemon);
     node.finish().await;
 }
 
 #[tokio::test]
-async fn what_is_left_of_containers_can_be_listed_read_and_deleted() {
+async fn leftover_container_data_can_be_listed_read_and_deleted() {
     let node = Node::start().await;
     let living = node.run(node.shell("exec sleep 1000")).await;
     let id = node.run(node.shell("echo words; printf more >&2")).await;
@@ -496,7 +508,7 @@ async fn what_is_left_of_containers_can_be_listed_read_and_deleted() {
     node.runtime
         .delete_keeping(&id, all)
         .await
-        .expect("is deleted");
+        .expect("delete the container");
     let left = node.runtime.remains().await.expect("a list");
     assert_eq!(left, std::slice::from_ref(&id));
     let follow = LogOptions {
@@ -516,10 +528,16 @@ async fn what_is_left_of_containers_can_be_listed_read_and_deleted() {
         let text: Vec<_> = lines.into_iter().map(|line| line.bytes).collect();
         assert!(text.contains(&b"words\n".to_vec()) && text.contains(&b"more".to_vec()));
     }
-    node.runtime.delete(&id).await.expect("is deleted");
+    node.runtime
+        .delete(&id)
+        .await
+        .expect("delete the container");
     assert!(node.runtime.remains().await.expect("a list").is_empty());
     let state = node.config.state_root.join("containers").join(&id);
     assert!(!state.exists());
-    node.runtime.delete(&living).await.expect("is deleted");
+    node.runtime
+        .delete(&living)
+        .await
+        .expect("delete the container");
     node.finish().await;
 }

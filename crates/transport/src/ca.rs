@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_for_another_identity_gets_the_one_that_is_decided_here() {
+    fn the_ca_ignores_the_identity_in_a_request() {
         let swarm = Swarm::at(1, now());
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut wish = CertificateParams::default();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_begin_an_hour_early_and_end_with_the_root_at_the_latest() {
+    fn certificates_are_backdated_an_hour_and_never_outlive_the_root() {
         let cluster = ClusterId::from_random([1; 17]);
         let (root, key) = Authority::create(cluster, now());
         let authority = Authority::open(&root, &key).expect("opens");
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_damaged_or_for_another_kind_of_key_is_refused() {
+    fn a_damaged_request_or_an_unsupported_key_type_is_refused() {
         let swarm = Swarm::at(1, now());
         let issue = |request: &[u8]| {
             let issued = swarm.authority.issue(request, &worker(&swarm), now(), LIFE);
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_root_does_not_open() {
+    fn the_key_of_another_root_is_refused() {
         let cluster = ClusterId::from_random([1; 17]);
         let (root, _) = Authority::create(cluster, now());
         let (_, other) = Authority::create(cluster, now());
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn root_digests_and_serials_are_never_the_same() {
+    fn root_digests_and_serials_are_unique() {
         let swarm = Swarm::at(1, now());
         assert_ne!(digest(&swarm.root), digest(&Swarm::at(1, now()).root));
         let serials: std::collections::BTreeSet<Vec<u8>> = (0..64)

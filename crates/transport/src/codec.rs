@@ -162,14 +162,15 @@ mod tests {
         }
     }
 
-    /// A task without anything but its image, after the format byte.
+    /// The encoding of a task that has only an image, without the format byte.
     fn golden_task() -> Vec<u8> {
         let mut golden = vec![1, b'i'];
         golden.extend([0; 13]);
         // The stop signal is the last of these; the grace period is ten seconds.
         golden.extend([10, 0]);
         golden.extend([0; 18]);
-        // Without limits, restarted after five seconds, anywhere, without networks, in update 3.
+        // No limits, a restart delay of five seconds, no placement, no networks, and update counter
+        // 3.
         golden.extend([0; 8]);
         golden.extend([2, 5, 0, 0, 0, 0]);
         golden.extend([0; 5]);
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_without_what_is_new_is_written_as_the_release_before_reads_it() {
+    fn a_task_without_new_fields_uses_the_earlier_format() {
         let golden = [vec![ONE], golden_task()].concat();
         let plain = task(None);
         assert_eq!(encode(&plain).expect("encodes"), golden);
@@ -199,19 +200,19 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_task_in_its_hosts_network_do_not_change() {
+    fn golden_bytes_of_a_host_network_task_do_not_change() {
         let task = TaskSpec {
             host_network: true,
             ..task(None)
         };
-        // No log driver, and then what is new.
+        // No log driver, followed by the new field.
         let golden = [vec![THREE], golden_task(), vec![0, 1]].concat();
         assert_eq!(encode(&task).expect("encodes"), golden);
         assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), task);
     }
 
     #[test]
-    fn golden_bytes_of_a_task_that_swaps_do_not_change() {
+    fn golden_bytes_of_swap_settings_do_not_change() {
         let task = TaskSpec {
             swap: Swap {
                 bytes: Some(-1),
@@ -219,14 +220,14 @@ mod tests {
             },
             ..task(None)
         };
-        // Neither log driver nor the host's network, and then what is new.
+        // No log driver and no host network, followed by the new fields.
         let golden = [vec![FIVE], golden_task(), vec![0, 0, 1, 1, 1, 60]].concat();
         assert_eq!(encode(&task).expect("encodes"), golden);
         assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), task);
     }
 
     #[test]
-    fn golden_bytes_of_a_part_of_a_volume_do_not_change() {
+    fn golden_bytes_of_a_volume_subpath_do_not_change() {
         let mut volume = MountKind::Volume {
             name: "v".to_owned(),
             no_copy: false,
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_an_image_that_is_mounted_do_not_change() {
+    fn golden_bytes_of_an_image_mount_do_not_change() {
         let mount = MountKind::Image {
             image: "i".to_owned(),
             subpath: "s".to_owned(),
@@ -298,7 +299,7 @@ mod tests {
         }
     }
 
-    /// Before it had a heartbeat period, after the format byte.
+    /// The encoding of a cluster from before the heartbeat field, without the format byte.
     fn golden_cluster() -> Vec<u8> {
         let mut golden = vec![25];
         golden.extend([b'0'; 25]);
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_from_before_its_heartbeat_period_is_read() {
+    fn a_cluster_without_the_heartbeat_field_is_decoded() {
         let period = Duration::from_millis(2500);
         let golden = [vec![ONE], golden_cluster(), vec![2, 252]].concat();
         let golden = [golden, 500_000_000_u32.to_le_bytes().to_vec()].concat();
@@ -324,7 +325,7 @@ mod tests {
         let older = [vec![ONE], golden_cluster()].concat();
         let read = decode::<Cluster>(&older).expect("decodes");
         assert_eq!(read, cluster(Cluster::HEARTBEAT_PERIOD));
-        // Also where something follows.
+        // It also decodes when more data follows.
         let many = [vec![ONE, 2], golden_cluster(), golden_cluster()].concat();
         let read = decode::<Vec<Cluster>>(&many).expect("decodes");
         assert_eq!(read, vec![cluster(Cluster::HEARTBEAT_PERIOD); 2]);
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_how_the_state_is_kept_do_not_change() {
+    fn golden_bytes_of_storage_settings_do_not_change() {
         let cluster = Cluster {
             snapshots: SnapshotSettings {
                 interval: 9,
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_named_in_the_error() {
+    fn an_unknown_format_is_named_in_the_error() {
         let error = decode::<u32>(&[9, 1]).expect_err("format 9 is unknown");
         assert!(
             matches!(error, DecodeError::Format { found: 9, .. }),
@@ -447,7 +448,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn foreign_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             for format in [FIVE, SIX] {
                 let framed = [&[format], &bytes[..]].concat();
                 let _ = decode::<AgentMessage>(&framed);

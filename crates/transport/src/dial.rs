@@ -248,7 +248,7 @@ mod tests {
         testing::{Swarm, node},
     };
 
-    /// A manager that says its number and nothing else.
+    /// A fake manager that responds with its number.
     struct Peer {
         known_as: ManagerPeer,
         purposes: mpsc::UnboundedReceiver<Purpose>,
@@ -259,7 +259,7 @@ mod tests {
         async fn start(swarm: &Swarm, n: u8) -> Self {
             let tls = tls(swarm, n, Role::Manager);
             let listener = tls.bind(([127, 0, 0, 1], 0).into()).await.expect("bound");
-            let addr = listener.local_addr().expect("has one").to_string();
+            let addr = listener.local_addr().expect("a local address").to_string();
             let (said, purposes) = mpsc::unbounded_channel();
             let handler = move |mut incoming: Incoming| {
                 let _ = said.send(incoming.purpose);
@@ -289,7 +289,7 @@ mod tests {
         number[0]
     }
 
-    /// The manager half of this node, as number 0.
+    /// Serves as this node's own manager, with the number 0.
     fn serve_here(mut listener: Listener) {
         tokio::spawn(async move {
             while let Some((_, mut stream)) = listener.accept().await {
@@ -300,11 +300,11 @@ mod tests {
         });
     }
 
-    /// Where nobody listens.
+    /// Returns a manager address at which nothing listens.
     fn gone(n: u8) -> (ManagerPeer, tokio::net::TcpSocket) {
         let held = tokio::net::TcpSocket::new_v4().expect("a socket");
         held.bind(([127, 0, 0, 1], 0).into()).expect("bound");
-        let addr = held.local_addr().expect("has one").to_string();
+        let addr = held.local_addr().expect("a local address").to_string();
         let node = node(n);
         (ManagerPeer { node, addr }, held)
     }
@@ -341,7 +341,7 @@ mod tests {
         managers.set(vec![one.known_as.clone(), two.known_as.clone()]);
         managers.prefer(Some(two.known_as.clone()));
         assert_eq!(number(dialer.dial().await).await, 2);
-        // Another one leads now, but the ticket is the old one's.
+        // The leader has changed, but the ticket belongs to the old one.
         managers.prefer(Some(one.known_as.clone()));
         let reply = Purpose::Reply { ticket: 3 };
         assert_eq!(number(dialer.dial_for(reply).await).await, 2);
@@ -364,10 +364,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn when_nobody_answers_every_attempt_is_named() {
+    async fn the_error_lists_every_failed_attempt() {
         let swarm = Swarm::new(1);
         let ((one, _held), (two, _also)) = (gone(1), gone(2));
-        // Someone else has the address of a manager.
+        // A different node now has the manager's address.
         let mut three = Peer::start(&swarm, 4).await.known_as;
         three.node = node(3);
         let (dialer, managers) = remote(tls(&swarm, 9, Role::Worker));
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_managers_own_agent_stays_here_until_another_node_is_known_to_lead() {
+    async fn an_agent_uses_its_local_manager_until_it_knows_another_leader() {
         let swarm = Swarm::new(1);
         let other = Peer::start(&swarm, 2).await;
         let (here, listener) = local();
@@ -398,12 +398,12 @@ mod tests {
         assert_eq!(number(dialer.dial().await).await, 2);
         let reply = Purpose::Reply { ticket: 1 };
         assert_eq!(number(dialer.dial_for(reply).await).await, 2);
-        // It may be that nobody tells this node's manager anything any more.
+        // The local manager may no longer receive updates.
         managers.prefer(None);
         assert_eq!(number(dialer.dial().await).await, 0);
         dialer.ask_another_node();
         assert_eq!(number(dialer.dial().await).await, 2);
-        // The leader dies: the manager here knows who follows.
+        // If the leader dies, the agent asks the local manager for the new one.
         let (dead, _also) = gone(2);
         managers.prefer(Some(dead));
         assert_eq!(number(dialer.dial().await).await, 0);

@@ -232,7 +232,7 @@ mod tests {
     };
 
     #[test]
-    fn credentials_say_what_the_certificate_says() {
+    fn credentials_match_their_certificate() {
         let swarm = Swarm::new(1);
         let credentials = swarm.credentials(3, Role::Manager);
         let expected = Identity {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_do_not_fit_together_are_refused() {
+    fn mismatched_credentials_are_refused() {
         let (swarm, other) = (Swarm::new(1), Swarm::new(2));
         let certificate = swarm.credentials(1, Role::Worker).certificate().to_vec();
         let root = swarm.root.clone();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_is_told_by_its_key_and_not_by_its_name() {
+    fn a_root_is_identified_by_its_key_and_not_its_name() {
         let cluster = Swarm::new(1).cluster;
         let now = clock::now();
         let (true_root, _) = Authority::create(cluster, now);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_due_between_half_and_four_fifths_of_the_life() {
+    fn renewal_is_due_between_50_and_80_percent_of_the_lifetime() {
         let mut rng = StdRng::seed_from_u64(5);
         let now = Timestamp::from_unix(1_800_000_000, 0);
         for life in [DEFAULT_CERTIFICATE_LIFE, Duration::from_mins(1)] {

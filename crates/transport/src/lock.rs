@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_read_with_its_seal_alone() {
+    fn a_secret_can_be_read_only_with_its_seal() {
         let seal = Seal::new([1; 32]);
         let sealed = seal.close(b"secret");
         assert!(Seal::is_on(&sealed));
@@ -103,9 +103,10 @@ mod tests {
         assert_eq!(format!("{seal:?}"), "Seal(..)");
     }
 
-    /// Closed by another implementation; what a release has closed, later ones open.
+    /// An independent implementation sealed this sample. Every later release must be able to open
+    /// it.
     #[test]
-    fn the_format_stays() {
+    fn the_sealed_format_is_stable() {
         let sealed = hex::decode(GOLDEN).expect("hex");
         let secret = Seal::new([7; 32]).open(&sealed);
         assert_eq!(secret.as_deref(), Some(&b"golden"[..]));

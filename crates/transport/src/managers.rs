@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// How often each of three is tried first, of 3000 times.
+    /// Counts how often each of three managers is tried first in 3,000 draws.
     fn firsts(managers: &Managers) -> [usize; 3] {
         let mut rng = StdRng::seed_from_u64(11);
         let mut firsts = [0; 3];
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_are_tried_evenly_until_something_is_learned_of_them() {
+    fn managers_are_tried_evenly_until_one_succeeds_or_fails() {
         let managers = Managers::default();
         assert!(managers.order(&mut rand::rng()).is_empty());
         managers.set(vec![peer(3), peer(1), peer(2), peer(1)]);
@@ -159,7 +159,7 @@ mod tests {
         managers.failed(peer(2).node);
         let [good, bad, new] = firsts(&managers);
         assert!(good > new && new > bad * 3, "{good} {bad} {new}");
-        assert!(bad > 0, "a manager that failed is tried again some day");
+        assert!(bad > 0, "a failed manager is never retried");
     }
 
     #[test]
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_list_keeps_what_was_learned_and_an_empty_one_is_ignored() {
+    fn a_new_list_keeps_the_weights_and_an_empty_one_is_ignored() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {
@@ -199,7 +199,7 @@ mod tests {
         managers.set(Vec::new());
         managers.set(vec![peer(2), peer(1), peer(3)]);
         assert!(firsts(&managers)[0] < 50);
-        // At another address it is a new chance.
+        // A new address resets the manager's weight.
         let moved = ManagerPeer {
             addr: "10.9.9.9:1".to_owned(),
             ..peer(1)

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_that_claims_too_much_is_an_error() {
+    async fn an_oversized_frame_is_an_error() {
         let (mut raw, end) = local_stream();
         let (_out, mut input) = open::<ManagerMessage, AgentMessage, _>(end);
         raw.write_all(&u32::MAX.to_be_bytes())

@@ -71,7 +71,7 @@ mod tests {
     use crate::session;
 
     #[tokio::test]
-    async fn what_follows_a_frame_is_left_in_the_stream() {
+    async fn bytes_after_a_frame_stay_in_the_stream() {
         let (mut near, mut far) = session::local_stream();
         write_frame(&mut near, &Purpose::Reply { ticket: 7 })
             .await
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_or_broken_frame_is_an_error_and_an_empty_stream_is_none() {
+    async fn an_oversized_or_broken_frame_is_an_error_but_an_empty_stream_is_not() {
         let (mut near, mut far) = session::local_stream();
         near.write_all(&65u32.to_be_bytes()).await.expect("written");
         assert!(matches!(

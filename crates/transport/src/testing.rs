@@ -10,7 +10,7 @@ use crate::{
     identity::{Credentials, DEFAULT_CERTIFICATE_LIFE, Identity, NodeKey},
 };
 
-/// In the order of `n`.
+/// Returns a node ID. IDs sort in the order of `n`.
 pub(crate) fn node(n: u8) -> NodeId {
     format!("{n:0>25}").parse().expect("25 digits")
 }
@@ -23,7 +23,7 @@ pub(crate) struct Swarm {
 }
 
 impl Swarm {
-    /// Two of the same number have the same id, and different roots.
+    /// Swarms with the same `n` have the same ID but different roots.
     pub(crate) fn new(n: u8) -> Self {
         Self::at(n, clock::now())
     }
@@ -61,7 +61,7 @@ impl Swarm {
         self.credentials_of(&identity, now, life)
     }
 
-    /// Whatever `identity` says, of another cluster too.
+    /// Issues credentials for any identity, even one of another cluster.
     pub(crate) fn credentials_of(
         &self,
         identity: &Identity,
@@ -72,14 +72,14 @@ impl Swarm {
         let request = key.signing_request();
         let issued = self.authority.issue(&request, identity, now, life);
         let issued = issued.expect("issued");
-        Credentials::new(key, issued, self.root.clone()).expect("fit together")
+        Credentials::new(key, issued, self.root.clone()).expect("valid credentials")
     }
 
     /// Returns credentials that also trust the root of `other`.
     pub(crate) fn credentials_trusting(&self, other: &Self, n: u8, role: Role) -> Credentials {
         let (key, certificate) = self.key_and_certificate(n, role);
         let roots = [&self.root[..], &other.root[..]].concat();
-        Credentials::new(key, certificate, roots).expect("fit together")
+        Credentials::new(key, certificate, roots).expect("valid credentials")
     }
 
     pub(crate) fn key_and_certificate(&self, n: u8, role: Role) -> (NodeKey, Vec<u8>) {

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_token_is_refused_with_dockers_words_and_not_repeated() {
+    fn an_invalid_token_gets_the_docker_error_and_is_not_echoed() {
         let digest = "0".repeat(50);
         let secret = "0".repeat(25);
         let cases = [
@@ -233,13 +233,13 @@ mod tests {
         }
 
         #[test]
-        fn foreign_text_never_panics(text in ".{0,100}") {
+        fn arbitrary_text_never_panics(text in ".{0,100}") {
             let _ = text.parse::<JoinToken>();
             let _ = format!("SWMTKN-1-{text}").parse::<JoinToken>();
         }
 
         #[test]
-        fn secrets_are_the_same_only_when_equal(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
+        fn secret_comparison_matches_equality(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
             prop_assert!(same_secret(&a, &a));
             let mut b = a;
             b[at] ^= 1 << bit;

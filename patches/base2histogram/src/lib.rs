@@ -1,20 +1,19 @@
-//! What openraft needs of the crate `base2histogram`, written anew: the same names, and buckets of the
-//! same bounds, computed where the original looks them up in tables of 26 MB for sixteen resolutions, of
-//! which openraft uses one.
+//! A minimal replacement for the crate `base2histogram`, with the API that openraft uses. It
+//! computes the same bucket bounds that the original looks up in 26 MB of tables.
 //!
-//! The 252 buckets are four for each power of two, so that a value is at most an eighth off the middle
-//! of its bucket.
+//! There are 252 buckets, four for each power of two, so a value is within 12.5% of its bucket's
+//! midpoint.
 
 use std::{fmt, marker::PhantomData};
 
-/// Buckets from one power of two to the next. Values below it have a bucket each.
+/// The number of buckets per power of two. Smaller values each have their own bucket.
 const PER_GROUP: u64 = 4;
 const WIDTH: u32 = PER_GROUP.ilog2();
 
 /// Counts values by their size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// Up to the largest bucket that ever had a value.
+    /// The count of each bucket, up to the highest one in use.
     counts: Vec<u64>,
     total: u64,
     data: PhantomData<T>,
@@ -39,7 +38,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// As if `value` were recorded `count` times.
+    /// Records `value` `count` times.
     pub fn record_n(&mut self, value: u64, count: u64) {
         let bucket = bucket_of(value);
         if self.counts.len() <= bucket {
@@ -54,8 +53,8 @@ impl<T> Histogram<T> {
         self.total
     }
 
-    /// The value that `permille` thousandths of all are not above, as if those of a bucket lay evenly in
-    /// it; 0 when there are none.
+    /// Returns the quantile `permille` / 1000, interpolated within its bucket, or 0 if the
+    /// histogram is empty.
     fn permille(&self, permille: u64) -> u64 {
         let rank = u128::from(self.total) * u128::from(permille);
         let rank = rank.div_ceil(1000).max(1);
@@ -88,7 +87,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// How many values there are, and which of them so many percent are not above.
+/// The sample count and percentiles of a histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -121,7 +120,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Histograms, to be drawn below each other.
+/// A text chart of several histograms.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart {
     series: Vec<(String, Histogram)>,
@@ -138,7 +137,7 @@ impl AsciiChart {
         self
     }
 
-    /// A line for each bucket that is not empty, with a bar in proportion to the fullest of its histogram.
+    /// Draws a bar for each non-empty bucket, scaled to the histogram's largest count.
     pub fn detailed(&self) -> impl fmt::Display + '_ {
         self
     }
@@ -172,7 +171,7 @@ fn bucket_of(value: u64) -> usize {
     usize::try_from(bucket).expect("there are 252 buckets")
 }
 
-/// The first value of a bucket, and how many values it has.
+/// Returns a bucket's lower bound and width.
 fn bounds(bucket: usize) -> (u64, u64) {
     let bucket = bucket as u64;
     if bucket < PER_GROUP {
@@ -187,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_value_is_in_the_bucket_whose_bounds_hold_it() {
+    fn each_value_is_within_the_bounds_of_its_bucket() {
         let around = |power: u32| [-1_i128, 0, 1, 7].map(|by| (1_i128 << power) + by);
         let values = (0..=64).flat_map(around).chain(0..5000);
         for value in values.filter_map(|value| u64::try_from(value).ok()) {
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_an_eighth_off_at_most() {
+    fn percentiles_are_accurate_to_an_eighth() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p50, 0);
         for value in 1..=10_000 {

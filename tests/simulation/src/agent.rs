@@ -34,17 +34,17 @@ use crate::{
 
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(8));
 const RESYNC: Duration = Duration::from_secs(15);
-/// An effect that fails so often in a row fails the task.
+/// The number of consecutive failures of an effect after which the task fails.
 const ATTEMPTS: u32 = 8;
 const EFFECT_RETRY: Duration = Duration::from_millis(200);
 
-/// A rebooted machine that nobody answers starts again what it ran after this long: less than in a daemon,
-/// so that it happens before everything heals.
+/// A rebooted node that reaches no manager restarts its tasks after this time. It is shorter than
+/// in a real daemon, so that it expires before the faults end.
 const ALONE_AFTER: Duration = Duration::from_secs(4);
-/// What is written reaches the disk within this time; what is written later may go with the power.
+/// Writes reach the disk within this time. A power cut may lose newer ones.
 const WRITEBACK: Duration = Duration::from_secs(5);
 
-/// What an agent keeps in files.
+/// An agent's persistent state.
 #[derive(Clone, Default)]
 struct Records {
     set: Option<Arc<Assignments>>,
@@ -53,9 +53,9 @@ struct Records {
 
 pub(crate) struct Agent {
     saved: Records,
-    /// What of it is on the disk for certain, and since when.
+    /// The time of the last flush, and the records that it made durable.
     flushed: (Timestamp, Records),
-    /// In a file that no boot keeps: the records are of this boot.
+    /// Whether the records were written since the last boot.
     is_of_this_boot: bool,
     // In memory.
     pub(crate) assignments: Option<Arc<Assignments>>,
@@ -69,7 +69,7 @@ pub(crate) struct Agent {
     preferred: Option<usize>,
     moved: bool,
     pass_scheduled: bool,
-    /// The operator made it leave.
+    /// The operator has made the node leave the swarm.
     pub(crate) left: bool,
     /// The highest generation that the agent has received, or that an earlier agent has saved.
     pub(crate) newest: Generation,
@@ -100,7 +100,7 @@ enum Work {
     Prepare,
     Start,
     Stop,
-    /// After a failure.
+    /// The delay after a failure.
     Pause,
 }
 
@@ -138,7 +138,7 @@ impl Agent {
         };
     }
 
-    /// The machine goes down, too, and maybe with what was not on its disk yet.
+    /// Simulates a power cut. With `unflushed`, records that were not flushed are lost.
     pub(crate) fn lose_power(&mut self, unflushed: bool) {
         self.is_of_this_boot = false;
         if unflushed {
@@ -148,7 +148,7 @@ impl Agent {
         }
     }
 
-    /// The saved set cannot be read any more.
+    /// Makes the saved assignments unreadable.
     pub(crate) fn lose_records(&mut self) {
         self.saved.set = None;
         self.newest = Generation(0);
@@ -186,7 +186,7 @@ impl World {
         self.later(host, pause, What::Dial);
     }
 
-    /// Nobody has said since the reboot what this node is to run.
+    /// Restarts the saved tasks, because no manager has responded since the reboot.
     pub(crate) fn goes_on_alone(&mut self, host: usize) {
         let agent = self.agent(host);
         let Some(set) = agent
@@ -197,7 +197,7 @@ impl World {
             return;
         };
         agent.progress.run_offline();
-        // Whether they run elsewhere by now, it cannot know.
+        // The node cannot know whether these tasks have been replaced.
         self.witness.doubt(set.tasks.iter().map(|task| task.id));
         self.note(|| format!("host {host} goes on alone"));
         self.schedule_agent_pass(host);
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// How long something takes on this host.
+    /// Returns a random duration for an effect, scaled by the host's slowness.
     fn effect(&mut self, from: u64, to: u64, host: usize) -> Duration {
         let slow = self.hosts[host].slow;
         self.between(from, to) * slow
@@ -339,7 +339,7 @@ impl World {
         self.later(host, pause, What::Step(id));
     }
 
-    /// Takes away the containers of tasks that were forgotten while no agent ran.
+    /// Removes the containers of tasks that were unassigned while the agent was down.
     fn sweep(&mut self, host: usize, set: &Assignments) {
         let wanted: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
         let containers = &mut self.hosts[host].kernel.containers;
@@ -354,7 +354,7 @@ impl World {
         }
     }
 
-    /// A program that runs somewhere ends by itself.
+    /// Makes a random running container exit.
     pub(crate) fn kill_something(&mut self) {
         let running = self.hosts.iter().enumerate().flat_map(|(host, machine)| {
             let programs = machine.kernel.containers.iter();
@@ -395,7 +395,7 @@ impl World {
         self.after(Duration::from_secs(2), Event::Rejoin(host));
     }
 
-    /// Joins again as a new node, once nothing of the old one is left.
+    /// Joins as a new node, once the old node's tasks are gone.
     pub(crate) fn rejoin(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let left = (machine.agent.workers.len(), machine.kernel.containers.len());
@@ -425,7 +425,7 @@ impl World {
         self.later(host, Duration::from_millis(5), What::Dial);
     }
 
-    /// Differences between the kernel of `host` and what the final state asks for.
+    /// Describes how the kernel of `host` differs from the final desired state.
     pub(crate) fn differences(&self, host: usize, set: &Assignments) -> Option<String> {
         let machine = &self.hosts[host];
         let nodes = Nodes::of(set, Some(machine.data_addr));
@@ -464,7 +464,7 @@ impl World {
         lost.map(|task| format!("{} does not run", task.id))
     }
 
-    /// When `host` is expected to act again.
+    /// Sets the time at which a frozen host resumes.
     pub(crate) fn thaw(&mut self, host: usize, at: Timestamp) {
         self.hosts[host].frozen_until = at;
     }

@@ -48,7 +48,7 @@ pub(crate) fn founding() -> Vec<Change> {
     ]
 }
 
-/// Gives a network of the founding room for a million tasks and more.
+/// Enlarges a predefined network to hold over a million tasks.
 pub(crate) fn widen(network: &mut Network) {
     let first = if network.spec.ingress { 16 } else { 32 };
     network.subnet = net(Ipv4Addr::new(10, first, 0, 0), 12);
@@ -76,7 +76,7 @@ pub(crate) fn description(index: usize, data_addr: IpAddr) -> NodeDescription {
     }
 }
 
-/// Machine `index` as it joins.
+/// Returns the node object with which machine `index` joins.
 pub(crate) fn node(id: NodeId, index: usize, manager: Option<usize>, data_addr: IpAddr) -> Node {
     Node {
         id,

@@ -1,4 +1,5 @@
-//! What must hold once nothing has gone wrong for a while, and what the users were told.
+//! Checks convergence after the faults end, and the consistency of the responses that users
+//! received.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,7 +19,8 @@ use crate::{
 };
 
 impl World {
-    /// A service that lacks something and does not say why, or a machine that is no node.
+    /// Finds a service that lacks tasks without reporting a reason, or a machine that is not a
+    /// node.
     pub(crate) fn unexplained(&self) -> Option<String> {
         let state = self.witness.state();
         for (host, machine) in self.hosts.iter().enumerate() {
@@ -32,7 +34,7 @@ impl World {
             .find_map(|service| unfilled(state, service))
     }
 
-    /// What is not as it should be yet; the first thing found.
+    /// Describes the first thing that has not converged.
     pub(crate) fn unsettled(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
             return Some("nobody leads".to_owned());
@@ -84,12 +86,12 @@ impl World {
         None
     }
 
-    /// Something that a leader with a fresh mind would still do, although nothing is under way.
+    /// Finds a change that a newly elected leader would make although the cluster is idle.
     pub(crate) fn undone(&self) -> Option<String> {
         let leader = self.leader()?;
         let state = &self.hosts[leader].manager.as_ref()?.state;
-        // How long tasks had run is known to the leader that saw it alone; another judges an update that
-        // is under way by less.
+        // Only the current leader knows how long tasks have run, so a new one may judge an active
+        // update differently.
         if state.services().any(|service| is_updating(service)) {
             return None;
         }
@@ -101,14 +103,13 @@ impl World {
         (!changes.is_empty()).then(|| changes.join("\n"))
     }
 
-    /// Each acknowledged write is in the history, where it was said to be, once; and no two writes
-    /// both took the place of the same version of an object.
+    /// Checks that each acknowledged write is in the log exactly once, at its reported index, and
+    /// that no two writes replaced the same version of an object.
     ///
-    /// Writes are totally ordered by their place in the log. An answer carries that place, and is never
-    /// below one that somebody was told of before the request was made (checked as answers come in), so
-    /// the order of the log agrees with real time; a read shows the state after some place of the log
-    /// that obeys the same rule; and an optimistic write succeeds only directly after the write whose
-    /// version it names. That is a linearizable register for each object.
+    /// The log orders all writes. Each response has a log index, which is never below an index that
+    /// was reported before the request began; this is checked as responses arrive. Reads obey the
+    /// same rule, and an optimistic write succeeds only directly after the version that it names.
+    /// Each object is therefore a linearizable register.
     pub(crate) fn check_history(&mut self) {
         let mut replaced: BTreeMap<_, u64> = BTreeMap::new();
         let mut wrong = None;
@@ -135,7 +136,7 @@ impl World {
     }
 }
 
-/// Why the service has not what it asks for, unless it says so itself.
+/// Describes how a service differs from its spec, unless the service reports a reason.
 fn unfilled(state: &State, service: &Service) -> Option<String> {
     let tasks: Vec<&Arc<Task>> = state.tasks_of(service.id).collect();
     let mut places: BTreeMap<&TaskSlot, Vec<&Task>> = BTreeMap::new();
@@ -189,7 +190,7 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
     if running == wanted && !updating {
         return None;
     }
-    // It may be short of what it asks for if it says why.
+    // A service may have too few tasks if it reports why.
     let paused = service.update.as_ref().is_some_and(|update| {
         matches!(
             update.state,
@@ -197,7 +198,7 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
         ) && !update.message.is_empty()
     });
     let excused = paused || !service.err.is_empty() || {
-        // Nobody has room for it, and it says so.
+        // No node has room for the task, and its status says so.
         let waits = tasks
             .iter()
             .filter(|task| task.node.is_none() && task.desired.wants_run());

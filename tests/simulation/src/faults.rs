@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Fault injection.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl World {
             0 | 1 => self.crash_for(host, false, 100_000, 5_000_000),
             2 => self.crash_for(host, true, 1_000_000, 9_000_000),
             3 | 4 => {
-                // One machine, or a group, away from the others, in both directions.
+                // Partition one machine or a group from the others, in both directions.
                 let alone: Vec<usize> = if self.rng.random() {
                     vec![host]
                 } else {
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// Everything works again, from now on.
+    /// Ends all faults.
     pub(crate) fn heal(&mut self) {
         self.note(|| "everything heals".to_owned());
         let services = self.witness.state().services();
@@ -164,7 +164,7 @@ impl World {
             self.mend(Mend::Boot(host));
             self.mend(Mend::Slow(host));
             self.mend(Mend::Disk(host));
-            // A process that was frozen goes on soon.
+            // Frozen processes resume shortly.
             let until = self.hosts[host].frozen_until;
             self.hosts[host].frozen_until = until.min(self.now.after(Duration::from_millis(10)));
         }

@@ -1,4 +1,4 @@
-//! What must hold at every moment, looked at as each entry of the log takes effect for the first time.
+//! Invariants that are checked when each log entry is first applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{data::RunWitness, routes};
 
 type Wrong = (&'static str, String);
 
-/// What an entry of the log was: its term, the proposal in it, and whether it took effect.
+/// A log entry's term, its proposal, and whether it took effect.
 type Entry = (u64, Option<u64>, bool);
 
 /// The one history that all managers must agree on.
@@ -28,12 +28,12 @@ pub(crate) struct Witness {
     /// Versions that changed something.
     changed: BTreeSet<u64>,
     state: State,
-    /// Tasks of which nobody can say whether they run: their node was given up or removed, or a manager
-    /// ended them.
+    /// Tasks that may or may not be running, because their node is down or removed, or a manager
+    /// marked them as ended.
     doubtful: BTreeSet<TaskId>,
     on_removed_nodes: BTreeSet<TaskId>,
     start_first: BTreeSet<ServiceId>,
-    /// Who has each address, by what the changes say rather than by the state's own index.
+    /// The owner of each address, tracked independently of the state's own index.
     addresses: BTreeMap<(NetworkId, Ipv4Addr), String>,
     removed: Vec<NodeId>,
     runs: RunWitness,
@@ -83,12 +83,12 @@ impl Witness {
         self.on_removed_nodes.contains(task)
     }
 
-    /// Nobody can vouch any more for where these run.
+    /// Marks these tasks as possibly running.
     pub(crate) fn doubt(&mut self, tasks: impl Iterator<Item = TaskId>) {
         self.doubtful.extend(tasks);
     }
 
-    /// How many programs may run at once in each place of the service.
+    /// Returns the number of containers that may run at once in one slot of the service.
     pub(crate) fn at_once(&self, service: ServiceId) -> usize {
         if self.start_first.contains(&service) {
             2
@@ -107,7 +107,7 @@ impl Witness {
         id.filter(|_| *effective)
     }
 
-    /// The entry was not only accepted, it made a difference.
+    /// Returns whether the entry changed the state.
     pub(crate) fn changed(&self, version: u64) -> bool {
         self.changed.contains(&version)
     }
@@ -244,7 +244,7 @@ impl Witness {
         }
     }
 
-    /// A task is made from what its service asks for at that moment.
+    /// Checks that a new task matches its service's current spec.
     fn born_right(&self, task: &Task) -> Option<Wrong> {
         let service = self.state.service(&task.service)?;
         let right = task.spec_version != service.spec_version || task.spec == service.spec.task;
@@ -282,7 +282,7 @@ impl Witness {
         None
     }
 
-    /// A place is never to be filled by more tasks at once than the order of updates allows.
+    /// Checks that a slot has no more active tasks than the update order allows.
     fn place_of(&self, task: &Task) -> Option<Wrong> {
         let fills = |task: &Task| {
             task.desired.wants_run()
@@ -301,7 +301,7 @@ impl Witness {
             .map(|task| task.id)
             .collect();
         let allowed = self.at_once(task.service);
-        // Places of a node that left are another's.
+        // Skip the slot of a global service if its node has left.
         let here = match &task.slot {
             TaskSlot::Slot(_) => true,
             TaskSlot::Node(node) => self.state.node(node).is_some(),
@@ -312,8 +312,8 @@ impl Witness {
         })
     }
 
-    /// A new task fits into its place and onto its node: at most two tasks are wanted in one place, including those that
-    /// wait to start, and a node's reservations stay within its CPUs.
+    /// Checks that a slot has at most two desired tasks, including waiting ones, and that a node's
+    /// CPU reservations fit.
     fn capacity_for(&self, task: &Task) -> Option<Wrong> {
         let is_wanted = |other: &&Arc<Task>| {
             other.slot == task.slot
@@ -348,7 +348,7 @@ impl Witness {
             && self.state.tasks_of(task.service).any(is_predecessor)
     }
 
-    /// Two tasks that are to run do not publish one port on one node.
+    /// Checks that no two desired tasks publish the same port on one node.
     fn host_ports_of(&self, task: &Task) -> Option<Wrong> {
         let node = task.node?;
         let ports = |task: &Task| -> Vec<_> {
@@ -398,7 +398,7 @@ impl Witness {
     }
 }
 
-/// Nothing about a task ever goes back.
+/// Checks that a task's state never moves backwards.
 fn only_forward(before: &Task, after: &Task) -> Option<Wrong> {
     let wrong = |what: &str| Some(("status moves up", format!("{what} of {}", after.name())));
     if after.status.state < before.status.state {

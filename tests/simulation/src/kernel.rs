@@ -11,11 +11,11 @@ pub(crate) struct Kernel {
     pub(crate) tables: Vec<NetworkState>,
     /// The last attempt to write the tables failed part of the way.
     pub(crate) torn: bool,
-    /// Counts starts, so that the end of one program is not taken for that of another.
+    /// Counts container starts, to match each exit to the right run.
     pub(crate) starts: u64,
 }
 
-/// A container, and whose it is.
+/// A container, with its service and slot.
 #[derive(Debug, Clone)]
 pub(crate) struct Program {
     pub(crate) phase: Phase,
@@ -24,9 +24,9 @@ pub(crate) struct Program {
     /// The volumes and host paths that it mounts.
     pub(crate) volumes: Vec<String>,
     pub(crate) writable: Vec<String>,
-    /// When it was started, by the count of the kernel.
+    /// The value of the kernel's start counter for this run.
     pub(crate) start: u64,
-    /// It was asked to end.
+    /// The container has received its stop signal.
     pub(crate) signalled: bool,
 }
 
@@ -54,7 +54,7 @@ impl Kernel {
         self.observe(task) == Container::Running
     }
 
-    /// The machine restarts: nothing is left.
+    /// Clears all kernel state.
     pub(crate) fn reboot(&mut self) {
         self.containers.clear();
         self.tables.clear();

@@ -1,5 +1,5 @@
-//! Whole clusters in one thread and virtual time: managers, agents, users and failures drawn from one
-//! seed, around the real decisions and the real replicated state.
+//! Deterministic simulation of whole clusters, on one thread in virtual time. A seed drives the
+//! users and faults. The decisions and the replicated state are the real code.
 //!
 //! ```text
 //! users ──► managers: real planner, liveness, dispatcher's sets, checks of requests, State::apply
@@ -8,9 +8,9 @@
 //!           agents: real pass, task machine, outbox
 //!              │        on a modelled kernel
 //! ```
-//! What it keeps true: a seed always gives the same run, to the last event. While everything goes wrong
-//! `invariants` watch every entry of the log, every start and every stop; then everything heals, and
-//! `converged` says what must be so in the end. `mutants` are mistakes that must be noticed.
+//! A seed always produces the same events. While faults are injected, `invariants` checks every log
+//! entry, start and stop. After the faults end, `converged` checks the final state. `mutants` lists
+//! deliberate bugs that these checks must detect.
 
 mod agent;
 mod cluster;
@@ -49,9 +49,9 @@ use self::{
     world::{Event, START, World},
 };
 
-/// How long things go wrong.
+/// How long faults are injected.
 const CHAOS: Duration = Duration::from_secs(25);
-/// A healed cluster that has not come to rest by then never will.
+/// The time limit for convergence after the faults end.
 const REST: Duration = Duration::from_mins(4);
 
 /// The nodes and workloads of a run.
@@ -94,7 +94,7 @@ pub struct Options {
     pub verbose: bool,
 }
 
-/// Something that must hold, and did not.
+/// A broken invariant.
 #[derive(Debug, Clone)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -106,7 +106,7 @@ pub struct Violation {
 pub struct Failure {
     pub seed: u64,
     pub violation: Violation,
-    /// The last things that happened.
+    /// The last events before the failure.
     pub events: Vec<String>,
 }
 
@@ -125,16 +125,16 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What a run was like.
+/// Statistics of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary {
     pub events: u64,
     pub commits: u64,
-    /// Of everything that happened, in order.
+    /// A hash of all events, in order.
     pub digest: u64,
 }
 
-/// Runs one seed. A failing one is run again to tell what happened last.
+/// Runs one seed. A failing seed is run again with tracing, to report its last events.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
     match run_once(seed, options) {
         Err(_) if !options.trace => run_once(
@@ -211,7 +211,7 @@ fn chaos_then_rest(world: &mut World, shape: &mut StdRng) {
     world.at(first, Event::Fault);
     world.run_until(START.after(CHAOS));
     world.heal();
-    // First with something that cannot run, which must be explained, then with all that can.
+    // First converge with one broken service, which must report a reason, and then with none.
     for (tidy, quiet) in [(Tidy::AllButOne, 1), (Tidy::Everything, 3)] {
         world.users.tidy = Some(tidy);
         let begun = world.now;
@@ -239,8 +239,8 @@ fn chaos_then_rest(world: &mut World, shape: &mut StdRng) {
     world.check_history();
 }
 
-/// Every machine is frozen or cut off for 5 s at default liveness, one long after the other and in every
-/// phase of its heartbeat: nothing may be restarted.
+/// Freezes or isolates each machine in turn for 5 s, at varying points of its heartbeat period.
+/// With default liveness settings, no task may restart.
 pub fn pauses_restart_nothing(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
     let mut world = World::new(seed, 3, 5, options);
     let mut shape = StdRng::seed_from_u64(seed);
@@ -286,8 +286,7 @@ pub fn pauses_restart_nothing(seed: u64, options: Options) -> Result<Summary, Bo
     finish(world, seed)
 }
 
-/// Runs `seeds` on `threads` threads, each seed on one. Stops at the first that fails, unless told to go
-/// on.
+/// Runs `seeds` on `threads` threads. Stops at the first failure unless `go_on` is set.
 pub fn run_all(
     seeds: std::ops::Range<u64>,
     threads: usize,

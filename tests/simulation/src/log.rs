@@ -1,8 +1,8 @@
-//! A replicated log, exact and small: terms, votes, majority commit, flushes that a crash forgets,
-//! followers that lag, snapshots. It does what Raft prescribes, message by message, and nothing else.
+//! A minimal Raft model with terms, votes, majority commits, snapshots, lagging followers, and
+//! unflushed writes that a crash loses.
 //!
-//! Everything it does is a function of what it is given, so a seed replays exactly; why it stands in
-//! for the real store is told in `docs/decisions/0004-simulation.md`.
+//! The model is deterministic, so a seed replays exactly. `docs/decisions/0007-simulation.md`
+//! explains why it replaces the real store.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use shoal_types::Timestamp;
 pub(crate) type Member = usize;
 
 const HEARTBEAT: Duration = Duration::from_millis(150);
-/// A follower hears nothing for so long before it stands for election; see [`Replica::rest`].
+/// The minimum election timeout; see [`Replica::rest`].
 pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
 /// Entries in one message.
 const BATCH: usize = 64;
@@ -63,7 +63,8 @@ pub(crate) enum Message {
         round: u64,
         snapshot: Arc<Snapshot>,
     },
-    /// `matched` is what is flushed and the same as the leader's; `None`: the entry before was not.
+    /// `matched` is the last flushed index that matches the leader's log, or `None` if the previous
+    /// entry did not match.
     Answer {
         term: u64,
         round: u64,
@@ -71,7 +72,7 @@ pub(crate) enum Message {
     },
 }
 
-/// What a step asks the world to do.
+/// An effect that the simulation performs for a replica.
 #[derive(Debug)]
 pub(crate) enum Effect {
     Send(Member, Message),
@@ -94,7 +95,7 @@ enum Role {
 #[derive(Debug)]
 struct Lead {
     peers: Vec<Peer>,
-    /// Counts what was sent to all, so that an answer shows that it was leader after some moment.
+    /// Counts broadcasts, so that a response confirms leadership as of a known round.
     round: u64,
     next_heartbeat: Timestamp,
 }
@@ -128,9 +129,9 @@ pub(crate) struct Replica {
     heard: Timestamp,
     deadline: Timestamp,
     answer_round: u64,
-    /// Up to here the log is known to be that of the leader.
+    /// The log matches the leader's up to this index.
     verified: u64,
-    /// Counts what is written before it is on disk: one of the mutants.
+    /// A mutant that treats unflushed entries as durable.
     pub(crate) hasty: bool,
     pub(crate) disk_full: bool,
 }
@@ -164,7 +165,7 @@ impl Replica {
         }
     }
 
-    /// The process is gone: what was not flushed is lost, and everything in memory.
+    /// Discards unflushed entries and all volatile state.
     pub(crate) fn crash(&mut self) {
         self.cut(self.flushed.max(self.before.0));
         self.role = Role::Follower;
@@ -179,7 +180,7 @@ impl Replica {
         self.rest(now, rng);
     }
 
-    /// The next election begins after the patience and another random time.
+    /// Resets the election timer to the minimum timeout plus a random delay.
     fn rest(&mut self, now: Timestamp, rng: &mut StdRng) {
         self.deadline = now.after(PATIENCE + Duration::from_millis(rng.random_range(150..700)));
     }
@@ -228,7 +229,8 @@ impl Replica {
         }
     }
 
-    /// It leads, has committed something of its term, and heard a majority lately.
+    /// Returns whether this member is the leader, has committed an entry in its term, and has
+    /// recently heard from a majority.
     pub(crate) fn leads(&self, now: Timestamp) -> bool {
         let Role::Leader(lead) = &self.role else {
             return false;
@@ -264,7 +266,7 @@ impl Replica {
                     lead.next_heartbeat = now.after(HEARTBEAT);
                     lead.round += 1;
                     for peer in &mut lead.peers {
-                        // What was lost on the way is sent again.
+                        // Resend entries that may have been lost.
                         if peer.matched > 0 {
                             peer.next = peer.matched + 1;
                         }
@@ -391,7 +393,7 @@ impl Replica {
             out.push(Effect::Send(peer.member, message));
         }
         if let Role::Leader(lead) = &mut self.role {
-            // One whose log is not known yet is asked about one place at a time.
+            // Probe one index at a time until the follower's log position is known.
             for (peer, next) in lead.peers.iter_mut().zip(sent) {
                 if peer.matched > 0 {
                     peer.next = next;
@@ -400,7 +402,7 @@ impl Replica {
         }
     }
 
-    /// What a majority has on disk is committed, if it is of this term.
+    /// Commits the entries of this term that a majority has flushed.
     fn advance(&mut self) {
         let Role::Leader(lead) = &self.role else {
             return;
@@ -414,7 +416,7 @@ impl Replica {
         }
     }
 
-    /// The disk has everything up to the entry of `index` and `term`, unless it was cut off meanwhile.
+    /// Marks the log as durable up to `index`, unless that entry has since been truncated.
     pub(crate) fn flushed(&mut self, index: u64, term: u64, out: &mut Vec<Effect>) {
         if self.term_at(index) != Some(term) || index <= self.flushed {
             return;
@@ -436,7 +438,7 @@ impl Replica {
         }
     }
 
-    /// Drops what comes after `index`.
+    /// Truncates the log after `index`.
     fn cut(&mut self, index: u64) {
         let keep = index.saturating_sub(self.before.0);
         self.entries.truncate(usize::try_from(keep).expect("fits"));
@@ -517,7 +519,7 @@ impl Replica {
         self.leader = None;
     }
 
-    /// A member that hears a leader votes for nobody else.
+    /// Handles a vote request. A member that has a live leader refuses it.
     fn vote(
         &mut self,
         from: Member,
@@ -638,7 +640,7 @@ impl Replica {
         self.advance();
     }
 
-    /// `state` is what the log up to `index` makes: older entries may go.
+    /// Takes a snapshot of `state` at `index`, and discards older entries.
     pub(crate) fn compact(&mut self, index: u64, state: State) {
         let Some(term) = self.term_at(index) else {
             return;
@@ -655,7 +657,7 @@ impl Replica {
         }
     }
 
-    /// Where it is, for a report.
+    /// Describes the replica for a failure report.
     pub(crate) fn summary(&self) -> String {
         let role = match &self.role {
             Role::Follower => "follows".to_owned(),

@@ -6,7 +6,7 @@ use std::{process::ExitCode, time::Instant};
 use clap::Parser;
 use simulation::{Mutant, Options, Scenario, pauses_restart_nothing, run, run_all, scale};
 
-/// The daemon's, since what managers decide is measured here.
+/// Use the daemon's allocator, because this program also benchmarks the managers' decisions.
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -23,16 +23,16 @@ struct Arguments {
     /// How many seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first of them.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Run this one alone.
+    /// Run only this seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Do not stop at the first that fails.
+    /// Continue after a failure.
     #[arg(long)]
     go_on: bool,
-    /// With a seed: the scenario of pauses of 5 s, in which nothing may be restarted.
+    /// Run the scenario in which pauses of 5 s must restart no task.
     #[arg(long, requires = "seed")]
     pauses: bool,
     /// Give the services routes.
@@ -49,7 +49,7 @@ struct Arguments {
     verbose: bool,
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, std::num::NonZero::get))]
     threads: usize,
-    /// A cluster of 10,000 nodes and 1,000,000 tasks instead, made nine times: each figure is the median.
+    /// Benchmark a cluster of 10,000 nodes and 1,000,000 tasks, and print the medians of nine runs.
     #[arg(long)]
     scale: bool,
 }

@@ -1,5 +1,5 @@
-//! A manager: the shell around the real decisions, as `reconcile`, `hub`, `dispatch::reports` and
-//! `dispatch::session` are around them in a daemon. It decides nothing.
+//! A simulated manager. It drives the real decisions as `reconcile`, `hub`, `dispatch::reports` and
+//! `dispatch::session` do in a daemon, and has no policy of its own.
 
 mod drains;
 mod lead;
@@ -30,7 +30,7 @@ use crate::{
 };
 
 const TICK: Duration = Duration::from_millis(50);
-/// A command without a majority for so long has an unknown outcome.
+/// A proposal that is not committed within this time has an unknown outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORTS_RETRY: Duration = Duration::from_millis(100);
 const COALESCE: Duration = Duration::from_millis(2);
@@ -43,11 +43,11 @@ pub(crate) struct Manager {
     pub(crate) state: State,
     applied: u64,
     pub(crate) lead: Option<Lead>,
-    /// Reads that wait for their round: the operation, the round, and what must be applied.
+    /// Pending reads: the operation, the round to confirm, and the index that must be applied.
     reads: Vec<(u64, u64, u64)>,
 }
 
-/// A term of this manager.
+/// A manager's state during one term as leader.
 pub(crate) struct Lead {
     term: u64,
     planner: Planner,
@@ -69,7 +69,8 @@ pub(crate) struct Lead {
     batch: Option<(u64, BTreeMap<TaskId, Report>)>,
     reports_scheduled: bool,
     telling: bool,
-    /// When each node was heard last, and when its session ended if it has: kept beside the real one.
+    /// Each node's last contact and the end of its session, tracked independently of the real
+    /// liveness code.
     heard: BTreeMap<NodeId, (Timestamp, Option<Timestamp>)>,
     since: Timestamp,
     /// The descriptions that nodes have sent in this term.
@@ -94,7 +95,7 @@ struct Report {
     status: TaskStatus,
 }
 
-/// Who wants to know what became of a proposal.
+/// A caller that waits for a proposal's outcome.
 pub(crate) struct Waiter {
     host: usize,
     life: u32,
@@ -141,7 +142,7 @@ impl Manager {
     }
 }
 
-/// What a snapshot on disk gives back: the objects, and the state's clock.
+/// Returns the state as a snapshot would restore it: only the objects and the clock.
 fn restored(state: &State) -> State {
     let mut restored = State::restore(state.version(), state.objects());
     let clock = Command {
@@ -174,7 +175,7 @@ impl World {
         self.hosts[host].manager.as_mut()?.lead.as_mut()
     }
 
-    /// The manager that leads, as far as it knows.
+    /// Returns a manager that considers itself the leader.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |host: &&usize| {
             let machine = &self.hosts[**host];
@@ -255,7 +256,7 @@ impl World {
         self.finish_reads(host);
     }
 
-    /// Sends, flushes and installs; what follows from it is for the next moment.
+    /// Performs a replica's effects. Their consequences are handled as later events.
     fn set_off(&mut self, host: usize, out: Vec<Effect>) {
         for effect in out {
             match effect {
@@ -368,7 +369,7 @@ impl World {
         for node in self.witness.take_removed() {
             let left = self.hosts.iter().position(|machine| machine.node == node);
             if let Some(left) = left {
-                // The operator remembers the machine after a while.
+                // After a delay, the operator makes the removed node leave.
                 let pause = self.between(300_000, 5_000_000);
                 self.after(pause, Event::Leave(left));
             }
@@ -385,7 +386,7 @@ impl World {
         }
     }
 
-    /// The command as it is applied: as it is, unless a mistake is switched on.
+    /// Returns the command to apply, which a mutant may alter.
     fn as_applied(&mut self, host: usize, command: &Arc<Command>) -> Arc<Command> {
         let stale = self.is(Mutant::StalePlan);
         let lost = self.is(Mutant::LostUpdate);
@@ -431,7 +432,7 @@ impl World {
         let leads = manager.replica.leads(now) && manager.applied == manager.replica.commit();
         let term = manager.replica.term();
         let led = manager.lead.as_ref().map(|lead| lead.term);
-        // A leader that only lags behind its own log goes on.
+        // A leader stays the leader while it catches up with its own log.
         let still = led == Some(term) && manager.replica.leads(now);
         if led.is_some() && !still {
             self.note(|| format!("manager {host} does not lead any more"));
@@ -484,7 +485,7 @@ impl World {
 
     // Users.
 
-    /// What a user asks this manager for, if it leads.
+    /// Proposes a user's change, if this manager is the leader.
     pub(crate) fn propose_for_user(&mut self, host: usize, op: u64, change: Change) {
         let at = self.wall(host);
         let command = Command {
@@ -539,7 +540,7 @@ impl World {
     }
 
     fn answer_user(&mut self, host: usize, op: u64, answer: Answer) {
-        // Now and then the answer is lost on its way.
+        // Occasionally lose the response.
         if self.chaos && self.rng.random_ratio(1, 12) {
             return;
         }
@@ -549,7 +550,7 @@ impl World {
     }
 }
 
-/// A change in few words.
+/// Summarizes a change.
 fn brief(change: &Change) -> String {
     match change {
         Change::CreateTask(task) => format!(

@@ -1,34 +1,33 @@
-//! Mistakes that can be switched on, each in the shell around the real code, to see that they are
-//! noticed.
+//! Deliberate bugs in the code around the real decisions, which the checks must detect.
 
-/// One mistake.
+/// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// `apply` takes a plan that was made on an older spec.
+    /// `apply` accepts a plan that is based on an outdated spec.
     StalePlan,
-    /// `apply` takes a user's write on an older version.
+    /// `apply` accepts a user's write with a stale version.
     LostUpdate,
-    /// A plan's new tasks are made a second time.
+    /// A plan's tasks are created twice.
     PlanTwice,
-    /// Nodes are given up after half the silence.
+    /// Nodes are marked down after half the timeout.
     HalfSilence,
-    /// Agents take any set, also an older one.
+    /// Agents accept assignments of an older generation.
     OlderGeneration,
-    /// A container is stopped before it has left the balancing.
+    /// A container is stopped before it is removed from load balancing.
     StopBeforeRemoval,
-    /// A successor starts without waiting for the end of the one before.
+    /// A replacement starts before its predecessor has stopped.
     StartAtOnce,
-    /// What is not on disk yet counts, and nobody hurries to get it there.
+    /// Unflushed entries count as durable, and flushes are delayed.
     CountUnflushed,
-    /// A write is acknowledged when the leader has it.
+    /// A write is acknowledged before it is replicated.
     AckEarly,
     /// Reports are acknowledged although they could not be committed.
     ForgetReports,
-    /// An agent that lost its records does not sweep away what forgotten tasks left.
+    /// An agent that lost its records does not remove orphaned containers.
     NoSweep,
-    /// An agent forgets what it has sent when a session breaks.
+    /// An agent does not resend its reports after a session breaks.
     NoResend,
-    /// A manager answers reads without asking the others.
+    /// A manager serves reads without confirming its leadership.
     StaleRead,
     /// The leader's planner does not see that nodes change.
     BlindToNodes,

@@ -1,5 +1,5 @@
-//! What carries messages between machines: datagrams of the log, which may be lost, and streams of
-//! agents' sessions, which are in order and whole until they break.
+//! The simulated network: unreliable datagrams for Raft, and reliable, ordered streams for agent
+//! sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,11 +14,11 @@ use shoal_types::{
 
 use crate::world::{Event, What, World};
 
-/// A stream that could carry nothing for so long is broken.
+/// A stream breaks after it has stalled for this long.
 const STALL: Duration = Duration::from_secs(9);
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// The ways between machines, each for one direction.
+/// The faults of the directed links between machines.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     pub(crate) cut: BTreeSet<(usize, usize)>,
@@ -156,12 +156,12 @@ impl World {
             return;
         }
         if self.hosts[to].frozen_until > now {
-            // The kernel keeps what the process does not read.
+            // The kernel buffers the data until the frozen process resumes.
             let thaw = self.hosts[to].frozen_until;
             self.at(thaw, event);
             return;
         }
-        // Without the way back nothing is acknowledged; what was sent first still arrives.
+        // If only the reverse direction is cut, data still arrives, but is not acknowledged.
         if self.is_cut(from, to) {
             let Some(stream) = self.streams.get_mut(&id) else {
                 return;
@@ -192,7 +192,7 @@ impl World {
         }
     }
 
-    /// Both ends find out.
+    /// Breaks a stream, and notifies both ends.
     fn break_stream(&mut self, id: u64) {
         if let Some(stream) = self.streams.remove(&id) {
             for host in [stream.agent, stream.manager] {
@@ -203,7 +203,7 @@ impl World {
         }
     }
 
-    /// One end closes the stream; the other learns of it, soon if it can be reached.
+    /// Closes a stream from one end. The other end notices promptly if it is reachable.
     pub(crate) fn hang_up(&mut self, id: u64, by: usize) {
         let Some(stream) = self.streams.remove(&id) else {
             return;

@@ -19,13 +19,13 @@ use crate::{cluster, world::START};
 #[derive(Debug, Clone)]
 pub struct Scale {
     pub tasks: usize,
-    /// Placements a second, over each tenth of the tasks: deciding and applying.
+    /// Placements per second for each tenth of the tasks, including deciding and applying.
     pub tenths: Vec<f64>,
-    /// From a node's end until its tasks are elsewhere: deciding and applying.
+    /// The time to reschedule a dead node's tasks, including deciding and applying.
     pub reschedule: Duration,
-    /// Its tasks.
+    /// The number of tasks on that node.
     pub moved: usize,
-    /// The most memory this process ever had.
+    /// The process's peak memory use.
     pub memory_bytes: u64,
 }
 
@@ -56,7 +56,7 @@ impl Leader {
         }
     }
 
-    /// Passes until nothing is left to do.
+    /// Reconciles until the plan is empty.
     fn settle(&mut self) {
         loop {
             let plan = self
@@ -96,7 +96,7 @@ fn fill(nodes: usize, tasks: usize) -> Scale {
     let mut rng = StdRng::seed_from_u64(7);
     let mut state = State::default();
     let mut changes = cluster::founding();
-    // Tasks need addresses, and the network they are in by default has to hold them all.
+    // The default network needs an address for every task.
     for change in &mut changes {
         if let Change::CreateNetwork(network) = change {
             cluster::widen(network);

@@ -1,4 +1,4 @@
-//! The last things that happened, kept only while somebody wants to read them.
+//! An optional record of the most recent events.
 
 use std::collections::VecDeque;
 
@@ -6,13 +6,13 @@ use shoal_types::Timestamp;
 
 const KEPT: usize = 50;
 
-/// A seed replays exactly, so a run keeps nothing; the failing one is run again with this switched on.
+/// Tracing is off by default. Seeds replay exactly, so a failing seed is run again with it on.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) on: bool,
     pub(crate) print: bool,
     pub(crate) lines: VecDeque<String>,
-    /// Of everything that happened, in order: equal for two runs of a seed.
+    /// A hash of all events, which is equal for two runs of a seed.
     pub(crate) digest: u64,
 }
 

@@ -1,7 +1,7 @@
-//! People and programs that ask the cluster for things, and what they were told.
+//! Simulated users, their requests, and the responses that they received.
 //!
-//! A user reads from any manager, which may lag, and asks any manager, which passes the request on to
-//! the leader it knows. The answer may be lost; then the user knows nothing.
+//! A user reads from any manager, which may lag, and sends requests to any manager, which forwards
+//! them to the leader. If the response is lost, the outcome is unknown.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_secs(8);
 const MAX_SERVICES: usize = 5;
-/// Runs until it is stopped.
+/// Images whose programs run until they are stopped.
 const GOOD: [&str; 3] = ["good:1", "good:2", "good:3"];
 
 /// Returns whether the service's program runs until it is stopped.
@@ -39,7 +39,7 @@ pub(crate) fn is_good(service: &Service) -> bool {
 pub(crate) enum Answer {
     /// The write took effect as this version.
     Done(Version),
-    /// The state of this version was shown.
+    /// The read returned this version.
     Read(Version),
     Refused,
     Unknown,
@@ -60,11 +60,11 @@ pub(crate) enum Ask {
     Join(usize, NodeId),
 }
 
-/// One request, from when it was made to its answer.
+/// A request and its response.
 #[derive(Debug)]
 pub(crate) struct Op {
     pub(crate) ask: Ask,
-    /// The newest version that anybody was told of before this was asked.
+    /// The newest version that any user had seen when this request began.
     pub(crate) floor: Version,
     pub(crate) proposal: Option<u64>,
     pub(crate) answer: Option<Answer>,
@@ -74,21 +74,21 @@ pub(crate) struct Op {
 #[derive(Debug, Default)]
 pub(crate) struct Users {
     pub(crate) ops: BTreeMap<u64, Op>,
-    /// The newest version that a user was told of.
+    /// The newest version that any user has seen.
     pub(crate) told: Version,
-    /// Names and ids that were used.
+    /// A counter for unique names and IDs.
     names: u32,
-    /// Nodes that are on their way into the cluster.
+    /// The nodes that are joining.
     joining: BTreeMap<usize, NodeId>,
-    /// They only put in order what they left: nodes become active, and images such that run.
+    /// If set, users only clean up: they activate nodes and replace broken images.
     pub(crate) tidy: Option<Tidy>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tidy {
-    /// Every image is replaced by one that runs.
+    /// Every broken image is replaced.
     Everything,
-    /// One that does not run stays.
+    /// One broken image is kept.
     AllButOne,
 }
 
@@ -147,7 +147,7 @@ impl World {
         job.map(|job| Ask::RemoveService(job.id))
     }
 
-    /// The state as some manager shows it.
+    /// Returns the state of a random manager.
     fn some_view(&mut self) -> Option<State> {
         let up = self.hosts.iter().filter(|host| host.up);
         let views: Vec<&State> = up
@@ -201,7 +201,7 @@ impl World {
             request.hops += 1;
             match leader {
                 Some(leader) if request.hops < 4 => {
-                    // Lost on a cut way: the user waits in vain.
+                    // If the link is cut, the request is lost.
                     if !self.is_cut(host, leader) {
                         let pause = self.latency(host, leader);
                         self.after(pause, Event::UserArrives { op, host: leader });
@@ -402,7 +402,8 @@ impl World {
                 };
                 let name = format!("s{}", self.users.names);
                 let mut spec = cluster::service(&name, GOOD[0], mode);
-                // The order is the service's for its life, so that what is allowed is known exactly.
+                // A service never changes its update order, so the invariants know the exact limit
+                // per slot.
                 let order = if rng.random() {
                     UpdateOrder::StartFirst
                 } else {
@@ -430,7 +431,7 @@ impl World {
 }
 
 impl World {
-    /// A few services that run well, of either order.
+    /// Creates a few healthy services with both update orders.
     pub(crate) fn add_services(&mut self) {
         for (n, mode) in [
             ServiceMode::Replicated { replicas: 6 },
@@ -536,7 +537,7 @@ fn edit(spec: &mut ServiceSpec, networks: &[NetworkId], rng: &mut StdRng) {
     };
 }
 
-/// When the users begin, after the start of the world.
+/// Returns the time of the first user request.
 pub(crate) fn first(now: Timestamp) -> Timestamp {
     now.after(Duration::from_millis(1_500))
 }
@@ -551,7 +552,7 @@ fn tidying(state: &State, tidy: Tidy) -> Option<Ask> {
         return Some(Ask::UpdateNode(node.id, node.meta.version, spec));
     }
     let good = |service: &Service| is_good(service) || service.spec.mode.is_job();
-    // Whatever else does not run makes tasks come and go so often that no moment is quiet.
+    // With more broken services, tasks would restart so often that the cluster is never idle.
     let stays = match tidy {
         Tidy::Everything => 0,
         Tidy::AllButOne => 1,

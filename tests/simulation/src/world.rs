@@ -1,7 +1,7 @@
-//! Everything there is, and the order in which things happen.
+//! The simulation's state and event loop.
 //!
-//! One queue of events, ordered by time and then by the order in which they were scheduled; one source
-//! of randomness. A process that is frozen gets its events when it thaws, one that has crashed never.
+//! There is one random number generator and one event queue, ordered by time and then by insertion.
+//! A frozen process gets its events when it resumes, and a crashed one loses them.
 
 use std::{
     cmp::Reverse,
@@ -36,19 +36,19 @@ use crate::{
 
 pub(crate) const START: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-/// A run takes some ten thousand events, and a few of many machines a hundred times as many at most: more is work that nobody asked for.
+/// More events than this indicate a livelock. A typical run has tens of thousands.
 const TOO_BUSY: u64 = 1_000_000;
 
-/// A machine with its daemon: an agent, on some a manager too.
+/// A machine with an agent and an optional manager.
 pub(crate) struct Host {
     pub(crate) node: NodeId,
     pub(crate) up: bool,
-    /// Counts the daemon's lives.
+    /// Counts the daemon's starts.
     pub(crate) life: u32,
     pub(crate) frozen_until: Timestamp,
-    /// What its time of day is ahead, in nanoseconds.
+    /// The offset of the wall clock, in nanoseconds.
     pub(crate) ahead: i64,
-    /// Its effects take so many times longer.
+    /// The factor by which effects are slowed.
     pub(crate) slow: u32,
     pub(crate) data_addr: IpAddr,
     pub(crate) manager: Option<Manager>,
@@ -71,13 +71,13 @@ impl Host {
 }
 
 pub(crate) enum Event {
-    /// Something for a daemon in this life of it.
+    /// An event for one run of a daemon. It is dropped if the daemon has restarted.
     Daemon {
         host: usize,
         life: u32,
         what: What,
     },
-    /// A container ends, unless it did before.
+    /// A container exits, if it is still running.
     Exit {
         host: usize,
         task: TaskId,
@@ -105,7 +105,7 @@ pub(crate) enum Event {
     Mend(Mend),
     /// The operator makes a removed node leave.
     Leave(usize),
-    /// It comes back as a new node.
+    /// The machine joins again as a new node.
     Rejoin(usize),
 }
 
@@ -209,15 +209,15 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) violation: Option<Violation>,
     pub(crate) mutant: Option<Mutant>,
-    /// Faults and users' whims go on.
+    /// Faults and random user requests are enabled.
     pub(crate) chaos: bool,
-    /// Datapaths, images and the like may fail in passing.
+    /// Effects such as network changes and image pulls may fail transiently.
     pub(crate) hiccups: bool,
     pub(crate) events: u64,
 }
 
 impl World {
-    /// A cluster of `managers` among `hosts` machines that has just been made.
+    /// Creates a cluster of `hosts` machines, of which `managers` are managers.
     pub(crate) fn new(seed: u64, managers: usize, hosts: usize, options: Options) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let scenario = Scenario::of(seed, options);
@@ -315,7 +315,7 @@ impl World {
         self.trace.note(self.now, text);
     }
 
-    /// The time of day at `host`.
+    /// Returns the wall-clock time of `host`.
     pub(crate) fn wall(&self, host: usize) -> Timestamp {
         Timestamp(self.now.0.saturating_add(self.hosts[host].ahead))
     }
@@ -333,18 +333,18 @@ impl World {
         self.at(self.now.after(pause), event);
     }
 
-    /// Schedules something for the daemon of `host` in its present life.
+    /// Schedules an event for the current run of the daemon on `host`.
     pub(crate) fn later(&mut self, host: usize, pause: Duration, what: What) {
         let life = self.hosts[host].life;
         self.after(pause, Event::Daemon { host, life, what });
     }
 
-    /// A time between the two, in microseconds, drawn evenly.
+    /// Returns a uniformly random duration between `from` and `to` microseconds.
     pub(crate) fn between(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_micros(self.rng.random_range(from..=to))
     }
 
-    /// Runs until `end`, or until something that must hold does not.
+    /// Runs until `end`, or until an invariant is broken.
     pub(crate) fn run_until(&mut self, end: Timestamp) {
         while self.violation.is_none()
             && let Some(Reverse(next)) = self.queue.peek()
@@ -429,7 +429,7 @@ impl World {
         }
     }
 
-    /// The daemon starts: what is on its disk and in the kernel is all it knows.
+    /// Starts the daemon with only the state on its disk and in the kernel.
     pub(crate) fn boot(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         machine.up = true;
@@ -447,7 +447,7 @@ impl World {
         }
     }
 
-    /// The daemon is gone. A machine that goes with it tells nobody.
+    /// Kills the daemon. If the machine fails too, its peers are not notified.
     pub(crate) fn crash(&mut self, host: usize, machine_too: bool) {
         if !self.hosts[host].up {
             return;

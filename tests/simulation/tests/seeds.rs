@@ -1,13 +1,13 @@
-//! Simulated clusters, in CI: the seeds, their exact replay, and the mistakes that must be noticed.
+//! Runs the simulation's seeds, and checks that they replay exactly and detect every mutant.
 
 use simulation::{Mutant, Options, Scenario, pauses_restart_nothing, run, run_all};
 
-/// Has this process compute only when no other wants to: beside it real daemons run, which must answer in time.
+/// Lowers this process's priority, so that the real daemons of other tests meet their timeouts.
 fn give_way() {
-    rustix::process::nice(19).expect("every process may give way");
+    rustix::process::nice(19).expect("lower the priority");
 }
 
-/// A thousand seeds, in parts that the test runner runs beside others.
+/// Runs one part of the 1,000 seeds. The parts are separate tests.
 fn part(number: u64) {
     const SEEDS: u64 = 125;
     give_way();
@@ -68,12 +68,12 @@ fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
     }
 }
 
-/// Seeds that once found something.
+/// These seeds have found bugs before.
 #[test]
-fn what_was_found_once_stays_found() {
+fn regression_seeds_pass() {
     give_way();
-    // A leader's clock set forward; a start-first update overtaken twice; an address that another
-    // node's task has by now.
+    // The seeds cover a jump of the leader's clock, a start-first update that is superseded twice,
+    // and an address that is reused on another node.
     let options = Options {
         scenario: Some(Scenario::Released),
         ..Options::default()
@@ -99,12 +99,16 @@ fn a_power_failure_neither_repeats_a_run_nor_doubles_a_task() {
 fn a_seed_replays_exactly() {
     give_way();
     for seed in 0..8 {
-        let once = run(seed, Options::default()).expect("it holds");
+        let once = run(seed, Options::default()).expect("the invariants hold");
         let again = Options {
             trace: true,
             ..Options::default()
         };
-        assert_eq!(run(seed, again).expect("it holds"), once, "seed {seed}");
+        assert_eq!(
+            run(seed, again).expect("the invariants hold"),
+            once,
+            "seed {seed}"
+        );
     }
 }
 
@@ -118,7 +122,7 @@ fn a_pause_of_five_seconds_restarts_nothing() {
     }
 }
 
-/// So many seeds must be enough to notice any of the mistakes.
+/// Every mutant must be detected within this many seeds.
 const SEEDS: u64 = 500;
 
 mod mutants_slow {
@@ -142,7 +146,8 @@ mod mutants_slow {
                 }),
                 ..Options::default()
             };
-            // One after the other: `BlindToNodes` replaces tasks without end in some seeds after the one that notices it.
+            // Run the seeds in order, because `BlindToNodes` replaces tasks forever in some seeds
+            // after the one that detects it.
             let (held, failed) = run_all(0..SEEDS, 1, options, false);
             match failed.first() {
                 Some(failure) => println!(
@@ -154,6 +159,6 @@ mod mutants_slow {
                 None => missed.push(mutant),
             }
         }
-        assert!(missed.is_empty(), "nobody noticed {missed:?}");
+        assert!(missed.is_empty(), "undetected mutants: {missed:?}");
     }
 }

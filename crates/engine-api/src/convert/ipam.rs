@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_a_subnet_of_each_version_in_any_order() {
+    fn ipv4_and_ipv6_subnets_are_accepted_in_any_order() {
         let v4 = config("10.1.0.0/16", "10.1.2.0/24", "10.1.0.9", "10.1.0.8");
         let v6 = config("fd00:1::/64", "fd00:1::8:0/112", "fd00:1::9", "fd00:1::8");
         for both in [[v4.clone(), v6.clone()], [v6, v4.clone()]] {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_do_not_belong_together_are_refused_with_their_field() {
+    fn inconsistent_addresses_are_refused_and_the_error_names_the_field() {
         for (wrong, message) in [
             (
                 config("fd00::1/64", "", "", ""),

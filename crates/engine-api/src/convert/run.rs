@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_the_command_line_is_read_as_it_is_meant() {
+    fn a_docker_cli_request_is_converted() {
         let new = read(json!({
             "Image": "busybox", "Cmd": ["echo", "hi"], "Entrypoint": null, "Env": ["A=b"],
             "ExposedPorts": {"80/tcp": {}}, "Volumes": {"/own": {}}, "StopTimeout": 3,
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_field_in_dockers_words() {
+    fn invalid_fields_are_refused_with_docker_error_messages() {
         for (host, words) in [
             (
                 json!({"Memory": 5}),

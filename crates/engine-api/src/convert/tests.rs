@@ -4,7 +4,7 @@ use super::*;
 use crate::wire::{self, json};
 
 #[test]
-fn the_other_bodies_of_the_docker_command_line_are_understood() {
+fn other_docker_cli_request_bodies_are_converted() {
     let network: wire::NetworkCreate =
         json::from_slice(include_bytes!("../../testdata/03_networks_create.json")).unwrap();
     let spec = network_spec(network).unwrap();
@@ -21,7 +21,7 @@ fn the_other_bodies_of_the_docker_command_line_are_understood() {
 }
 
 #[test]
-fn what_of_a_network_is_otherwise_than_asked_for_is_said() {
+fn network_settings_that_are_not_applied_cause_warnings() {
     let made = |driver: &str, attachable, options: &[(&str, &str)]| {
         let options = options.iter().map(|(k, v)| ((*k).into(), (*v).into()));
         let request = wire::NetworkCreate {

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn of_too_many_the_idlest_goes_and_nobody_who_is_busy() {
+    async fn at_the_limit_the_longest_idle_connection_is_closed_and_busy_ones_are_kept() {
         let mut connections = Connections {
             limit: 3,
             all: Vec::new(),

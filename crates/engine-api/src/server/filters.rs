@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_are_read_and_unknown_keys_refused() {
+    fn both_filter_formats_are_parsed_and_unknown_keys_are_refused() {
         let known = ["name", "label"];
         let new = Filters::parse(r#"{"name":{"a":true,"b":false},"label":{}}"#, &known).unwrap();
         let old = Filters::parse(r#"{"name":["a"]}"#, &known).unwrap();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_by_patterns() {
+    fn name_filters_match_patterns() {
         assert!(matches("web", "web-2") && matches("^web$", "web") && matches("w.b", "web"));
         assert!(!matches("^web$", "web-2") && !matches("(", "web") && matches("a+b", "a+b"));
     }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_must_all_hold_and_other_values_are_alternatives() {
+    fn all_label_filters_must_match_but_other_filters_match_any_value() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_ask_for_streams_gets_them_all_the_same() {
+    async fn a_stream_request_without_an_upgrade_header_is_upgraded() {
         let head = "POST /v1.40/exec/0a/start HTTP/1.1\r\nContent-Length: 2\r\n";
         for (asked, is_upgraded) in [("", true), ("upgrade: tcp\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(7);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_an_empty_refusal_that_comes_first_is_replaced() {
+    async fn an_empty_400_is_replaced_only_if_it_is_the_first_response() {
         let empty = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         for (before, is_replaced) in [("", true), ("HTTP/1.1 200 OK\r\n\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(4096);

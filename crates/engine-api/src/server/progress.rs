@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_never_reads_costs_a_bounded_amount() {
+    async fn a_stalled_reader_uses_bounded_memory() {
         let (sink, lines) = channel();
         for n in 0..3 * MAX_UNREAD {
             sink(line("x", "Downloading", Some(n as u64)));

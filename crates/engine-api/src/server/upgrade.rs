@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_the_peer_has_not_read_is_seen() {
+    async fn unread_bytes_are_counted() {
         let (mut here, mut there) = UnixStream::pair().unwrap();
         assert_eq!(unread(&here).unwrap(), 0);
         here.write_all(b"head").await.unwrap();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_came_early_is_read_first() {
+    async fn buffered_bytes_are_read_first() {
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(b"cd").await.unwrap();
         drop(there);

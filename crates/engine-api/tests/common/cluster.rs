@@ -1,5 +1,5 @@
-//! The managers of a cluster: `State::apply` behind a mutex, and a stand-in for orchestrator, scheduler
-//! and agent that runs what is wanted at once. Only the manager that leads takes requests.
+//! In-memory managers: `State::apply` behind a mutex, and a fake orchestrator that runs desired
+//! tasks at once. Only the leader accepts requests.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -23,13 +23,13 @@ use shoal_types::{
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
-/// The cluster as the manager on `node` has it.
+/// The cluster, as seen by the manager on `node`.
 pub struct MemoryCluster {
     pub node: NodeId,
     shared: Arc<Shared>,
 }
 
-/// What all managers have in common.
+/// The state that all managers share.
 struct Shared {
     inner: Mutex<Inner>,
     commits: broadcast::Sender<Commit>,
@@ -84,7 +84,7 @@ impl MemoryCluster {
                 })),
                 Change::CreateNode(Box::new(manager(node, "reef", 1))),
             ])
-            .expect("an empty state takes its first objects");
+            .expect("create the initial objects");
         let ingress = NetworkSpec {
             name: "ingress".into(),
             driver: "overlay".into(),
@@ -142,7 +142,7 @@ impl MemoryCluster {
         let version = Version(inner.next);
         let at = now();
         let (_, objects) = inner.state.apply(version, &Command { at, changes })?;
-        // Nobody may be listening.
+        // There may be no subscriber.
         drop(self.shared.commits.send(Commit {
             version,
             at,
@@ -175,7 +175,7 @@ impl MemoryCluster {
         Ok(id)
     }
 
-    /// Gives the service addresses and makes what it wants run; what it does not want is shut down.
+    /// Allocates the service's addresses, starts its desired tasks and shuts down the others.
     pub fn settle(&self, id: ServiceId) {
         let state = self.now();
         let Some(service) = state.service(&id) else {

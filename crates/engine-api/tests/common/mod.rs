@@ -1,5 +1,5 @@
-//! A node and a cluster that live in memory: the real replicated state with its own preconditions, and
-//! a node on which every task runs as soon as it is wanted.
+//! An in-memory node and cluster. The replicated state is real, and tasks run as soon as they are
+//! created.
 
 #![allow(
     dead_code,
@@ -36,7 +36,7 @@ pub use self::{
     registry::{Registry, layer},
 };
 
-/// A server on a unix socket of its own; gone when dropped.
+/// A server on a temporary Unix socket. It stops on drop.
 pub struct TestServer {
     pub node: Arc<MemoryNode>,
     dir: tempfile::TempDir,
@@ -60,7 +60,7 @@ impl TestServer {
         }
     }
 
-    /// A server whose node is a swarm of one.
+    /// Starts a server for a single-node swarm.
     pub async fn swarm() -> Self {
         let server = Self::start();
         server
@@ -109,8 +109,8 @@ pub fn connect(node: &Arc<MemoryNode>) -> BoxDuplex {
     Box::new(near)
 }
 
-/// Two managers of one cluster, each with its own server. The first leads, and each passes on to the
-/// one that does.
+/// Starts two managers of one cluster. The first is the leader, and each forwards requests to the
+/// current leader.
 pub async fn two_managers() -> (TestServer, TestServer) {
     let (first, second) = (TestServer::swarm().await, TestServer::start());
     let cluster = first.cluster();
@@ -119,7 +119,7 @@ pub async fn two_managers() -> (TestServer, TestServer) {
     let nodes = [first.node.clone(), second.node.clone()];
     for (n, node) in nodes.iter().enumerate() {
         let own = node.cluster().expect("both are managers");
-        // Weak: a node that knew itself would never go away.
+        // Weak references avoid a reference cycle.
         let peers = nodes.each_ref().map(Arc::downgrade);
         node.guided(move || {
             let Some(leader) = own.leader() else {
@@ -128,14 +128,14 @@ pub async fn two_managers() -> (TestServer, TestServer) {
             if leader == own.node {
                 return Ok(Forward::Here);
             }
-            let peer = peers[1 - n].upgrade().expect("both live as long");
+            let peer = peers[1 - n].upgrade().expect("the peer is alive");
             Ok(Forward::To(connect(&peer)))
         });
     }
     (first, second)
 }
 
-/// Sends a request by hand and gives status, head and body of the answer.
+/// Sends a raw HTTP request, and returns the response's status, head and body.
 pub async fn raw(
     server: &TestServer,
     method: &str,
@@ -174,7 +174,7 @@ pub async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     panic!("still waiting for {what}");
 }
 
-/// Runs `docker` and gives its standard output; fails the test with both outputs when it fails.
+/// Runs `docker` and returns its standard output. Fails the test if the command fails.
 pub async fn docker(server: &TestServer, args: &[&str]) -> String {
     let output = try_docker(server, args).await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -187,7 +187,7 @@ pub async fn docker(server: &TestServer, args: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// What `docker` complains of; fails the test when it does not.
+/// Runs `docker` and returns its error. Fails the test if the command succeeds.
 pub async fn docker_error(server: &TestServer, args: &[&str]) -> String {
     let output = try_docker(server, args).await;
     assert!(!output.status.success(), "docker {args:?} did not fail");
@@ -200,11 +200,11 @@ pub async fn try_docker(server: &TestServer, args: &[&str]) -> Output {
         docker_command(server, args).output(),
     )
     .await
-    .unwrap_or_else(|_| panic!("docker {args:?} does not end"))
+    .unwrap_or_else(|_| panic!("docker {args:?} timed out"))
     .expect("the docker command line is installed")
 }
 
-/// The docker command line, with this server for its engine and nothing of the user's configuration.
+/// Returns a `docker` command that uses this server and ignores the user's configuration.
 pub fn docker_command(server: &TestServer, args: &[&str]) -> Command {
     let config = server.socket().with_file_name("docker-config");
     let mut command = Command::new("docker");

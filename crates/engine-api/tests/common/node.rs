@@ -34,18 +34,18 @@ pub struct MemoryNode {
     engine: shoal_engine::Engine,
     containers: Mutex<Vec<Registration>>,
     _dir: tempfile::TempDir,
-    /// Streams of output that somebody reads now.
+    /// The number of open log streams.
     pub open_logs: Arc<AtomicUsize>,
-    /// Another place in a swarm than the one that follows from its cluster.
+    /// Overrides the node's swarm state.
     pub place: Mutex<Option<SwarmState>>,
-    /// Who is asked where the leader is; `None`: this node leads.
+    /// Locates the leader. `None` means that this node is the leader.
     pub guide: Mutex<Option<Guide>>,
-    /// How often that was.
+    /// The number of leader lookups.
     pub asked: AtomicUsize,
-    /// Which managers the node takes for reachable.
+    /// Which managers the node considers reachable.
     pub reachability: Mutex<BTreeMap<NodeId, bool>>,
     pub networks: Mutex<Vec<Arc<NetworkAssignment>>>,
-    /// What the node was asked to join, and what it says to that.
+    /// The join requests that the node has received.
     pub joins: Mutex<Vec<JoinRequest>>,
     pub join_error: Mutex<Option<SwarmError>>,
 }
@@ -54,7 +54,7 @@ pub type Guide = Box<dyn Fn() -> Result<Forward> + Send + Sync>;
 
 pub const TRUST_ROOT: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 
-/// The place of a node that only runs tasks.
+/// Returns the swarm state of a worker.
 pub fn worker(node: NodeId, managers: Vec<String>) -> SwarmState {
     let managers = managers
         .into_iter()
@@ -74,7 +74,7 @@ pub fn worker(node: NodeId, managers: Vec<String>) -> SwarmState {
     }))
 }
 
-/// Counts itself for as long as it lives.
+/// Keeps a counter incremented until it is dropped.
 pub(super) struct Counted(Arc<AtomicUsize>);
 
 impl Counted {

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_within_an_archive_never_lead_outside() {
+    fn paths_cannot_escape_the_archive() {
         assert_eq!(clean("./a//b/../c").as_deref(), Some("a/c"));
         assert_eq!(clean("/a").as_deref(), Some("a"));
         assert_eq!(clean("../a"), None);

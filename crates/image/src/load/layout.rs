@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_machines_ours_is_taken_and_attestations_are_none() {
+    fn the_host_platform_is_selected_and_attestations_are_skipped() {
         let amd64 = Some(("linux", "amd64"));
         let arm64 = Some(("linux", "arm64"));
         let list = json!([

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_in_either_alphabet_are_read() {
+    fn auth_headers_accept_both_base64_alphabets() {
         let json = br#"{"username":"u","password":"p?>~","serveraddress":"x"}"#;
         for text in [
             general_purpose::URL_SAFE.encode(json),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_said_to_live_for_ever_is_kept_for_a_while() {
+    fn a_token_lifetime_is_capped() {
         let json = format!(r#"{{"token":"t","expires_in":{}}}"#, u64::MAX);
         let answer: TokenResponse = serde_json::from_str(&json).unwrap();
         let cache = TokenCache::default();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_that_is_there_is_taken() {
+    fn the_nonempty_token_field_is_used() {
         for answer in [
             r#"{"token":"","access_token":"t","expires_in":"300"}"#,
             r#"{"token":"t","access_token":"","expires_in":300}"#,

@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn only_loopback_and_listed_registries_may_be_plain() {
+    fn only_loopback_and_listed_registries_may_use_plain_http() {
         let config = RegistryConfig {
             mirrors: vec!["http://127.0.0.1:1".into()],
             insecure: vec!["http://reg.lan:5000".into(), "10.1.0.0/16".into()],

@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_registry_without_tls_is_told_with_the_way_to_use_it() {
+    async fn the_error_for_a_registry_without_tls_explains_how_to_allow_it() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap();
         std::thread::spawn(move || {

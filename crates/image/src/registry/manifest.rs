@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_build_for_this_machine_is_chosen() {
+    fn the_baseline_variant_of_the_host_platform_is_selected() {
         let entries = [
             entry("unknown", "unknown", None, "attestation"),
             entry("amd64", "windows", None, "windows"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_say_little_or_something_unknown_hide_no_image() {
+    fn incomplete_or_unknown_index_entries_do_not_hide_an_image() {
         let digest = Digest::of(b"image");
         let read = |entries: Value| {
             let raw = json!({"schemaVersion": 2, "manifests": entries}).to_string();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_two_minds_and_of_old_are_refused() {
+    fn ambiguous_and_schema_1_manifests_are_refused() {
         let descriptor = format!(
             r#"{{"mediaType":"{OCI_CONFIG}","digest":"{}","size":1}}"#,
             Digest::of(b"c")
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn manifests_are_read_by_the_rules_of_go() {
+    fn manifests_are_parsed_as_in_go() {
         let digest = Digest::of(b"c");
         let parse = |manifest: Value| Manifest::parse(None, manifest.to_string().as_bytes());
         let image = parse(json!({"Config": {"Digest": digest, "Size": 1}, "layers": null}));

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_has_the_forms_of_go() {
+    fn no_proxy_accepts_the_same_patterns_as_go() {
         for (no_proxy, url, is_direct) in [
             ("", "https://a.test", false),
             ("", "https://localhost:5000", true),

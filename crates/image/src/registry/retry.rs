@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registry_is_asked_again_when_it_says_so() {
+    fn a_request_is_retried_when_the_registry_asks_for_it() {
         let second = Duration::from_secs(1);
         for (status, asked, attempt, want) in [
             (200, None, 0, RetryAction::Take),
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_are_read_as_seconds_and_as_dates() {
+    fn retry_after_accepts_seconds_and_dates() {
         let now = "2026-02-03T04:05:06Z".parse().unwrap();
         let read = |text: &str| {
             let value = text.parse().unwrap();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_said_shortly() {
+    fn durations_are_formatted_compactly() {
         let said = |seconds| format_duration(Duration::from_secs(seconds));
         assert_eq!(
             [0, 40, 120, 125, 3600, 3900, 90_000].map(said),

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_in_front_of_the_term_is_where_to_search() {
+    fn a_host_prefix_selects_the_registry_to_search() {
         assert_eq!(split("nginx"), (HUB, "nginx"));
         assert_eq!(split("library/nginx"), (HUB, "nginx"));
         assert_eq!(split("me/nginx"), (HUB, "me/nginx"));

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_their_writers_mean_them() {
+    fn numeric_header_fields_are_parsed_in_all_encodings() {
         for (field, want) in [
             (&b"0000644\0"[..], Some(0o644)),
             (b"   644 \0", Some(0o644)),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_counts_whatever_version_the_header_has() {
+    fn the_path_prefix_applies_for_any_ustar_version() {
         let path = |magic: &[u8], trailer: &[u8]| {
             let header = header(|block| {
                 block[..4].copy_from_slice(b"leaf");
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(path(b"ustar\0  ", b""), "some/dir/leaf");
         assert_eq!(path(b"ustar\0\0\0", b""), "some/dir/leaf");
         assert_eq!(path(b"ustar\x0000", b"tar\0"), "some/dir/leaf");
-        // There GNU tar has times, and the seventh edition nothing.
+        // GNU tar stores times in this field, and V7 tar does not use it.
         assert_eq!(path(GNU_MAGIC, b""), "leaf");
         assert_eq!(path(b"", b""), "leaf");
     }

@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_in_the_index_are_as_they_were() {
+    fn paths_round_trip_through_their_text_form() {
         let all: Vec<u8> = (1..=255).collect();
         assert_eq!(from_text(&to_text(&all)), all);
         assert_eq!(to_text(b"a/b"), "a/b");

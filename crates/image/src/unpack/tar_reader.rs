@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn sparse_maps_that_lie_are_refused() {
+    fn inconsistent_sparse_maps_are_refused() {
         let extent = |offset, length| Extent { offset, length };
         assert!(check_extents(&[extent(0, 5), extent(8, 2)], 10, 7).is_ok());
         assert!(check_extents(&[extent(0, 5), extent(4, 2)], 10, 7).is_err());

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_deeper_than_a_path_may_be_long_are_removed() {
+    fn trees_deeper_than_path_max_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("deep");
         std::fs::create_dir(&root).unwrap();

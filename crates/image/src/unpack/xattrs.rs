@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_in_text_become_the_kernels() {
+    fn text_acls_are_converted_to_the_kernel_format() {
         let list = acl(b"user::rw-,user:1000:r--,group::r--,mask::r--,other::---").unwrap();
         assert_eq!(list.len(), 4 + 5 * 8);
         assert_eq!(list[..4], ACL_VERSION.to_le_bytes());

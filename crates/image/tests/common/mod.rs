@@ -17,7 +17,7 @@ use shoal_image::{
 };
 use tempfile::TempDir;
 
-/// A store in a directory that goes with it. Needs root, for owners and devices.
+/// A store in a temporary directory. Needs root to set owners and create devices.
 pub(crate) struct TestStore {
     pub(crate) store: ImageStore,
     pub(crate) dir: TempDir,
@@ -50,7 +50,7 @@ impl TestStore {
             .count()
     }
 
-    /// Nothing unfinished lies about.
+    /// Asserts that no temporary files remain.
     pub(crate) fn assert_clean(&self) {
         assert_eq!(self.count("tmp"), 0, "tmp is empty");
     }
@@ -64,14 +64,14 @@ impl TestStore {
 
 pub(crate) fn config(root: &Path) -> ImageConfig {
     let mut config = ImageConfig::new(root);
-    // The tests do not pull the plug, and the disk is shared.
+    // Syncing is slow, and these tests do not simulate power cuts.
     config.sync_layers = false;
     config.registry.certs_dir = None;
     config.registry.proxies = shoal_image::Proxies::default();
     config
 }
 
-/// Writes tar archives, false ones too.
+/// Builds tar archives, including malformed ones.
 #[derive(Default)]
 pub(crate) struct Tar(Vec<u8>);
 
@@ -167,7 +167,7 @@ pub(crate) fn image_config(layers: &[&[u8]]) -> Vec<u8> {
     .unwrap()
 }
 
-/// What `docker save` wrote up to version 24.
+/// Builds an archive in the format of `docker save` up to Docker 24.
 pub(crate) fn docker_archive(config: &[u8], layers: &[Vec<u8>], tags: &[&str]) -> Vec<u8> {
     let config_name = format!("{}.json", Digest::of(config).hex());
     let names: Vec<String> = (0..layers.len())
@@ -184,7 +184,7 @@ pub(crate) fn docker_archive(config: &[u8], layers: &[Vec<u8>], tags: &[&str]) -
         .done()
 }
 
-/// One image of plain layers as an archive, loaded.
+/// Loads an image that consists of these uncompressed layers.
 pub(crate) async fn load_layers(
     store: &TestStore,
     layers: &[Vec<u8>],
@@ -230,7 +230,7 @@ pub(crate) fn listing(root: &Path) -> BTreeMap<String, String> {
     out
 }
 
-/// A sink that remembers.
+/// Returns a sink that records progress events.
 pub(crate) fn recorder() -> (ProgressSink, Arc<Mutex<Vec<Progress>>>) {
     let lines = Arc::new(Mutex::new(Vec::new()));
     let sink = {

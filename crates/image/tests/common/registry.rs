@@ -1,4 +1,5 @@
-//! Registries for tests: Debian's docker-registry, a scripted one, and a wire that breaks.
+//! Test registries: Debian's docker-registry, a scripted server, and a proxy that drops
+//! connections.
 
 use std::{
     collections::HashMap,
@@ -30,7 +31,7 @@ pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 /// bcrypt of "secret".
 const HTPASSWD: &str = "user:$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a\n";
 
-/// A running docker-registry; killed with the value.
+/// A running docker-registry. It is killed on drop.
 pub(crate) struct RealRegistry {
     child: Child,
     _dir: tempfile::TempDir,
@@ -49,7 +50,7 @@ impl RealRegistry {
         Self::start_at("127.0.0.1", auth, tls, dir).await
     }
 
-    /// With docker-registry's settings for TLS, if any.
+    /// `tls` is the TLS section of the registry's configuration.
     pub(crate) async fn start_at(
         address: &str,
         auth: bool,
@@ -181,8 +182,8 @@ impl Drop for RealRegistry {
     }
 }
 
-/// Takes this thread, and whatever it starts from now on, to a network of its own where 10.99.0.1 is the
-/// machine itself: certificates of loopback are never checked.
+/// Moves this thread into a new network namespace with the local address 10.99.0.1. TLS tests need
+/// it, because certificates of loopback registries are not verified.
 pub(crate) fn enter_own_network() -> &'static str {
     let name = format!("shoal-image-{}", rustix::thread::gettid().as_raw_nonzero());
     let ip = |words: &str| {
@@ -191,7 +192,7 @@ pub(crate) fn enter_own_network() -> &'static str {
     };
     ip(&format!("netns add {name}"));
     let network = std::fs::File::open(format!("/run/netns/{name}")).unwrap();
-    // It lives on as long as somebody is in it.
+    // The namespace exists for as long as it is in use.
     ip(&format!("netns del {name}"));
     rustix::thread::move_into_link_name_space(
         network.as_fd(),
@@ -203,8 +204,8 @@ pub(crate) fn enter_own_network() -> &'static str {
     "10.99.0.1"
 }
 
-/// An authority in `dir` and what it has signed: `ca.crt`, `server.crt` and `server.key` for `address`,
-/// `client.cert` and `client.key`.
+/// Creates `ca.crt` in `dir`, and issues `server.crt` with `server.key` for `address`, and
+/// `client.cert` with `client.key`.
 pub(crate) fn authority(dir: &Path, address: &str) {
     let made = |certificate: &str, key: &str, more: &[&str]| {
         let mut command = Command::new("openssl");
@@ -242,7 +243,7 @@ pub(crate) fn authority(dir: &Path, address: &str) {
     );
 }
 
-/// A certificate for 127.0.0.1 that nobody knows.
+/// Creates an untrusted certificate for 127.0.0.1.
 pub(crate) fn certificate(dir: &Path) -> (std::path::PathBuf, std::path::PathBuf) {
     let (certificate, key) = (dir.join("tls.crt"), dir.join("tls.key"));
     let made = Command::new("openssl")
@@ -290,7 +291,7 @@ pub(crate) async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     panic!("timed out: {what}");
 }
 
-/// Passes connections on; the first `cuts` that carry a blob of more than `after` bytes are cut.
+/// A TCP proxy that drops the first `cuts` connections that transfer more than `after` bytes.
 pub(crate) struct CuttingProxy {
     pub(crate) host: String,
     pub(crate) cut: Arc<AtomicUsize>,
@@ -349,7 +350,7 @@ impl CuttingProxy {
     }
 }
 
-/// What a scripted registry was asked.
+/// A request that a scripted registry received.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
     pub(crate) method: String,
@@ -379,7 +380,7 @@ impl Answer {
     }
 }
 
-/// An HTTP server whose answers a test writes; for what the real registry does not do.
+/// An HTTP server with scripted responses, for behaviour that the real registry lacks.
 pub(crate) struct Scripted {
     pub(crate) host: String,
     pub(crate) asked: Arc<Mutex<Vec<Asked>>>,
@@ -411,7 +412,7 @@ impl Scripted {
                     loop {
                         let mut line = String::new();
                         if lines.read_line(&mut line).await.unwrap_or(0) == 0 {
-                            // Not HTTP: somebody tries TLS.
+                            // This is a TLS handshake, not HTTP.
                             return;
                         }
                         let Some((name, value)) = line.trim().split_once(':') else {

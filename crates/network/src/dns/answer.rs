@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_say_which_network_it_is_of() {
+    fn a_name_can_be_qualified_with_its_network() {
         let zones = [zone(
             false,
             &[
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_of_a_known_name_are_empty_and_not_missing() {
+    fn other_record_types_of_a_known_name_return_an_empty_answer() {
         let zones = [zone(false, &[("web", &[[10, 0, 1, 2]])])];
         let message = ask("web.", RecordType::AAAA, &zones).unwrap();
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_a_subnet_of_ipv6_lead_to_both_addresses_and_back() {
+    fn dual_stack_names_resolve_forward_and_in_reverse() {
         let known = zone(
             false,
             &[
@@ -278,7 +278,7 @@ mod tests {
             host_access: false,
             addrs: Addresses6::Listed([([10, 0, 1, 2].into(), addr("fd00:1::9"))].into()),
         });
-        // Another network with the same addresses of IPv4.
+        // Another network has the same IPv4 addresses.
         let zones = [zone(false, &[("other", &[[10, 0, 1, 2]])]), Arc::new(dual)];
         let answers = |name, kind| {
             let message = ask(name, kind, &zones).unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_the_fullest_name_of_their_own() {
+    fn reverse_lookups_return_the_most_specific_name() {
         let zones = [zone(
             false,
             &[
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_internal_networks_keep_questions_to_themselves() {
+    fn only_internal_networks_do_not_forward_queries() {
         let message = ask("example.com.", RecordType::A, &[zone(true, &[])]).unwrap();
         assert_eq!(message.metadata.response_code, ResponseCode::NXDomain);
         assert!(
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn long_answers_are_cut_for_udp_and_say_so() {
+    fn long_udp_answers_are_truncated_and_flagged() {
         let addrs: Vec<[u8; 4]> = (1..=200).map(|n| [10, 0, 1, n]).collect();
         let zones = [zone(false, &[("tasks.web", &addrs)])];
         let message = ask("tasks.web.", RecordType::A, &zones).unwrap();
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_of_edns_is_told_which_one_there_is() {
+    fn an_unsupported_edns_version_gets_badvers() {
         let mut message = Message::query();
         message.add_query(Query::query(
             Name::from_ascii("web.").unwrap(),
@@ -355,7 +355,7 @@ mod tests {
             panic!("no answer");
         };
         let message = Message::from_vec(&bytes).unwrap();
-        // The number has two names.
+        // Compare the number, because 16 means both BADVERS and BADSIG.
         assert_eq!(u16::from(message.metadata.response_code), 16);
         assert_eq!(message.edns.unwrap().version(), 0);
         assert!(message.answers.is_empty());

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_the_askers_own_group_in_whichever_network_it_is() {
+    fn a_name_resolves_to_the_group_of_the_client_in_any_network() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(means(1, "name1"), Some(vec![addr(10)]));
         assert_eq!(means(2, "name1"), Some(vec![addr(20)]));
         assert_eq!(means(2, "name1.shared"), Some(vec![addr(20)]));
-        // Who has none of its own gets what the first network has.
+        // If the client's group lacks the name, the first network answers.
         assert_eq!(means(4, "name1"), Some(vec![addr(20), addr(30)]));
         assert_eq!(means(1, "name1.shared"), Some(vec![addr(20), addr(30)]));
         assert_eq!(means(1, "name0"), Some(vec![addr(99)]));
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_leads_nowhere_for_now_is_not_taken_for_another_groups() {
+    fn a_name_without_addresses_does_not_resolve_to_another_group() {
         let zones = [
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_called_by_a_name_that_leads_to_it_alone() {
+    fn a_reverse_lookup_returns_a_name_unique_to_the_address() {
         let zone = zone(
             "a",
             &vec![(1, 1, vec![10]), (2, 1, vec![20]), (1, 2, vec![10])],
@@ -438,7 +438,7 @@ mod tests {
         }
 
         #[test]
-        fn what_others_call_so_changes_nothing_for_who_has_the_name(
+        fn other_groups_cannot_shadow_a_name_within_a_group(
             before in proptest::collection::vec(names(), 1..4),
             others in proptest::collection::vec(names(), 4),
             reversed: bool,

@@ -219,17 +219,17 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_is_free_unless_others_have_a_way_to_part_of_it() {
+    fn a_subnet_is_free_unless_a_foreign_route_overlaps_it() {
         let route = |interface, to: &str| (Some(interface), net(to));
         let routes = [
             route(2, "0.0.0.0/0"),
-            // As a VPN splits the default route.
+            // VPNs split the default route like this.
             route(3, "128.0.0.0/1"),
             route(3, "10.0.0.0/8"),
-            // Of several ways at once.
+            // A multipath route.
             (None, net("192.168.4.0/24")),
             route(7, "172.17.0.0/16"),
-            // The same by somebody who came later.
+            // Another program added the same route later.
             route(4, "172.17.0.0/16"),
             route(2, "2000::/3"),
             route(2, "fd00:1::/48"),

@@ -330,8 +330,9 @@ mod tests {
         }
     }
 
-    /// Rules by chain: `s` and `p` are ours, for what is sent and what is published as well, `u` names our interfaces, and
-    /// any other is somebody's.
+    /// Builds each chain's rules from letters. `s` is our rule for outbound traffic, `p` also
+    /// accepts published ports, `u` is a foreign rule that names our interfaces, and any other
+    /// letter is an unrelated rule.
     fn rules(all: &[(&ChainName, &str)]) -> Vec<ForeignRule> {
         let each = all
             .iter()
@@ -342,7 +343,7 @@ mod tests {
             comment: match kind {
                 's' => Accepted::Sent.comment(TABLE, &[]),
                 'p' => Accepted::SentAndPublished.comment(TABLE, &[]),
-                // Another datapath's, whose name begins as ours does.
+                // A rule of another datapath, whose name has ours as a prefix.
                 _ => Accepted::Sent.comment("shoal-test1u", &[]),
             },
             holds: matches!(kind, 's' | 'p' | 'u'),
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn our_rules_are_the_last_of_closed_chains_unless_others_decide() {
+    fn our_rules_come_last_in_dropping_chains_unless_the_administrator_has_own_rules() {
         let (forward, user) = (chain("filter", "FORWARD"), chain("filter", "user"));
         let other = chain("other", "forward");
         let (sent, published) = (Some(Accepted::Sent), Some(Accepted::SentAndPublished));
@@ -362,7 +363,7 @@ mod tests {
             (vec![(&forward, "xss"), (&other, "u")], Some(false), None),
             (vec![(&forward, "xpp")], Some(true), None),
             (vec![(&forward, "xss")], Some(true), Some((2, published))),
-            // Somebody has added a rule behind them, or deleted one of them.
+            // Another program has appended a rule, or deleted one of ours.
             (vec![(&forward, "ssx")], Some(false), Some((2, sent))),
             (vec![(&forward, "xs")], Some(false), Some((1, sent))),
             (vec![(&forward, "x"), (&user, "u")], Some(false), None),
@@ -371,7 +372,7 @@ mod tests {
                 Some(false),
                 Some((2, None)),
             ),
-            // It is open by now, or there are no networks any more.
+            // The chain now accepts by default, or no networks are left.
             (vec![(&forward, "xss")], None, Some((2, None))),
             (vec![(&forward, "x")], None, None),
         ] {

@@ -226,8 +226,8 @@ mod tests {
 
     type Forget = fn(&mut Socket, IpAddr, Connections) -> Result<(), KernelError>;
 
-    /// Clients of `addr`, of which one has no answer and one is connected, and one of another address; in a network of
-    /// their own.
+    /// Tests `forget` in a new namespace, with an unanswered and an established connection to
+    /// `addr`, and one to `other`.
     fn forgotten(addr: IpAddr, other: IpAddr, forget: Forget) {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let tracking = Command::new("sh").args(["-c", TRACK]).status().unwrap();
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_to_an_address_are_forgotten_at_once_and_from_a_list() {
+    fn conntrack_entries_are_deleted_directly_or_from_a_listing() {
         let ways: [Forget; 3] = [
             |socket, addr, which| socket.forget_connections_to(&[addr], which),
             |socket, addr, which| socket.forget_listed(&[addr], which),

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_net_holds_addresses_of_its_own_version() {
+    fn a_subnet_contains_only_addresses_of_its_own_family() {
         let net = |addr: &str, prefix| Net {
             addr: addr.parse().unwrap(),
             prefix,

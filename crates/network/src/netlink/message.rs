@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn messages_round_trip() {
         let mut batch = Batch::default();
         batch
             .message("one", 16, 0, &[1, 2, 3])

@@ -329,7 +329,7 @@ mod tests {
         }
     }
 
-    /// What the kernel has once it was told so.
+    /// Returns the kernel's state after `device` has been applied.
     fn told(device: &Device) -> Found {
         Found {
             secret: Some(device.secret.clone()),
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_told() {
+    fn only_changes_are_sent_to_the_kernel() {
         let new = device(&[2, 3, 5]);
         assert_eq!(told(&new).changes(&new), Changes::default());
         let all = Found::default().changes(&new);
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_written_as_they_are_read() {
+    fn peers_round_trip() {
         let wanted = device(&[2, 3]);
         let mut batch = Batch::default();
         for (key, at) in &wanted.peers {
@@ -377,7 +377,7 @@ mod tests {
             [sockaddr(peer(2).1).len(), sockaddr(peer(3).1).len()],
             [16, 28]
         );
-        // However many there are, no message is too long.
+        // Many peers are split across messages, so that none is too long.
         let many = (0..3000_u32).map(|n| {
             let mut key = [0; 32];
             key[..4].copy_from_slice(&n.to_be_bytes());

@@ -84,10 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_lost_with_their_node_or_end_on_it_or_wait_for_it() {
+    fn departed_addresses_are_classified_as_lost_ended_or_silent() {
         let old = state(&[2, 3, 4], &[(5, 2), (6, 2), (7, 3), (8, 3), (9, 4)], &[]);
         assert_eq!(Departed::between(&old, &old), Departed::default());
-        // Node 2 is gone, one of its addresses elsewhere; node 3 has lost one; node 4 is silent.
+        // Node 2 is gone, and one of its addresses has moved. Node 3 has lost an address. Node 4 is
+        // silent.
         let new = state(&[3, 4], &[(6, 3), (8, 3), (9, 4)], &[4]);
         let departed = Departed {
             lost: vec![addr(5)],

@@ -1,4 +1,4 @@
-//! Several hosts on one wire, each with a datapath of its own, and a client outside.
+//! Several hosts on one link, each with its own datapath, and an external client.
 
 use std::{
     collections::BTreeSet,
@@ -13,13 +13,13 @@ use tokio::runtime::Runtime;
 
 use super::{Container, apart, ip, network, sh, texts};
 
-/// What lies between the hosts; smaller than usual, so that nobody can take it for granted.
+/// The MTU between the hosts. It is unusual, so that a hard-coded 1500 fails.
 pub(crate) const WIRE_MTU: u32 = 1400;
 pub(crate) const PORT: u16 = 4789;
-/// The machine outside.
+/// The external client's address.
 pub(crate) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 250);
 
-/// Each machine has an address of IPv6, too.
+/// Returns the IPv6 address of the machine with this IPv4 address.
 pub(crate) fn v6(addr: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, addr.octets()[3].into())
 }
@@ -38,7 +38,7 @@ pub(crate) struct Host {
     runtime: Option<Runtime>,
 }
 
-/// Runs `test` with `count` hosts; the namespace of the test itself is the wire.
+/// Runs `test` with `count` hosts. The test's own namespace connects them.
 pub(crate) fn in_cluster<F: Future<Output = ()>>(
     count: usize,
     test: impl FnOnce(Cluster) -> F + Send,
@@ -55,7 +55,7 @@ impl Cluster {
         Self { hosts, client }
     }
 
-    /// One more node, on the machine of an earlier one, with an address and a datapath of its own.
+    /// Adds a node on the same machine as `other`, with its own address and datapath.
     pub(crate) fn add_beside(&mut self, other: usize) {
         let last = u8::try_from(11 + self.hosts.len()).unwrap();
         let addr = Ipv4Addr::new(198, 51, 100, last);
@@ -82,7 +82,7 @@ impl Cluster {
         datapaths
     }
 
-    /// The overlay of host `here`, given on which host each address is.
+    /// Returns the overlay of host `here`. `places` maps each address to its host.
     pub(crate) fn overlay(&self, vni: u32, here: usize, places: &[(&str, usize)]) -> Overlay {
         let addr = |host: usize| self.hosts[host].addr;
         let elsewhere = places.iter().filter(|(_, host)| *host != here);
@@ -103,7 +103,7 @@ impl Cluster {
         }
     }
 
-    /// The same network as every host is to see it.
+    /// Returns each host's desired state of one network.
     pub(crate) fn network(
         &self,
         id: &str,
@@ -193,7 +193,7 @@ impl Host {
     }
 }
 
-/// Also after a failure nothing stays mounted.
+/// Unmounts everything, even if the test failed.
 impl Drop for Host {
     fn drop(&mut self) {
         let runtime = self.runtime.take().unwrap();
@@ -221,7 +221,7 @@ fn plug(into: &Container, port: &str, addr: Ipv4Addr) {
     });
 }
 
-/// All addresses that are not this.
+/// Returns `peers` without `addr`.
 pub(crate) fn without(peers: &BTreeSet<IpAddr>, addr: Ipv4Addr) -> BTreeSet<IpAddr> {
     let others = peers.iter().copied();
     others.filter(|peer| *peer != IpAddr::from(addr)).collect()

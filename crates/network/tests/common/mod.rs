@@ -1,5 +1,5 @@
-//! A host of its own for each test: a network and a mount namespace that the real host never
-//! sees, with a client outside, and containers that are threads in namespaces.
+//! Gives each test an isolated host, with private network and mount namespaces and an external
+//! client. Containers are threads in further namespaces.
 
 #![allow(
     dead_code,
@@ -48,11 +48,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(crate) struct World {
     pub(crate) config: NetworkConfig,
-    /// The machine outside that the host's default route leads to.
+    /// The external machine, which is also the host's default gateway.
     pub(crate) client: Container,
 }
 
-/// Runs `test` in a world of its own.
+/// Runs `test` on an isolated host.
 pub(crate) fn in_world<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send) {
     apart(async |dir| {
         let world = World::new(dir.path());
@@ -80,7 +80,8 @@ pub(crate) fn apart(test: impl AsyncFnOnce(&TempDir) + Send) {
                     .build()
                     .unwrap();
                 runtime.block_on(async {
-                    // Goes last: while namespaces are pinned in it, it cannot be removed.
+                    // Drop this last, because it cannot be removed while namespaces are pinned in
+                    // it.
                     let dir = TempDir::new().unwrap();
                     test(&dir).await;
                 });
@@ -93,7 +94,7 @@ pub(crate) fn apart(test: impl AsyncFnOnce(&TempDir) + Send) {
     });
 }
 
-/// Also after a failure nothing stays mounted: pins would keep namespaces alive.
+/// Unmounts everything even if the test failed, because pins would keep namespaces alive.
 struct Removal(NetworkConfig);
 
 impl Drop for Removal {
@@ -113,7 +114,7 @@ impl World {
             "/proc/self/fd/{}",
             std::os::fd::AsRawFd::as_raw_fd(&client.ns)
         );
-        // Passed through the shell by descriptor, so that no name is left anywhere.
+        // Refer to the namespace by its descriptor, so that no named namespace can leak.
         let ns = ns.replace("self", &std::process::id().to_string());
         sh(&format!(
             "ip link add eth0 mtu 1400 type veth peer name out0 mtu 1400 netns {ns}"
@@ -153,7 +154,7 @@ impl World {
     }
 }
 
-/// A network namespace that lives as long as this.
+/// A network namespace that is released on drop.
 pub(crate) struct Container {
     pub(crate) ns: OwnedFd,
 }
@@ -190,7 +191,7 @@ impl Container {
         })
     }
 
-    /// A server on `port` of TCP and UDP, for both versions, that says its name and whom it sees.
+    /// Starts a dual-stack TCP and UDP server that replies with its name and the client's address.
     pub(crate) fn serve(&self, name: &str, port: u16) -> Server {
         let stop = Arc::new(AtomicBool::new(false));
         let (tcp, udp) = self.run(|| {
@@ -234,7 +235,7 @@ impl Container {
         Server { stop, threads }
     }
 
-    /// One question over TCP: the server's name and the address it saw.
+    /// Connects over TCP, and returns the server's name and the client address that it saw.
     pub(crate) fn tcp(&self, addr: Ipv4Addr, port: u16) -> std::io::Result<(String, Ipv4Addr)> {
         Ok(self.run(|| Connection::open(addr, port))?.greeting)
     }
@@ -243,7 +244,7 @@ impl Container {
         self.run(|| udp(addr, port))
     }
 
-    /// Whether the address answers a ping, by a raw socket of the `ping` group or `ping` itself.
+    /// Returns whether the address answers a ping.
     pub(crate) fn pings(&self, addr: Ipv4Addr) -> bool {
         self.run(|| ping(addr))
     }
@@ -274,7 +275,7 @@ impl Connection {
         Self::over(TcpStream::connect_timeout(&(addr, port).into(), PATIENCE)?)
     }
 
-    /// From a port of the caller's choice.
+    /// Connects from the source port `from`.
     pub(crate) fn open_from(from: u16, addr: Ipv4Addr, port: u16) -> std::io::Result<Self> {
         let socket = socket(
             AddressFamily::Inet,
@@ -347,7 +348,7 @@ fn echo(mut stream: TcpStream, greeting: &str, stop: &AtomicBool) {
 /// How much [`transfer`] sends each way.
 const BULK: usize = 1 << 20;
 
-/// A server that takes [`BULK`] bytes of every connection and sends them back.
+/// A server that echoes [`BULK`] bytes on every connection.
 pub(crate) struct Mirror(Arc<AtomicBool>, Option<thread::JoinHandle<()>>);
 
 impl Mirror {
@@ -384,7 +385,7 @@ impl Drop for Mirror {
     }
 }
 
-/// A server that takes whatever comes.
+/// A server that discards its input.
 pub(crate) struct Sink(Arc<AtomicBool>, Option<thread::JoinHandle<()>>);
 
 impl Sink {
@@ -418,10 +419,10 @@ impl Drop for Sink {
     }
 }
 
-/// Sends to a [`Sink`] for some time; how much, in Gbit/s.
+/// Sends to a [`Sink`] for `time`, and returns the throughput in Gbit/s.
 pub(crate) fn stream(addr: Ipv4Addr, port: u16, time: Duration) -> f64 {
     let mut stream = TcpStream::connect_timeout(&(addr, port).into(), PATIENCE).unwrap();
-    // As distributions have it. Others pace by what they measured, which takes its time.
+    // CUBIC is the usual default. Pacing algorithms take longer to reach full speed.
     setsockopt(&stream, sockopt::TcpCongestion, &"cubic".into()).unwrap();
     let bytes = vec![42; 128 << 10];
     let (start, mut sent) = (Instant::now(), 0_u32);
@@ -432,7 +433,7 @@ pub(crate) fn stream(addr: Ipv4Addr, port: u16, time: Duration) -> f64 {
     f64::from(sent) * 128.0 * 1024.0 * 8.0 / 1e9 / start.elapsed().as_secs_f64()
 }
 
-/// Sends [`BULK`] bytes to a [`Mirror`] and wants them back.
+/// Sends [`BULK`] bytes to a [`Mirror`], and checks the echo.
 pub(crate) fn transfer(addr: Ipv4Addr, port: u16) {
     let mut stream = TcpStream::connect_timeout(&(addr, port).into(), PATIENCE).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -441,7 +442,7 @@ pub(crate) fn transfer(addr: Ipv4Addr, port: u16) {
     stream.write_all(&sent).unwrap();
     let mut got = vec![0; BULK];
     stream.read_exact(&mut got).unwrap();
-    assert!(got == sent, "other bytes came back from {addr}");
+    assert!(got == sent, "wrong echo from {addr}");
 }
 
 pub(crate) fn ping(addr: Ipv4Addr) -> bool {
@@ -553,7 +554,7 @@ pub(crate) fn publish(port: u16, vip: &str, target: u16) -> Published {
     }
 }
 
-/// Applies, and wants neither errors nor differences afterwards.
+/// Applies `desired`, and asserts that there are no errors or remaining differences.
 pub(crate) async fn apply(datapath: &Datapath, desired: &[NetworkState]) {
     let errors = datapath.apply(desired.to_vec()).await;
     assert!(errors.is_empty(), "{}", texts(&errors));
@@ -575,11 +576,11 @@ pub(crate) fn texts<E: std::error::Error>(errors: &[E]) -> String {
     text
 }
 
-/// Waits until `holds`, and says what it was waiting for when it does not come.
+/// Waits until `holds` returns true. Panics with `what` on a timeout.
 pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(2));
     }
 }

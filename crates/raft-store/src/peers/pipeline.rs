@@ -209,7 +209,7 @@ mod tests {
         wal::{Kernel, Wal, WalConfig},
     };
 
-    /// Remembers what is said, and is answered by hand.
+    /// A peer that records messages, and lets the test send the responses.
     struct ByHand {
         said: mpsc::UnboundedSender<Vec<u8>>,
         answers: mpsc::UnboundedReceiver<AppendAnswer>,
@@ -250,7 +250,7 @@ mod tests {
             cache_bytes: 64 << 10,
             device: Arc::new(Kernel),
         });
-        let wal = wal.expect("it opens");
+        let wal = wal.expect("open the store");
         let network = Network::new(1, wal, Arc::new(NoPeers), &world::tuning());
         let (say, said) = mpsc::unbounded_channel();
         let (answer, answers) = mpsc::unbounded_channel();
@@ -291,7 +291,8 @@ mod tests {
     }
 
     impl Ends {
-        /// What is said, and how far the answers are, while the test holds the rest.
+        /// Returns the result stream, a function that collects the sent messages, and the sender of
+        /// responses.
         fn split(
             &mut self,
         ) -> (
@@ -321,23 +322,24 @@ mod tests {
 
     fn matching(answer: Option<Answer>) -> u64 {
         let matching = answer.expect("an answer").expect("it arrived");
-        matching.expect("a success").expect("a place").index
+        matching.expect("a success").expect("a log position").index
     }
 
-    /// One whose host answers that nobody listens would otherwise be called thousands of times a second.
+    /// Without a delay, a member that refuses connections would be retried thousands of times a
+    /// second.
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_cannot_be_reached_is_given_time() {
+    async fn retries_to_an_unreachable_member_are_delayed() {
         let mut ends = ends();
         let option = RPCOption::new(Duration::from_secs(1));
         let began = Instant::now();
         let answers = ends.client.stream_append(stream::pending(), option).await;
-        let error = answers.err().expect("there is no way to any member");
+        let error = answers.err().expect("no member is reachable");
         assert!(matches!(error, RPCError::Unreachable(_)), "{error}");
         assert!(began.elapsed() >= RECONNECT_DELAY);
     }
 
     #[tokio::test]
-    async fn entries_follow_before_those_ahead_are_answered_but_not_without_end() {
+    async fn entries_are_pipelined_up_to_a_limit() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_committed_travels_with_entries_when_some_come_and_alone_when_none_do() {
+    async fn the_commit_index_is_sent_with_entries_or_alone_when_idle() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();
@@ -375,7 +377,7 @@ mod tests {
             "nothing is answered"
         );
         let both = message::Append::from(request(1, 2, 1));
-        assert_eq!(said(), [both], "one message says both");
+        assert_eq!(said(), [both], "expected one combined message");
         answers.send(AppendAnswer::Success).expect("heard");
         assert_eq!(matching(output.next().await), 2);
         requests.send(request(2, 2, 2)).expect("taken");
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_said_after_a_refusal_and_its_line_is_not_used_again() {
+    async fn a_refusal_stops_the_pipeline_and_discards_its_connection() {
         for refusal in [
             AppendAnswer::Conflict,
             AppendAnswer::HigherVote(Ballot {
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_is_kept_when_all_on_it_is_answered() {
+    async fn a_connection_is_reused_once_all_requests_are_answered() {
         let mut ends = ends();
         let requests = std::mem::replace(&mut ends.requests, mpsc::unbounded_channel().0);
         let (mut output, said, answers) = ends.split();

@@ -25,7 +25,7 @@ fn head(index: u64) -> SnapshotHead {
 
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("it is there");
-    let names = entries.map(|entry| entry.expect("it can be read").file_name());
+    let names = entries.map(|entry| entry.expect("the read succeeds").file_name());
     names
         .map(|name| name.to_string_lossy().into_owned())
         .collect()
@@ -35,35 +35,40 @@ fn names(dir: &Path) -> Vec<String> {
 fn the_newest_two_are_kept_and_the_newest_is_read_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, found) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("it opens");
+        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
     assert!(found.is_none());
     for index in [3, 5, 9] {
         let written = snapshots.write(&head(index), &state(index));
-        written.expect("it is written");
+        written.expect("the write succeeds");
     }
-    // One that is older than what is there by now changes nothing.
+    // Writing an older snapshot has no effect.
     snapshots
         .write(&head(4), &state(4))
         .expect("it is not needed");
     assert_eq!(names(dir.path()).len(), 2);
-    fs::write(dir.path().join("7.tmp"), "half a snapshot").expect("it can be written");
+    fs::write(dir.path().join("7.tmp"), "half a snapshot").expect("write the file");
     let (snapshots, found) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("it opens");
+        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
     assert_eq!(found, Some((head(9), state(9))));
-    assert_eq!(names(dir.path()).len(), 2, "what a crash left is gone");
+    assert_eq!(names(dir.path()).len(), 2, "a temporary file remains");
     let (current, _) = snapshots.current().expect("there is one");
     assert_eq!(current, head(9));
 }
 
 #[test]
-fn damage_is_noticed_and_the_one_before_serves_if_the_log_follows_on_it() {
+fn a_damaged_snapshot_falls_back_to_the_previous_one_if_the_log_continues_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (snapshots, _) = Snapshots::open(dir.path(), &keys(), InLog::default()).expect("it opens");
-    snapshots.write(&head(2), &state(2)).expect("it is written");
-    snapshots.write(&head(3), &state(3)).expect("it is written");
+    let (snapshots, _) =
+        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+    snapshots
+        .write(&head(2), &state(2))
+        .expect("the write succeeds");
+    snapshots
+        .write(&head(3), &state(3))
+        .expect("the write succeeds");
     drop(snapshots);
-    let newest = list(dir.path()).expect("it can be read").remove(0);
-    let whole = fs::read(&newest).expect("it can be read");
+    let newest = list(dir.path()).expect("the read succeeds").remove(0);
+    let whole = fs::read(&newest).expect("the read succeeds");
     let purged = |index| InLog {
         purged: head(index).last,
         last: head(3).last,
@@ -71,21 +76,21 @@ fn damage_is_noticed_and_the_one_before_serves_if_the_log_follows_on_it() {
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (at % 8);
-        // Every third time the end is missing instead.
+        // In every third case, truncate the file instead.
         if at % 3 == 0 {
             damaged = whole[..at].to_vec();
         }
-        fs::write(&newest, &damaged).expect("it can be written");
+        fs::write(&newest, &damaged).expect("write the file");
         let error = Snapshots::open(dir.path(), &keys(), purged(3)).err();
-        let error = error.expect("the log does not follow on the one before");
+        let error = error.expect("the log does not continue the previous snapshot");
         assert!(
             matches!(error, DiskError::Damaged { .. } | DiskError::Record { .. }),
             "byte {at}: {error}"
         );
-        let (_, found) =
-            Snapshots::open(dir.path(), &keys(), purged(2)).expect("the one before serves");
+        let (_, found) = Snapshots::open(dir.path(), &keys(), purged(2))
+            .expect("fall back to the previous snapshot");
         assert_eq!(found, Some((head(2), state(2))));
-        // It was received, and holds what the log never did.
+        // A snapshot from the leader contains entries that were never in the local log.
         let behind = InLog {
             purged: None,
             last: head(2).last,
@@ -96,34 +101,42 @@ fn damage_is_noticed_and_the_one_before_serves_if_the_log_follows_on_it() {
 }
 
 #[test]
-fn a_snapshot_stays_readable_for_who_has_it_and_installs_elsewhere() {
+fn an_open_snapshot_stays_readable_and_installs_on_another_member() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (snapshots, _) = Snapshots::open(dir.path(), &keys(), InLog::default()).expect("it opens");
-    let (_, file) = snapshots.write(&head(5), &state(5)).expect("it is written");
+    let (snapshots, _) =
+        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+    let (_, file) = snapshots
+        .write(&head(5), &state(5))
+        .expect("the write succeeds");
     for name in names(dir.path()) {
-        fs::remove_file(dir.path().join(name)).expect("it can be removed");
+        fs::remove_file(dir.path().join(name)).expect("remove the file");
     }
     let other = tempfile::tempdir().expect("a directory");
-    let (others, _) = Snapshots::open(other.path(), &keys(), InLog::default()).expect("it opens");
+    let (others, _) =
+        Snapshots::open(other.path(), &keys(), InLog::default()).expect("open the store");
     let installed = others.install(&file).expect("it is whole");
     assert_eq!(installed, (head(5), state(5)));
-    let (_, found) = Snapshots::open(other.path(), &keys(), InLog::default()).expect("it opens");
+    let (_, found) =
+        Snapshots::open(other.path(), &keys(), InLog::default()).expect("open the store");
     assert_eq!(found, Some((head(5), state(5))));
 }
 
 #[test]
-fn a_received_snapshot_that_is_not_whole_leaves_no_trace() {
+fn an_incomplete_received_snapshot_leaves_no_files() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (snapshots, _) = Snapshots::open(dir.path(), &keys(), InLog::default()).expect("it opens");
+    let (snapshots, _) =
+        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
     let mut incoming = snapshots
         .receive(FileKey::generate())
-        .expect("there is room");
-    incoming.write(b"not a snapshot").expect("there is room");
+        .expect("the disk has space");
+    incoming
+        .write(b"not a snapshot")
+        .expect("the disk has space");
     assert!(incoming.finish().is_err());
     drop(
         snapshots
             .receive(FileKey::generate())
-            .expect("there is room"),
+            .expect("the disk has space"),
     );
     assert_eq!(names(dir.path()), Vec::<String>::new());
 }

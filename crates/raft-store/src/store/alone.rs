@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_alone_stays_as_it_is_and_who_is_not_keeps_its_address() {
+    fn forcing_a_single_member_keeps_its_address_and_is_idempotent() {
         let members = |configs: &[&[u64]], addresses: &[u64]| Members {
             configs: configs
                 .iter()

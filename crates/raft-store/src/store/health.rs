@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_may_go_only_if_the_others_are_a_majority_of_what_remains() {
+    fn a_voter_can_be_removed_only_if_the_rest_keep_a_quorum() {
         let all = health(&[(1, true), (2, true), (3, true)]);
         assert!(may_lose(&all, RaftId(2)).is_ok());
         let one_away = health(&[(1, true), (2, true), (3, false)]);
@@ -187,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_can_change_without_a_majority_of_what_is() {
+    fn membership_cannot_change_without_a_quorum() {
         let refused = may_lose(&health(&[(1, true), (2, false)]), RaftId(2));
         assert_eq!(
-            refused.expect_err("nobody can agree").to_string(),
+            refused.expect_err("there is no quorum").to_string(),
             "1 of 2 managers is reachable, 2 are needed for a quorum: bring the others back, \
              or create a new cluster from this manager"
         );

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_without_others_needs_no_ticks() {
+    fn only_a_single_member_leader_needs_no_ticks() {
         let cases = [(true, true), (true, false), (false, true), (false, false)];
         let needs = cases.map(|(leads, is_only_member)| {
             let view = View {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_is_confirmed_once_a_term_and_lost_with_the_majority() {
+    fn leadership_is_confirmed_once_per_term_and_lost_with_the_quorum() {
         let follower = Leadership::Follower {
             leader: Some(RaftId(7)),
         };

@@ -1,4 +1,4 @@
-//! A group that has lost its majority, and goes on as a group of one.
+//! Recovery from quorum loss by forcing a single-member group.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,12 +13,15 @@ use crate::{Leadership, MembershipError, NoPeers, OpenError, RaftTuning, Router,
 
 const SURVIVOR: RaftId = RaftId(1);
 
-/// A group of three with some state, of which all but the first are stopped, the first last.
+/// Creates a group of three with some state, and stops it. The first member stops last.
 async fn lost(tuning: RaftTuning) -> Group {
     let mut group = Group::new(3, tuning).await;
     let leader = group.leader().await;
     for number in 0..30 {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
     group.settled().await;
     for id in [3, 2, 1].map(RaftId) {
@@ -30,7 +33,7 @@ async fn lost(tuning: RaftTuning) -> Group {
 async fn open_alone(group: &mut Group) -> Store {
     let config = group.config(SURVIVOR);
     let store = Store::open_alone(config, group.router.peers(SURVIVOR)).await;
-    let store = store.expect("it opens");
+    let store = store.expect("open the store");
     group.router.attach(SURVIVOR, store.clone());
     store
         .bootstrap()
@@ -40,17 +43,20 @@ async fn open_alone(group: &mut Group) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_goes_on_alone_with_all_it_had_and_grows_again() {
+async fn a_forced_single_member_keeps_its_state_and_accepts_new_members() {
     let mut group = lost(tuning()).await;
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.state().list::<kind::Config>().count(), 30);
     let members = alone.members();
     assert_eq!(members.len(), 1);
     assert!(members[0].id == SURVIVOR && members[0].voter);
-    alone.propose(create(30)).await.expect("it leads");
+    alone
+        .propose(create(30))
+        .await
+        .expect("the store is the leader");
     let number = alone.group();
     alone.shutdown().await;
-    // Asked for again, it changes nothing; and it needs not be asked for again.
+    // Forcing again changes nothing, and a normal restart works too.
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.group(), number);
     alone.shutdown().await;
@@ -62,9 +68,12 @@ async fn one_of_three_goes_on_alone_with_all_it_had_and_grows_again() {
     assert_eq!(leader.group(), number);
     for id in [4, 5].map(RaftId) {
         let added = leader.add_member(id, format!("member-{id}")).await;
-        added.expect("it is added");
+        added.expect("add the member");
     }
-    leader.propose(create(31)).await.expect("it leads");
+    leader
+        .propose(create(31))
+        .await
+        .expect("the store is the leader");
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 32);
     group.end().await;
 }
@@ -79,20 +88,25 @@ async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term()
     let alone = open_alone(&mut group).await;
     let mut leadership = alone.leadership();
     let led = *leadership.borrow_and_update();
-    alone.propose(create(100)).await.expect("it leads");
-    // The two others come back, are a majority of the three they know of, and go on without it.
+    alone
+        .propose(create(100))
+        .await
+        .expect("the store is the leader");
+    // The other two return, and form a quorum of the old group.
     for id in [2, 3].map(RaftId) {
         group.start(id).await;
     }
     let mut old = group.leader().await;
     for round in 0..5 {
-        // Each election takes their term further.
+        // Each election raises their term.
         let next = RaftId(5 - old.id().0);
-        old.propose(create(200 + round)).await.expect("it leads");
+        old.propose(create(200 + round))
+            .await
+            .expect("the store is the leader");
         old.transfer_leader(next).await.expect("the other is there");
         let mut gained = group.members[&next].leadership();
         let gained = timeout(PATIENCE, gained.wait_for(|now| now.is_leader())).await;
-        gained.expect("in time").expect("it runs");
+        gained.expect("no timeout").expect("it runs");
         old = group.members[&next].clone();
     }
     let term = |leadership: Leadership| match leadership {
@@ -101,16 +115,23 @@ async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term()
     };
     assert!(
         term(*old.leadership().borrow()) > term(led),
-        "they are ahead"
+        "the old group must have a higher term"
     );
-    alone.propose(create(101)).await.expect("it still leads");
-    assert_eq!(*leadership.borrow_and_update(), led, "it never stopped");
-    let state = alone.read().await.expect("it leads");
+    alone
+        .propose(create(101))
+        .await
+        .expect("the store is still the leader");
+    assert_eq!(
+        *leadership.borrow_and_update(),
+        led,
+        "leadership was interrupted"
+    );
+    let state = alone.read().await.expect("the store is the leader");
     assert!(state.get(config_id(200)).is_none());
     assert!(state.get(config_id(101)).is_some());
     assert!(old.state().get(config_id(101)).is_none());
     assert_ne!(old.group(), alone.group());
-    // Nor is one of them taken in as it is.
+    // A member of the old group cannot be added with its old state.
     let added = alone.add_member(RaftId(2), "member-2".to_owned()).await;
     assert!(
         matches!(added, Err(MembershipError::NoAnswer { .. })),
@@ -123,7 +144,7 @@ async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_whose_log_is_all_in_a_snapshot_goes_on_alone_too() {
+async fn a_member_with_a_fully_compacted_log_can_force_a_new_group() {
     let tuning = RaftTuning {
         snapshot_after: 10,
         keep_entries: 0,
@@ -132,13 +153,16 @@ async fn one_whose_log_is_all_in_a_snapshot_goes_on_alone_too() {
     let mut group = lost(tuning).await;
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.state().list::<kind::Config>().count(), 30);
-    alone.propose(create(30)).await.expect("it leads");
+    alone
+        .propose(create(30))
+        .await
+        .expect("the store is the leader");
     alone.shutdown().await;
     group.end().await;
 }
 
 #[tokio::test]
-async fn there_is_nothing_to_make_of_an_empty_directory() {
+async fn an_empty_directory_cannot_force_a_new_group() {
     let dir = tempfile::tempdir().expect("a directory");
     let error = Store::open_alone(config(dir.path()), Arc::new(NoPeers)).await;
     let error = error.err().expect("there is no state");
@@ -146,7 +170,7 @@ async fn there_is_nothing_to_make_of_an_empty_directory() {
     // And it can still join a group.
     let router = Router::new();
     let store = Store::open_with_peers(config(dir.path()), router.peers(SURVIVOR)).await;
-    let store = store.expect("it opens");
+    let store = store.expect("open the store");
     assert_eq!(store.group(), None);
     store.shutdown().await;
 }

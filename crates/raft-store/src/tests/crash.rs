@@ -19,11 +19,11 @@ use crate::{RaftTuning, Store, StoreConfig};
 
 const CHILD_DIR: &str = "SHOAL_CRASH_CHILD_DIR";
 const CHILD_START: &str = "SHOAL_CRASH_CHILD_START";
-/// How often the child is killed; `SHOAL_CRASH_ROUNDS` asks for more.
+/// The number of kills. `SHOAL_CRASH_ROUNDS` overrides it.
 const ROUNDS: u64 = 20;
 const WRITERS: u64 = 4;
 
-/// Small files and frequent snapshots, so that most kinds of work are hit.
+/// Uses small files and frequent snapshots, so that kills interrupt most kinds of work.
 fn small(dir: &Path) -> StoreConfig {
     StoreConfig {
         tuning: RaftTuning {
@@ -60,14 +60,14 @@ async fn write_forever(store: Store, start: u64, writer: u64) {
         applied.expect("the store takes it");
         let line = format!("ok {number}\n");
         let mut out = std::io::stdout().lock();
-        // Past the capture of the test harness, and gone before the next write.
+        // Bypass the test harness's output capture, and flush before the next write.
         out.write_all(line.as_bytes()).expect("the parent listens");
         out.flush().expect("the parent listens");
     }
 }
 
 #[test]
-fn nothing_that_was_acknowledged_is_lost_when_the_process_is_killed() {
+fn killing_the_process_loses_no_acknowledged_write() {
     let dir = tempfile::tempdir().expect("a directory");
     let rounds = std::env::var("SHOAL_CRASH_ROUNDS");
     let rounds = rounds.map_or(ROUNDS, |text| text.parse().expect("a number"));
@@ -87,7 +87,7 @@ fn nothing_that_was_acknowledged_is_lost_when_the_process_is_killed() {
                 ..small(dir.path())
             };
             let store = lone(known).await;
-            let state = store.read().await.expect("it leads");
+            let state = store.read().await.expect("the store is the leader");
             store.shutdown().await;
             let numbers = state.list::<kind::Config>().map(|config| {
                 let number = config.name.strip_prefix("config-").expect("our name");
@@ -114,7 +114,7 @@ fn nothing_that_was_acknowledged_is_lost_when_the_process_is_killed() {
     assert!(acknowledged.len() > 100, "only {}", acknowledged.len());
 }
 
-/// Runs the child for `delay` after its first write, and gives what it said it wrote.
+/// Kills the child `delay` after its first write, and returns the writes that it reported.
 fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
     let mut child = Process::new(std::env::current_exe().expect("this program"))
         .args([
@@ -140,7 +140,7 @@ fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
     };
     loop {
         let line = lines.next().expect("the child writes before it ends");
-        if take(line.expect("it can be read")) {
+        if take(line.expect("the read succeeds")) {
             break;
         }
     }
@@ -150,7 +150,7 @@ fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
         child.wait().expect("it is ours");
     });
     for line in lines {
-        take(line.expect("it can be read"));
+        take(line.expect("the read succeeds"));
     }
     killer.join().expect("the child is gone");
     said

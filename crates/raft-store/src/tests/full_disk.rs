@@ -1,4 +1,4 @@
-//! A disk without room: a tmpfs of a few hundred KiB.
+//! A full disk, simulated with a small tmpfs.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -7,7 +7,7 @@ use shoal_types::object::kind;
 use super::world::{config, create_sized, lone, tuning};
 use crate::{ProposeError, RaftTuning, StorageError, StoreConfig};
 
-/// A mount that goes with this.
+/// A tmpfs that is unmounted on drop.
 pub(super) struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
@@ -49,14 +49,14 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
     };
     let store = lone(config.clone()).await;
     let ballast = disk.path().join("ballast");
-    fs::write(&ballast, vec![1; 200 << 10]).expect("there is room");
+    fs::write(&ballast, vec![1; 200 << 10]).expect("the disk has space");
     let mut accepted = 0;
     let error = loop {
         match store.propose(create_sized(accepted, 8000)).await {
             Ok(_) => accepted += 1,
             Err(error) => break error,
         }
-        assert!(accepted < 200, "the disk is never full");
+        assert!(accepted < 200, "the disk never filled up");
     };
     match &error {
         ProposeError::Storage(StorageError::NoRoom(source)) => {
@@ -64,8 +64,8 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
         }
         other => panic!("{other:?}"),
     }
-    // Reading goes on, and what was accepted is there.
-    let state = store.read().await.expect("it still leads");
+    // Reads still work, and return all accepted writes.
+    let state = store.read().await.expect("the store is still the leader");
     assert_eq!(state.list::<kind::Config>().count() as u64, accepted);
 
     fs::remove_file(&ballast).expect("it is there");
@@ -77,16 +77,16 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    again.await.expect("it notices the room by itself");
+    again.await.expect("the store recovers");
     store.shutdown().await;
     let store = lone(config).await;
-    let state = store.read().await.expect("it leads");
+    let state = store.read().await.expect("the store is the leader");
     assert_eq!(state.list::<kind::Config>().count() as u64, accepted + 1);
     store.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_store_that_finds_no_room_at_all_does_not_open_and_leaves_no_trace() {
+async fn opening_on_a_full_disk_fails_and_leaves_no_files() {
     let disk = Tmpfs::new(32);
     let config = StoreConfig {
         dir: disk.path().join("store"),

@@ -31,7 +31,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// `count` voters, of which the first founded the group; none yet when there are none.
+    /// Creates a group of `count` voters. The first one, if any, bootstraps it.
     pub(super) async fn new(count: u64, tuning: RaftTuning) -> Self {
         let mut group = Self {
             dir: tempfile::tempdir().expect("a directory"),
@@ -45,10 +45,10 @@ impl Group {
         let Some(first) = group.members.get(&RaftId(1)) else {
             return group;
         };
-        first.bootstrap().await.expect("it founds the group");
+        first.bootstrap().await.expect("bootstrap the group");
         for id in 2..=count {
             let added = first.add_member(RaftId(id), format!("member-{id}")).await;
-            added.expect("it is added");
+            added.expect("add the member");
         }
         group
     }
@@ -59,7 +59,7 @@ impl Group {
             raft: id,
             has_state: false,
             tuning: self.tuning.clone(),
-            // Each member has its own, and finds it again.
+            // Each member has its own key, which is stable across restarts.
             key: DataKey::from_bytes([u8::try_from(id.0).expect("few"); 32]),
             older_keys: Vec::new(),
         }
@@ -79,7 +79,7 @@ impl Group {
         }
     }
 
-    /// The member that leads, once there is one among those that run.
+    /// Waits until a running member is the leader, and returns it.
     pub(super) async fn leader(&self) -> Store {
         let found = timeout(PATIENCE, async {
             loop {
@@ -90,10 +90,10 @@ impl Group {
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        found.await.expect("somebody is elected")
+        found.await.expect("a leader is elected")
     }
 
-    /// Waits until all members that run show the same, and gives it.
+    /// Waits until all running members have the same state, and returns it.
     pub(super) async fn settled(&self) -> Arc<State> {
         let found = timeout(PATIENCE, async {
             loop {
@@ -136,12 +136,15 @@ async fn three_members_agree_and_followers_name_the_leader() {
     let group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     for number in 0..50 {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
     let state = group.settled().await;
     assert_eq!(state.list::<kind::Config>().count(), 50);
     let follower = group.members.values().find(|s| s.id() != leader.id());
-    let follower = follower.expect("split the cluster in two");
+    let follower = follower.expect("there is a follower");
     let refused = follower.propose(create(99)).await;
     match refused {
         Err(ProposeError::NotLeader { leader: named }) => assert_eq!(named, Some(leader.id())),
@@ -157,18 +160,24 @@ async fn three_members_agree_and_followers_name_the_leader() {
 async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
     let mut group = Group::new(3, tuning()).await;
     let first = group.leader().await;
-    first.propose(create(1)).await.expect("it leads");
+    first
+        .propose(create(1))
+        .await
+        .expect("the store is the leader");
     let next = group.members.keys().find(|id| **id != first.id()).copied();
-    let next = next.expect("split the cluster in two");
+    let next = next.expect("there is a follower");
     first
         .transfer_leader(next)
         .await
-        .expect("it is handed over");
+        .expect("transfer leadership");
     let mut leadership = group.members[&next].leadership();
     let gained = timeout(PATIENCE, leadership.wait_for(|now| now.is_leader())).await;
-    gained.expect("in time").expect("it runs");
+    gained.expect("no timeout").expect("it runs");
     let second = group.members[&next].clone();
-    second.propose(create(2)).await.expect("it leads");
+    second
+        .propose(create(2))
+        .await
+        .expect("the store is the leader");
     let stale = first.transfer_leader(next).await;
     assert!(matches!(stale, Err(MembershipError::NotLeader { .. })));
     let unknown = second.remove_member(RaftId(9)).await;
@@ -179,18 +188,21 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
 
     second.remove_member(next).await.expect("it is removed");
     let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
-    lost.expect("in time").expect("it runs");
+    lost.expect("no timeout").expect("it runs");
     group.stop(next).await;
     let third = group.leader().await;
     assert_ne!(third.id(), next);
-    third.propose(create(3)).await.expect("it leads");
+    third
+        .propose(create(3))
+        .await
+        .expect("the store is the leader");
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 3);
     assert_eq!(third.members().len(), 2);
     group.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_majority_says_so_and_acknowledges_nothing() {
+async fn a_leader_without_a_quorum_reports_it_and_acknowledges_nothing() {
     let group = Group::new(
         3,
         RaftTuning {
@@ -200,7 +212,9 @@ async fn a_leader_without_a_majority_says_so_and_acknowledges_nothing() {
     )
     .await;
     let old = group.leader().await;
-    old.propose(create(1)).await.expect("it leads");
+    old.propose(create(1))
+        .await
+        .expect("the store is the leader");
     let mut leadership = old.leadership();
     group.router.isolate(old.id());
     let proposal = old.propose(create(2)).await;
@@ -212,11 +226,16 @@ async fn a_leader_without_a_majority_says_so_and_acknowledges_nothing() {
         "{proposal:?}"
     );
     let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
-    lost.expect("in time").expect("it runs");
-    assert!(old.read().await.is_err(), "it cannot know the newest state");
+    lost.expect("no timeout").expect("it runs");
+    assert!(
+        old.read().await.is_err(),
+        "a read succeeded without a quorum"
+    );
     let new = group.leader().await;
     assert_ne!(new.id(), old.id());
-    new.propose(create(3)).await.expect("it leads");
+    new.propose(create(3))
+        .await
+        .expect("the store is the leader");
     group.router.heal();
     let state = group.settled().await;
     assert!(state.get(config_id(3)).is_some());
@@ -237,7 +256,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
         .keys()
         .rfind(|id| **id != leader.id())
         .copied();
-    let away = away.expect("split the cluster in two");
+    let away = away.expect("there is a follower");
     group.stop(away).await;
     for number in 0..500 {
         leader
@@ -245,7 +264,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
             .await
             .expect("there is a majority");
     }
-    leader.snapshot().await.expect("it is written");
+    leader.snapshot().await.expect("the write succeeds");
     assert!(leader.stats().purged_index > 300, "{:?}", leader.stats());
     group.start(away).await;
     let back = group.members[&away].clone();
@@ -253,7 +272,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
     let state = group.settled().await;
     assert_eq!(state.list::<kind::Config>().count(), 500);
     assert!(back.stats().snapshot_index > 300, "{:?}", back.stats());
-    // It has it on disk as well.
+    // The state also survives a restart.
     group.stop(away).await;
     group.start(away).await;
     group.settled().await;
@@ -261,11 +280,11 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_disk_was_set_back_ends_nobody_and_gets_again_what_it_had() {
+async fn a_member_with_a_rolled_back_disk_catches_up_without_crashing_the_group() {
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     let mut others = group.members.keys().filter(|id| **id != leader.id());
-    let back = *others.next().expect("split the cluster in two");
+    let back = *others.next().expect("there is a follower");
     let write = async |numbers: std::ops::Range<u64>| {
         for number in numbers {
             let written = leader.propose(create(number)).await;
@@ -282,8 +301,8 @@ async fn a_member_whose_disk_was_set_back_ends_nobody_and_gets_again_what_it_had
     group.settled().await;
 
     group.stop(back).await;
-    std::fs::remove_dir_all(&dir).expect("the newer one goes");
-    std::fs::rename(&old, &dir).expect("the older one takes its place");
+    std::fs::remove_dir_all(&dir).expect("remove the newer directory");
+    std::fs::rename(&old, &dir).expect("restore the older directory");
     group.start(back).await;
     write(60..80).await;
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 80);
@@ -375,7 +394,7 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
             }
             _ => {
                 if let Some(leader) = leader {
-                    // It may be too late for that by now.
+                    // The member may no longer be the leader.
                     let _ = group.members[&leader].transfer_leader(pick(&mut rng)).await;
                 }
             }
@@ -394,7 +413,7 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
     leader
         .propose(create(last))
         .await
-        .expect("all is well again");
+        .expect("the group has recovered");
     let state = group.settled().await;
     let acknowledged = std::mem::take(&mut *ledger.acknowledged.lock());
     let missing: Vec<u64> = acknowledged
@@ -414,7 +433,7 @@ async fn chaos(members: u64, seed: u64, length: Duration) {
     group.end().await;
 }
 
-/// `SHOAL_CHAOS_SEEDS=n` runs more of them, `SHOAL_SEED=s` starts at another.
+/// `SHOAL_CHAOS_SEEDS` sets the number of seeds, and `SHOAL_SEED` the first one.
 fn seeds() -> std::ops::Range<u64> {
     let number =
         |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
@@ -437,11 +456,14 @@ async fn nothing_acknowledged_is_lost_by_five_members_under_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_that_was_shut_down_as_a_whole_comes_back() {
+async fn a_group_recovers_from_a_full_shutdown() {
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     for number in 0..20 {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
     let ids: Vec<RaftId> = group.members.keys().copied().collect();
     for id in &ids {

@@ -8,15 +8,18 @@ use super::world::{config, create, create_sized, lone};
 use crate::{ProposeError, StorageError, StoreConfig};
 
 #[tokio::test]
-async fn a_leader_whose_log_fails_steps_down_and_opens_again_with_all_it_acknowledged() {
+async fn a_leader_steps_down_on_a_log_error_and_keeps_acknowledged_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = StoreConfig {
         dir: dir.path().join("store"),
         ..config(dir.path())
     };
     let store = lone(config.clone()).await;
-    store.propose(create(0)).await.expect("it is accepted");
-    // The file after the next one cannot be made in a directory that is gone.
+    store
+        .propose(create(0))
+        .await
+        .expect("the write is accepted");
+    // Moving the directory makes the creation of the segment after the next one fail.
     let (log, away) = (config.dir.join("log"), dir.path().join("away"));
     while !log.join("next.tmp").exists() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -28,7 +31,7 @@ async fn a_leader_whose_log_fails_steps_down_and_opens_again_with_all_it_acknowl
             Ok(_) => accepted += 1,
             Err(error) => break error,
         }
-        assert!(accepted < 100, "the log never ends");
+        assert!(accepted < 100, "the log never failed");
     };
     let is_log = |error: &StorageError| matches!(error, StorageError::Log(_));
     assert!(
@@ -36,7 +39,7 @@ async fn a_leader_whose_log_fails_steps_down_and_opens_again_with_all_it_acknowl
         "{error:?}"
     );
     let failed = tokio::time::timeout(Duration::from_secs(10), store.failed()).await;
-    assert!(is_log(&failed.expect("it is told")));
+    assert!(is_log(&failed.expect("receive the result")));
     let mut leadership = store.leadership();
     let lost = leadership.wait_for(|now| !now.is_leader()).await;
     drop(lost.expect("the store is open"));
@@ -50,7 +53,7 @@ async fn a_leader_whose_log_fails_steps_down_and_opens_again_with_all_it_acknowl
         ..config
     };
     let store = lone(known).await;
-    let state = store.read().await.expect("it leads");
+    let state = store.read().await.expect("the store is the leader");
     assert!(state.list::<kind::Config>().count() as u64 >= accepted);
     store.shutdown().await;
 }

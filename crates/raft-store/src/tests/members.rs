@@ -1,4 +1,4 @@
-//! Who belongs to a group, and who may leave it.
+//! Adding and removing members.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn quick() -> RaftTuning {
     }
 }
 
-/// Waits until what the leader knows of its members is as wanted.
+/// Waits until the leader's view of its members satisfies `wanted`.
 async fn health_is(leader: &Store, wanted: impl Fn(&[MemberHealth]) -> bool) -> Vec<MemberHealth> {
     let found = timeout(PATIENCE, async {
         loop {
@@ -30,7 +30,7 @@ async fn health_is(leader: &Store, wanted: impl Fn(&[MemberHealth]) -> bool) -> 
         }
     });
     let found = found.await;
-    found.unwrap_or_else(|_| panic!("it stays {:?}", leader.health()))
+    found.unwrap_or_else(|_| panic!("timed out with {:?}", leader.health()))
 }
 
 fn another(group: &Group, than: &[RaftId]) -> RaftId {
@@ -39,7 +39,7 @@ fn another(group: &Group, than: &[RaftId]) -> RaftId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_never_answers_is_taken_out_again_and_named() {
+async fn adding_an_unresponsive_member_is_undone_and_the_error_names_it() {
     let group = Group::new(1, quick()).await;
     let leader = group.leader().await;
     let before = leader.members();
@@ -51,12 +51,15 @@ async fn a_member_that_never_answers_is_taken_out_again_and_named() {
         other => panic!("{other:?}"),
     }
     assert_eq!(leader.members(), before);
-    leader.propose(create(1)).await.expect("it still leads");
+    leader
+        .propose(create(1))
+        .await
+        .expect("the store is still the leader");
     group.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_again_changes_nothing_and_another_address_is_refused() {
+async fn adding_a_member_is_idempotent_but_a_different_address_is_refused() {
     let group = Group::new(2, quick()).await;
     let leader = group.leader().await;
     let before = (leader.members(), leader.stats().last_index);
@@ -80,7 +83,7 @@ async fn adding_again_changes_nothing_and_another_address_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_may_come_and_go_at_once() {
+async fn members_can_be_added_and_removed_concurrently() {
     let mut group = Group::new(1, quick()).await;
     for id in 2..=7 {
         group.start(RaftId(id)).await;
@@ -97,22 +100,28 @@ async fn members_may_come_and_go_at_once() {
     }
     let left: Vec<u64> = leader.members().iter().map(|member| member.id.0).collect();
     assert_eq!(left, [1, 5, 6, 7]);
-    leader.propose(create(1)).await.expect("it still leads");
+    leader
+        .propose(create(1))
+        .await
+        .expect("the store is still the leader");
     group.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_one_leader_began_to_add_is_finished_by_the_next() {
+async fn a_new_leader_finishes_adding_a_member() {
     let mut group = Group::new(3, quick()).await;
     group.start(RaftId(4)).await;
     let first = group.leader().await;
     for number in 0..30 {
-        first.propose(create(number)).await.expect("it leads");
+        first
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
     first
         .add_learner(RaftId(4), "member-4".to_owned())
         .await
-        .expect("it catches up");
+        .expect("the member catches up");
     let learner = first.members().pop().expect("there are four");
     assert!(learner.id == RaftId(4) && !learner.voter);
     let first_id = first.id();
@@ -130,10 +139,13 @@ async fn a_member_that_one_leader_began_to_add_is_finished_by_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_knows_who_answers_and_keeps_its_quorum() {
+async fn the_leader_tracks_member_health_and_protects_its_quorum() {
     let mut group = Group::new(3, quick()).await;
     let leader = group.leader().await;
-    leader.propose(create(1)).await.expect("it leads");
+    leader
+        .propose(create(1))
+        .await
+        .expect("the store is the leader");
     let health = health_is(&leader, |health| {
         health.len() == 3 && health.iter().all(|m| m.reachable)
     })
@@ -141,7 +153,11 @@ async fn the_leader_knows_who_answers_and_keeps_its_quorum() {
     assert!(health.iter().all(|m| m.voter && m.matched.is_some()));
     let gone = another(&group, &[leader.id()]);
     let left = another(&group, &[leader.id(), gone]);
-    assert_eq!(group.members[&left].health(), [], "a follower cannot tell");
+    assert_eq!(
+        group.members[&left].health(),
+        [],
+        "only the leader tracks health"
+    );
     group.stop(gone).await;
     health_is(&leader, |health| {
         health.iter().all(|m| m.reachable == (m.id != gone))
@@ -166,7 +182,7 @@ async fn the_leader_knows_who_answers_and_keeps_its_quorum() {
         "{own:?}"
     );
     assert_eq!(leader.members().len(), 3);
-    // The dead one may go, and then the other as well.
+    // The dead member can be removed, and then the other one.
     leader.remove_member(gone).await.expect("it is dead");
     leader
         .remove_member(left)
@@ -180,7 +196,7 @@ async fn the_leader_knows_who_answers_and_keeps_its_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_no_change_is_begun() {
+async fn no_membership_change_starts_without_a_quorum() {
     let mut group = Group::new(2, quick()).await;
     let leader = group.leader().await;
     let gone = another(&group, &[leader.id()]);
@@ -210,10 +226,12 @@ async fn without_a_quorum_no_change_is_begun() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_stops_in_order_hands_leadership_over_first() {
+async fn a_graceful_shutdown_transfers_leadership_first() {
     let mut group = Group::new(3, tuning()).await;
     let old = group.leader().await;
-    old.propose(create(1)).await.expect("it leads");
+    old.propose(create(1))
+        .await
+        .expect("the store is the leader");
     health_is(&old, |health| health.iter().all(|m| m.reachable)).await;
     let began = tokio::time::Instant::now();
     old.hand_over().await.expect("the others can take it");
@@ -221,7 +239,9 @@ async fn a_member_that_stops_in_order_hands_leadership_over_first() {
     assert!(began.elapsed() < tuning().election_max * 2);
     group.members.remove(&old.id());
     let new = group.leader().await;
-    new.propose(create(2)).await.expect("it leads");
+    new.propose(create(2))
+        .await
+        .expect("the store is the leader");
     old.hand_over().await.expect("there is nothing to do");
     old.shutdown().await;
     group.router.detach(old.id());

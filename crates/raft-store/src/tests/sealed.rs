@@ -1,4 +1,4 @@
-//! What a disk holds without its key.
+//! Encryption at rest.
 
 use std::{
     collections::BTreeMap,
@@ -31,17 +31,17 @@ fn secret(number: u64) -> Command {
     }
 }
 
-/// Every file below `dir` and what is in it.
+/// Returns the contents of every file below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).expect("it can be read") {
-            let path = entry.expect("it can be read").path();
+        for entry in fs::read_dir(dir).expect("the read succeeds") {
+            let path = entry.expect("the read succeeds").path();
             if path.is_dir() {
                 dirs.push(path);
             } else {
-                found.insert(path.clone(), fs::read(&path).expect("it can be read"));
+                found.insert(path.clone(), fs::read(&path).expect("the read succeeds"));
             }
         }
     }
@@ -68,7 +68,7 @@ fn assert_nothing_shows(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_file_shows_anything_of_a_secret_on_any_member() {
+async fn no_member_stores_a_secret_in_plaintext() {
     let tuning = RaftTuning {
         snapshot_after: 40,
         keep_entries: 5,
@@ -77,21 +77,27 @@ async fn no_file_shows_anything_of_a_secret_on_any_member() {
     let mut group = Group::new(2, tuning).await;
     let leader = group.leader().await;
     for number in 0..100 {
-        leader.propose(secret(number)).await.expect("it leads");
+        leader
+            .propose(secret(number))
+            .await
+            .expect("the store is the leader");
     }
-    leader.snapshot().await.expect("it is written");
-    // One that gets all of it as a snapshot from a member with another key.
+    leader.snapshot().await.expect("the write succeeds");
+    // This member receives the state as a snapshot from a member with a different key.
     group.start(shoal_types::RaftId(3)).await;
     leader
         .add_member(shoal_types::RaftId(3), "member-3".to_owned())
         .await
-        .expect("it catches up");
-    leader.propose(secret(100)).await.expect("it leads");
+        .expect("the member catches up");
+    leader
+        .propose(secret(100))
+        .await
+        .expect("the store is the leader");
     let state = group.settled().await;
     let found = state.get(secret_id(7)).expect("it is there");
     assert_eq!(found.body.data, NEEDLE);
     for store in group.members.values() {
-        store.snapshot().await.expect("it is written");
+        store.snapshot().await.expect("the write succeeds");
     }
     for id in group.members.keys() {
         assert_nothing_shows(&group.dir.path().join(id.to_string()));
@@ -106,35 +112,35 @@ async fn no_file_shows_anything_of_a_secret_on_any_member() {
 }
 
 #[tokio::test]
-async fn another_key_is_named_as_such_and_changes_nothing() {
+async fn a_wrong_key_is_reported_and_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     for number in 0..20 {
-        store.propose(create(number)).await.expect("it leads");
+        store
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
-    store.snapshot().await.expect("it is written");
+    store.snapshot().await.expect("the write succeeds");
     store.shutdown().await;
-    // What a crash may leave has to stay as well.
-    fs::write(dir.path().join("log/next.tmp"), [0; 99]).expect("it can be written");
-    fs::write(dir.path().join("snapshots/9.tmp"), "x").expect("it can be written");
+    // Even the leftovers of a crash must not be removed.
+    fs::write(dir.path().join("log/next.tmp"), [0; 99]).expect("write the file");
+    fs::write(dir.path().join("snapshots/9.tmp"), "x").expect("write the file");
     let wrong = StoreConfig {
         key: DataKey::generate(),
         ..config(dir.path())
     };
     let before = files(dir.path());
     let error = Store::open(wrong.clone()).await.err();
-    let error = error.expect("the key is another one");
+    let error = error.expect("the key is wrong");
     assert!(
         matches!(error, OpenError::Snapshot(DiskError::OtherKey { .. })),
         "{error}"
     );
     assert!(files(dir.path()) == before);
-    // The log alone says so too.
+    // The wrong key is also detected without snapshots.
     fs::rename(dir.path().join("snapshots"), dir.path().join("away")).expect("it is there");
-    let error = Store::open(wrong)
-        .await
-        .err()
-        .expect("the key is another one");
+    let error = Store::open(wrong).await.err().expect("the key is wrong");
     assert!(
         matches!(error, OpenError::Log(DiskError::OtherKey { .. })),
         "{error}"
@@ -147,14 +153,20 @@ async fn another_key_is_named_as_such_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_new_key_takes_over_while_the_older_one_is_still_known() {
+async fn key_rotation_works_while_the_old_key_is_available() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     for number in 0..10 {
-        store.propose(create(number)).await.expect("it leads");
+        store
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
-    store.snapshot().await.expect("it is written");
-    store.propose(create(10)).await.expect("it leads");
+    store.snapshot().await.expect("the write succeeds");
+    store
+        .propose(create(10))
+        .await
+        .expect("the store is the leader");
     store.shutdown().await;
 
     let new = DataKey::generate();
@@ -172,13 +184,16 @@ async fn a_new_key_takes_over_while_the_older_one_is_still_known() {
     assert!(store.needs_older_keys());
     let mut number = 11;
     while store.needs_older_keys() {
-        // Entries go in bundles.
+        // Entries are purged in batches.
         for _ in 0..70 {
-            store.propose(create(number)).await.expect("it leads");
+            store
+                .propose(create(number))
+                .await
+                .expect("the store is the leader");
             number += 1;
         }
-        store.snapshot().await.expect("it is written");
-        assert!(number < 1000, "the older key is needed for ever");
+        store.snapshot().await.expect("the write succeeds");
+        assert!(number < 1000, "the old key is still needed");
     }
     store.shutdown().await;
     let only_new = StoreConfig {

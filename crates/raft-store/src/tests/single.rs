@@ -15,11 +15,14 @@ use crate::{
 };
 
 #[tokio::test]
-async fn what_was_acknowledged_is_visible_at_once_and_after_a_restart() {
+async fn acknowledged_writes_are_visible_at_once_and_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut commits = store.changes();
-    let first = store.propose(create(1)).await.expect("it is accepted");
+    let first = store
+        .propose(create(1))
+        .await
+        .expect("the write is accepted");
     let state = store.state();
     assert_eq!(state.version(), first.version);
     let object = state.get(config_id(1)).expect("it is there");
@@ -51,7 +54,7 @@ async fn what_was_acknowledged_is_visible_at_once_and_after_a_restart() {
         .await
         .expect("it opens again");
     store.bootstrap().await.expect("it leads again");
-    let after = store.read().await.expect("it leads");
+    let after = store.read().await.expect("the store is the leader");
     assert!(
         after.version() > before.version(),
         "a new term has an entry of its own, {} after {}",
@@ -63,7 +66,7 @@ async fn what_was_acknowledged_is_visible_at_once_and_after_a_restart() {
 }
 
 #[tokio::test]
-async fn bootstrap_again_changes_nothing() {
+async fn bootstrap_is_idempotent() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let term = *store.leadership().borrow();
@@ -77,9 +80,11 @@ async fn bootstrap_again_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_group_refuses_and_leads_nothing() {
+async fn a_member_without_a_group_refuses_requests_and_is_not_a_leader() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(config(dir.path())).await.expect("it opens");
+    let store = Store::open(config(dir.path()))
+        .await
+        .expect("open the store");
     let refused = store.propose(create(1)).await;
     assert!(matches!(
         refused,
@@ -102,7 +107,7 @@ async fn a_directory_serves_one_store_at_a_time() {
     let error = Store::open(config(dir.path()))
         .await
         .err()
-        .expect("it is taken");
+        .expect("the directory is locked");
     assert!(matches!(error, OpenError::InUse { .. }), "{error}");
     first.shutdown().await;
     let second = Store::open(config(dir.path())).await.expect("it is free");
@@ -111,7 +116,10 @@ async fn a_directory_serves_one_store_at_a_time() {
         raft: RaftId(2),
         ..config(dir.path())
     };
-    let error = Store::open(other).await.err().expect("it is member 1's");
+    let error = Store::open(other)
+        .await
+        .err()
+        .expect("member 1 owns the directory");
     assert!(
         matches!(error, OpenError::Log(DiskError::OtherMember { .. })),
         "{error}"
@@ -119,7 +127,7 @@ async fn a_directory_serves_one_store_at_a_time() {
 }
 
 #[tokio::test]
-async fn calls_on_a_store_that_was_shut_down_say_so() {
+async fn calls_after_shutdown_return_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut leadership = store.leadership();
@@ -147,7 +155,7 @@ async fn a_command_over_the_limit_is_refused_and_one_under_it_is_not() {
 }
 
 #[tokio::test]
-async fn a_snapshot_waits_for_as_much_log_as_the_last_one_had_bytes_unless_it_is_asked_for() {
+async fn an_automatic_snapshot_waits_until_the_log_is_as_large_as_the_last_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let tuning = RaftTuning {
         snapshot_after: 10,
@@ -160,21 +168,24 @@ async fn a_snapshot_waits_for_as_much_log_as_the_last_one_had_bytes_unless_it_is
     let store = lone(config).await;
     for number in 0..4 {
         let large = store.propose(create_sized(number, 100_000)).await;
-        large.expect("it is accepted");
+        large.expect("the write is accepted");
     }
-    store.snapshot().await.expect("it is written");
+    store.snapshot().await.expect("the write succeeds");
     let written = store.stats().snapshot_index;
     for number in 500..700 {
-        store.propose(create(number)).await.expect("it is accepted");
+        store
+            .propose(create(number))
+            .await
+            .expect("the write is accepted");
     }
     assert_eq!(store.stats().snapshot_index, written);
-    store.snapshot().await.expect("it is written");
+    store.snapshot().await.expect("the write succeeds");
     assert!(store.stats().snapshot_index >= written + 200);
     store.shutdown().await;
 }
 
 #[tokio::test]
-async fn snapshots_come_as_often_and_stay_as_long_as_the_settings_say() {
+async fn snapshot_interval_and_retention_follow_the_settings() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
@@ -187,11 +198,11 @@ async fn snapshots_come_as_often_and_stay_as_long_as_the_settings_say() {
         at: Timestamp(0),
         changes: vec![Change::CreateCluster(Box::new(cluster))],
     };
-    store.propose(made).await.expect("it is accepted");
+    store.propose(made).await.expect("the write is accepted");
     for number in 0..200 {
         let written = store.stats().snapshot_index;
         let applied = store.propose(create(number)).await;
-        let version = applied.expect("it is accepted").version.0;
+        let version = applied.expect("the write is accepted").version.0;
         if version - written >= 20 {
             wait_for_snapshot(&store, written).await;
         }
@@ -212,7 +223,7 @@ async fn wait_for_snapshot(store: &Store, after: u64) {
 }
 
 #[tokio::test]
-async fn a_snapshot_takes_the_place_of_the_log_and_both_give_the_state() {
+async fn a_snapshot_compacts_the_log_without_losing_state() {
     let dir = tempfile::tempdir().expect("a directory");
     let tuning = RaftTuning {
         snapshot_after: 200,
@@ -227,15 +238,18 @@ async fn a_snapshot_takes_the_place_of_the_log_and_both_give_the_state() {
     for round in 0..5 {
         let batch = (0..200).map(|i| store.propose(create(round * 200 + i)));
         for result in futures_util::future::join_all(batch).await {
-            result.expect("it is accepted");
+            result.expect("the write is accepted");
         }
         store
             .propose(remove(round * 200))
             .await
             .expect("it is there");
     }
-    store.snapshot().await.expect("it is written");
-    store.propose(create(5000)).await.expect("it is accepted");
+    store.snapshot().await.expect("the write succeeds");
+    store
+        .propose(create(5000))
+        .await
+        .expect("the write is accepted");
     let stats = store.stats();
     assert!(stats.purged_index > 500, "{stats:?}");
     assert!(stats.snapshot_index >= 1000, "{stats:?}");
@@ -244,19 +258,19 @@ async fn a_snapshot_takes_the_place_of_the_log_and_both_give_the_state() {
 
     let names = |dir: &str| -> Vec<String> {
         let entries = fs::read_dir(config.dir.join(dir)).expect("it is there");
-        let names = entries.map(|e| e.expect("it can be read").file_name());
+        let names = entries.map(|e| e.expect("the read succeeds").file_name());
         names.map(|n| n.to_string_lossy().into_owned()).collect()
     };
     let snapshots = names("snapshots");
     assert!(snapshots.len() <= 2, "{snapshots:?}");
     assert!(snapshots.iter().all(|name| name.ends_with(".snapshot")));
-    // 64 KiB each; a thousand commands took far more of them.
+    // Without compaction, a thousand commands would need many more 64 KiB segments.
     assert!(names("log").len() <= 3, "{:?}", names("log"));
 
     let store = lone(config.clone()).await;
-    let after = store.read().await.expect("it leads");
+    let after = store.read().await.expect("the store is the leader");
     assert!(after.objects().eq(before.objects()));
-    // What changed before the snapshot is not known any more.
+    // Changes from before the snapshot are no longer available.
 
     let mut commits = store.changes_after(Version(1));
     assert!(matches!(
@@ -266,14 +280,17 @@ async fn a_snapshot_takes_the_place_of_the_log_and_both_give_the_state() {
     store.shutdown().await;
 
     for name in snapshots {
-        fs::remove_file(config.dir.join("snapshots").join(name)).expect("it can be removed");
+        fs::remove_file(config.dir.join("snapshots").join(name)).expect("remove the file");
     }
-    let error = Store::open(config).await.err().expect("it is noticed");
+    let error = Store::open(config)
+        .await
+        .err()
+        .expect("the damage is detected");
     assert!(matches!(error, OpenError::Snapshot(_)), "{error}");
 }
 
 #[tokio::test]
-async fn tasks_that_wait_for_a_state_wake_once_it_is_there() {
+async fn waiters_wake_when_the_state_is_reached() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut states = store.watch();
@@ -282,10 +299,16 @@ async fn tasks_that_wait_for_a_state_wake_once_it_is_there() {
         found.await.map(|state| state.version())
     });
     for number in 1..=3 {
-        store.propose(create(number)).await.expect("it is accepted");
+        store
+            .propose(create(number))
+            .await
+            .expect("the write is accepted");
     }
     let version = tokio::time::timeout(Duration::from_secs(5), waiter).await;
-    let version = version.expect("in time").expect("it ends").expect("open");
+    let version = version
+        .expect("no timeout")
+        .expect("it ends")
+        .expect("open");
     assert!(
         version
             >= store
@@ -319,7 +342,7 @@ async fn the_first_command_in_a_new_format_raises_the_feature_level() {
 
     store.shutdown().await;
     let store = lone(config(dir.path())).await;
-    let state = store.read().await.expect("it leads");
+    let state = store.read().await.expect("the store is the leader");
     assert_eq!(state.feature_level(), FeatureLevel::EXTENSIONS);
     assert_eq!(state.list::<kind::Secret>().count(), 2);
     store.shutdown().await;

@@ -1,4 +1,4 @@
-//! Members that stand still, links that come back, disks that fill up, transfers that break off.
+//! Frozen members, healed partitions, full disks and interrupted transfers.
 
 use std::{
     sync::{
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, ReadError, SnapshotBody, Store};
 
-/// A member with a thread of its own, which can be made to stand still.
+/// A member that runs on its own thread, so that it can be frozen.
 struct Freezable {
     runtime: Option<Runtime>,
     store: Store,
@@ -46,7 +46,7 @@ impl Freezable {
         }
     }
 
-    /// Nothing of it runs for this long, as in a process that is stopped.
+    /// Blocks the member for `length`, as if its process were stopped.
     fn freeze(&self, length: Duration) {
         let runtime = self.runtime.as_ref().expect("it is there until dropped");
         runtime.spawn(async move { std::thread::sleep(length) });
@@ -67,8 +67,11 @@ async fn group_with_freezable() -> (Group, Freezable) {
     let third = Freezable::start(&mut group, RaftId(3)).await;
     let leader = group.leader().await;
     let added = leader.add_member(RaftId(3), "member-3".to_owned()).await;
-    added.expect("it is added");
-    leader.propose(create(0)).await.expect("it leads");
+    added.expect("add the member");
+    leader
+        .propose(create(0))
+        .await
+        .expect("the store is the leader");
     (group, third)
 }
 
@@ -80,20 +83,24 @@ fn term(store: &Store) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stands_still_is_replaced_and_follows_when_it_wakes() {
+async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
     let (group, frozen) = group_with_freezable().await;
     let leader = group.leader().await;
     leader
         .transfer_leader(RaftId(3))
         .await
-        .expect("it is handed over");
+        .expect("transfer leadership");
     let mut leadership = frozen.store.leadership();
     let gained = timeout(PATIENCE, leadership.wait_for(|now| now.is_leader())).await;
-    gained.expect("in time").expect("it runs");
-    frozen.store.propose(create(1)).await.expect("it leads");
+    gained.expect("no timeout").expect("it runs");
+    frozen
+        .store
+        .propose(create(1))
+        .await
+        .expect("the store is the leader");
 
     frozen.freeze(tuning().election_max * 5);
-    // Whoever asks it in its sleep must not be told that it worked unless it did.
+    // A proposal to the frozen leader may be acknowledged only if it was committed.
     let asked = frozen.store.propose(create(2));
     let others = async {
         let new = timeout(PATIENCE, async {
@@ -110,16 +117,19 @@ async fn a_leader_that_stands_still_is_replaced_and_follows_when_it_wakes() {
     };
     let (asked, ()) = tokio::join!(asked, others);
     let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
-    lost.expect("in time").expect("it runs");
+    lost.expect("no timeout").expect("it runs");
     let state = group.settled().await;
     let written = state.get_by_name::<kind::Config>("config-2").is_some();
-    assert!(written || asked.is_err(), "{asked:?} and it is not there");
+    assert!(
+        written || asked.is_err(),
+        "the write is missing despite {asked:?}"
+    );
     assert!(state.get_by_name::<kind::Config>("config-3").is_some());
     group.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_stands_still_for_seconds_disturbs_nobody() {
+async fn a_frozen_follower_causes_no_election() {
     let (group, frozen) = group_with_freezable().await;
     let leader = group.leader().await;
     assert_ne!(leader.id(), RaftId(3));
@@ -128,12 +138,15 @@ async fn a_follower_that_stands_still_for_seconds_disturbs_nobody() {
     frozen.freeze(Duration::from_secs(5));
     let mut number = 10;
     while Instant::now() < until {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
         number += 1;
         sleep(Duration::from_millis(5)).await;
     }
     group.settled().await;
-    assert_eq!(term(&leader), before, "nobody was elected meanwhile");
+    assert_eq!(term(&leader), before, "there was an election");
     group.end().await;
 }
 
@@ -144,26 +157,27 @@ async fn a_member_that_was_cut_off_comes_back_without_an_election() {
     let before = term(&leader);
     let others = group.members.keys();
     let away = others.copied().find(|id| *id != leader.id());
-    group
-        .router
-        .isolate(away.expect("split the cluster in two"));
+    group.router.isolate(away.expect("there is a follower"));
     // Long enough for several elections that it cannot win.
     let until = Instant::now() + tuning().election_max * 6;
     let mut number = 0;
     while Instant::now() < until {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
         number += 1;
         sleep(Duration::from_millis(10)).await;
     }
     group.router.heal();
     let state = group.settled().await;
     assert_eq!(state.list::<kind::Config>().count() as u64, number);
-    assert_eq!(term(&leader), before, "it disturbed the others");
+    assert_eq!(term(&leader), before, "there was an election");
     group.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_whose_disk_is_full_stops_alone_and_catches_up_with_room() {
+async fn a_full_disk_stops_only_that_follower_which_catches_up_later() {
     let disk = Tmpfs::new(4096);
     let mut group = Group::new(2, tuning()).await;
     let dir = group.dir.path().join("3");
@@ -171,9 +185,9 @@ async fn a_follower_whose_disk_is_full_stops_alone_and_catches_up_with_room() {
     group.start(RaftId(3)).await;
     let leader = group.leader().await;
     let added = leader.add_member(RaftId(3), "member-3".to_owned()).await;
-    added.expect("it is added");
+    added.expect("add the member");
     let ballast = disk.path().join("ballast");
-    std::fs::write(&ballast, vec![1; 3500 << 10]).expect("there is room");
+    std::fs::write(&ballast, vec![1; 3500 << 10]).expect("the disk has space");
     let full = group.members[&RaftId(3)].clone();
     let mut number = 0;
     loop {
@@ -182,12 +196,15 @@ async fn a_follower_whose_disk_is_full_stops_alone_and_catches_up_with_room() {
             .await
             .expect("the others are a majority");
         number += 1;
-        assert!(number < 500, "the disk is never full");
+        assert!(number < 500, "the disk never filled up");
         if matches!(full.read().await, Err(ReadError::Storage(_))) {
             break;
         }
     }
-    leader.propose(create(number)).await.expect("it leads");
+    leader
+        .propose(create(number))
+        .await
+        .expect("the store is the leader");
     std::fs::remove_file(&ballast).expect("it is there");
     group.stop(RaftId(3)).await;
     group.start(RaftId(3)).await;
@@ -196,7 +213,7 @@ async fn a_follower_whose_disk_is_full_stops_alone_and_catches_up_with_room() {
     group.end().await;
 }
 
-/// Brings the first snapshot to its receiver only in part.
+/// Truncates the first snapshot transfer.
 struct BreaksOff {
     through: Arc<dyn Peers>,
     receiver: Mutex<Option<Store>>,
@@ -241,7 +258,7 @@ impl Peers for BreaksOff {
             let answer = receiver
                 .receive_snapshot(&request, Box::new(body.take(half)))
                 .await;
-            answer.expect_err("half a snapshot is none");
+            answer.expect_err("a partial snapshot is refused");
             self.broken.fetch_add(1, Ordering::Relaxed);
             Err(PeerError::Timeout { id: to.id })
         })
@@ -265,21 +282,24 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
         broken: AtomicUsize::new(0),
     });
     let leader = Store::open_with_peers(group.config(RaftId(1)), peers.clone()).await;
-    let leader = leader.expect("it opens");
+    let leader = leader.expect("open the store");
     group.router.attach(RaftId(1), leader.clone());
     group.members.insert(RaftId(1), leader.clone());
-    leader.bootstrap().await.expect("it founds the group");
+    leader.bootstrap().await.expect("bootstrap the group");
     for id in [2, 3].map(RaftId) {
         group.start(id).await;
         let added = leader.add_member(id, format!("member-{id}")).await;
-        added.expect("it is added");
+        added.expect("add the member");
     }
     group.stop(RaftId(3)).await;
     for number in 0..400 {
-        leader.propose(create(number)).await.expect("it leads");
+        leader
+            .propose(create(number))
+            .await
+            .expect("the store is the leader");
     }
-    leader.snapshot().await.expect("it is written");
-    // It comes back with a log that ends where the leader's no longer begins.
+    leader.snapshot().await.expect("the write succeeds");
+    // The member returns after the leader has purged the entries that it needs.
     group.start(RaftId(3)).await;
     let third = group.members[&RaftId(3)].clone();
     *peers.receiver.lock() = Some(third);
@@ -293,10 +313,10 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
     let snapshots = group.dir.path().join("3/snapshots");
     let left = std::fs::read_dir(snapshots).expect("it is there");
     let unfinished = left.filter(|entry| {
-        let path = entry.as_ref().expect("it can be read").path();
+        let path = entry.as_ref().expect("the read succeeds").path();
         path.extension().is_some_and(|extension| extension == "tmp")
     });
-    assert_eq!(unfinished.count(), 0, "half of one is left");
+    assert_eq!(unfinished.count(), 0, "a partial snapshot remains");
     group.start(RaftId(3)).await;
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 400);
     group.end().await;
@@ -309,14 +329,19 @@ async fn a_leader_that_dies_is_replaced_within_two_seconds_at_default_tuning() {
     let mut took = Vec::new();
     for round in 0..ROUNDS {
         let leader = group.leader().await;
-        leader.propose(create(round * 2)).await.expect("it leads");
+        leader
+            .propose(create(round * 2))
+            .await
+            .expect("the store is the leader");
         group.settled().await;
         let id = leader.id();
         group.router.isolate(id);
         let dead = group.members.remove(&id).expect("it ran");
         let died = Instant::now();
         let new = group.leader().await;
-        new.propose(create(round * 2 + 1)).await.expect("it leads");
+        new.propose(create(round * 2 + 1))
+            .await
+            .expect("the store is the leader");
         took.push(died.elapsed());
         group.router.detach(id);
         dead.shutdown().await;

@@ -1,4 +1,4 @@
-//! Leaders whose process ends, at times after which silence would not be noticed yet.
+//! Fast failover when the leader's process exits, before the election timeout.
 
 use std::{
     sync::{
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, SnapshotBody, Store};
 
-/// Followers wait for a silent leader far longer than these tests do.
+/// Returns an election timeout that is much longer than these tests.
 fn patient() -> RaftTuning {
     RaftTuning {
         election_min: Duration::from_millis(300),
@@ -35,11 +35,14 @@ fn term(store: &Store) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_process_ends_is_replaced_without_waiting_for_its_silence() {
+async fn an_exited_leader_is_replaced_before_the_election_timeout() {
     for count in [3, 5] {
         let mut group = Group::new(count, patient()).await;
         let leader = group.leader().await;
-        leader.propose(create(1)).await.expect("it leads");
+        leader
+            .propose(create(1))
+            .await
+            .expect("the store is the leader");
         group.settled().await;
         let before = term(&leader);
         group.stop(leader.id()).await;
@@ -48,14 +51,16 @@ async fn a_leader_whose_process_ends_is_replaced_without_waiting_for_its_silence
         }
         let next = group.leader().await;
         assert!(term(&next) > before);
-        next.propose(create(2)).await.expect("it leads");
+        next.propose(create(2))
+            .await
+            .expect("the store is the leader");
         assert_eq!(group.settled().await.list::<kind::Config>().count(), 2);
         group.end().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_member_that_lags_behind_is_not_the_one_that_is_elected() {
+async fn a_lagging_member_is_not_elected() {
     let mut group = Group::new(3, patient()).await;
     let leader = group.leader().await;
     assert_eq!(leader.id(), RaftId(1), "it founded the group");
@@ -77,7 +82,7 @@ async fn the_member_that_lags_behind_is_not_the_one_that_is_elected() {
     group.end().await;
 }
 
-/// Takes the leader for gone, and counts what it asks the others.
+/// Falsely reports the leader as gone, and counts the requests to other members.
 struct Mistaken {
     through: Arc<dyn Peers>,
     asked: AtomicUsize,
@@ -121,7 +126,7 @@ impl Peers for Mistaken {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_alone_takes_the_leader_for_gone_disturbs_nobody() {
+async fn a_false_report_of_a_dead_leader_causes_no_election() {
     let mut group = Group::new(1, patient()).await;
     let leader = group.leader().await;
     let mistaken = Arc::new(Mistaken {
@@ -129,13 +134,13 @@ async fn a_member_that_alone_takes_the_leader_for_gone_disturbs_nobody() {
         asked: AtomicUsize::new(0),
     });
     let second = Store::open_with_peers(group.config(RaftId(2)), mistaken.clone()).await;
-    let second = second.expect("it opens");
+    let second = second.expect("open the store");
     group.router.attach(RaftId(2), second.clone());
     group.members.insert(RaftId(2), second.clone());
     group.start(RaftId(3)).await;
     for id in [2, 3].map(RaftId) {
         let added = leader.add_member(id, format!("member-{id}")).await;
-        added.expect("it is added");
+        added.expect("add the member");
     }
     group.settled().await;
     let before = term(&leader);
@@ -147,8 +152,11 @@ async fn a_member_that_alone_takes_the_leader_for_gone_disturbs_nobody() {
     });
     refused.await.expect("it asks more than once");
     assert!(leads(&leader) && term(&leader) == before);
-    leader.propose(create(1)).await.expect("it leads");
+    leader
+        .propose(create(1))
+        .await
+        .expect("the store is the leader");
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 1);
-    assert_eq!(term(&leader), before, "nobody began a term");
+    assert_eq!(term(&leader), before, "there was an election");
     group.end().await;
 }

@@ -24,7 +24,7 @@ ids! {
     secret_id => SecretId,
 }
 
-/// Creates the config of this number. Two of the same number cannot both succeed.
+/// Returns a command that creates config `number`. It can succeed only once.
 pub(crate) fn create(number: u64) -> Command {
     create_sized(number, 100)
 }
@@ -85,7 +85,7 @@ pub(crate) fn config(dir: &Path) -> StoreConfig {
     }
 }
 
-/// The same for each member of each test, so that a directory can be opened again.
+/// A fixed key, so that a directory can be reopened.
 pub(crate) fn key() -> DataKey {
     DataKey::from_bytes([0x42; 32])
 }
@@ -97,7 +97,7 @@ pub(crate) fn keys() -> KeyRing {
     }
 }
 
-/// A member that leads the group of which it is all.
+/// Opens a store as the leader of a single-member group.
 pub(crate) async fn lone(config: StoreConfig) -> Store {
     let store = Store::open(config).await.expect("the store opens");
     store.bootstrap().await.expect("it becomes the leader");

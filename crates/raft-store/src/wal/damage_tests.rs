@@ -1,4 +1,4 @@
-//! What is damage and what a crash leaves, and what an error of the disk does to the log.
+//! Distinguishing corruption from crash leftovers, and the handling of disk errors.
 
 use std::{
     collections::BTreeMap,
@@ -28,28 +28,28 @@ const SEGMENT: usize = 4096;
 /// All files of a log, by name.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = fs::read_dir(dir).expect("it is there");
-    let paths = entries.map(|entry| entry.expect("it can be read").path());
+    let paths = entries.map(|entry| entry.expect("the read succeeds").path());
     paths
-        .map(|path| (path.clone(), fs::read(path).expect("it can be read")))
+        .map(|path| (path.clone(), fs::read(path).expect("the read succeeds")))
         .collect()
 }
 
 fn put_back(dir: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
     for path in segments(dir) {
-        fs::remove_file(path).expect("it can be removed");
+        fs::remove_file(path).expect("remove the file");
     }
     for (path, bytes) in files {
-        fs::write(path, bytes).expect("it can be written");
+        fs::write(path, bytes).expect("write the file");
     }
 }
 
-/// Opens a log that must be refused, and gives the reason; nothing in the directory may change.
+/// Asserts that opening the log fails without changing its directory, and returns the error.
 #[track_caller]
 fn refusal(config: WalConfig) -> DiskError {
     let dir = config.dir.clone();
     let before = files(&dir);
-    let error = Wal::open(config).err().expect("it is noticed");
-    assert!(files(&dir) == before, "nothing is changed: {error}");
+    let error = Wal::open(config).err().expect("the damage is detected");
+    assert!(files(&dir) == before, "the directory changed: {error}");
     assert!(error.to_string().contains("docs/backup.md"), "{error}");
     error
 }
@@ -65,30 +65,30 @@ fn long_log(dir: &Path) {
 }
 
 #[test]
-fn a_last_file_that_is_shorter_than_it_was_made_is_refused_wherever_it_is_cut() {
+fn a_last_segment_truncated_at_any_length_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let path = segments(dir.path()).pop().expect("there are some");
-    let whole = fs::read(&path).expect("it can be read");
+    let whole = fs::read(&path).expect("the read succeeds");
     assert_eq!(whole.len(), SEGMENT);
     for length in (0..SEGMENT).step_by(8).chain([SEGMENT - 1]) {
-        fs::write(&path, &whole[..length]).expect("it can be written");
+        fs::write(&path, &whole[..length]).expect("write the file");
         match refusal(config(dir.path())) {
             DiskError::Damaged { path: named, .. } => assert_eq!(named, path),
             other => panic!("cut to {length}: {other}"),
         }
     }
-    fs::write(&path, &whole).expect("it can be written");
+    fs::write(&path, &whole).expect("write the file");
     assert_eq!(all(&open(dir.path())).len(), 20);
 }
 
 #[test]
-fn any_missing_file_is_noticed() {
+fn any_missing_segment_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());
     let paths = segments(dir.path());
-    // One, or all from it on, or all up to it.
+    // Remove one segment, a suffix or a prefix of the log.
     for nth in 0..paths.len() {
         for lost in [&paths[nth..=nth], &paths[nth..], &paths[..=nth]] {
             for path in lost {
@@ -116,12 +116,12 @@ fn any_missing_file_is_noticed() {
 }
 
 #[test]
-fn missing_files_are_noticed_though_the_rest_holds_no_entries() {
+fn missing_segments_are_detected_even_if_the_rest_have_no_entries() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let wal = open(dir.path());
     let before = segments(dir.path()).len();
-    // Votes fill the next one.
+    // Fill the next segment with votes.
     for term in 0.. {
         save_vote(
             &wal,
@@ -154,20 +154,20 @@ fn missing_files_are_noticed_though_the_rest_holds_no_entries() {
 }
 
 #[test]
-fn a_file_whose_content_is_gone_is_refused() {
+fn a_blank_segment_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());
     for path in segments(dir.path()) {
-        fs::write(&path, vec![0; whole[&path].len()]).expect("it can be written");
+        fs::write(&path, vec![0; whole[&path].len()]).expect("write the file");
         let error = refusal(config(dir.path()));
         assert!(matches!(error, DiskError::Damaged { .. }), "{error}");
         put_back(dir.path(), &whole);
     }
-    // The only one there is.
+    // The same applies if it is the only segment.
     let other = tempfile::tempdir().expect("a directory");
     drop(open(other.path()));
-    fs::write(&segments(other.path())[0], [0; SEGMENT]).expect("it can be written");
+    fs::write(&segments(other.path())[0], [0; SEGMENT]).expect("write the file");
     let known = WalConfig {
         has_state: true,
         ..config(other.path())
@@ -177,7 +177,7 @@ fn a_file_whose_content_is_gone_is_refused() {
 }
 
 #[test]
-fn a_crash_while_a_segment_is_started_is_no_damage() {
+fn a_crash_during_segment_creation_is_not_corruption() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);
@@ -201,7 +201,7 @@ fn a_crash_while_a_segment_is_started_is_no_damage() {
     }
 }
 
-/// A file as the first release wrote it: its head does not say which entry was the last.
+/// Writes a segment in the first release's format, whose header lacks the last entry's index.
 fn first_release(dir: &Path, sequence: u64, previous_end: Option<u64>, indices: &[u64]) -> u64 {
     let (header, sealer) = segment::new_header(sequence, &config(dir).keys.current);
     let mut bytes = header.to_vec();
@@ -228,7 +228,7 @@ fn first_release(dir: &Path, sequence: u64, previous_end: Option<u64>, indices: 
     let end = bytes.len();
     assert!(end > FILE_HEADER_BYTES && end < SEGMENT);
     bytes.resize(SEGMENT, 0);
-    fs::write(segment::path_of(dir, sequence), bytes).expect("it can be written");
+    fs::write(segment::path_of(dir, sequence), bytes).expect("write the file");
     end as u64
 }
 
@@ -241,23 +241,23 @@ fn cut(dir: &Path, sequence: u64, end: u64) {
 }
 
 #[test]
-fn what_a_crash_of_the_first_release_leaves_opens_whole() {
+fn a_log_from_a_crash_of_the_first_release_opens_intact() {
     let dir = tempfile::tempdir().expect("a directory");
     let end = first_release(dir.path(), 1, None, &[0, 1]);
     let expected = [0, 1].map(|index| item(1, index, 10));
     assert_eq!(all(&open(dir.path())), expected);
-    // It cut a file before the next one had its head.
+    // That release truncated a segment before it wrote the next one's header.
     for sequence in [1, 2] {
         put_back(dir.path(), &BTreeMap::new());
         first_release(dir.path(), 1, None, &[0, 1]);
         cut(dir.path(), 1, end);
-        fs::write(segment::path_of(dir.path(), 2), [0; SEGMENT]).expect("it can be written");
+        fs::write(segment::path_of(dir.path(), 2), [0; SEGMENT]).expect("write the file");
         let wal = open(dir.path());
         assert_eq!(all(&wal), expected);
         append(&wal, [item(1, 2, 10)]);
         drop(wal);
         assert_eq!(all(&open(dir.path())).len(), 3);
-        // Now that it is known what there was, either of them is missed.
+        // Once the log has been opened, the loss of either segment is detected.
         fs::remove_file(segment::path_of(dir.path(), sequence)).expect("it is there");
         refusal(config(dir.path()));
     }
@@ -268,10 +268,10 @@ fn what_a_crash_of_the_first_release_leaves_opens_whole() {
     assert_eq!(all(&open(dir.path())).len(), 3);
 }
 
-/// Whole lives of a log on a disk that fails. What a log shows when it is opened counts as acknowledged from then on: others rely
-/// on it.
+/// Repeatedly opens and writes a log on a failing disk. Entries that are visible after opening
+/// count as acknowledged, because other members rely on them.
 fn live(seed: u64) {
-    // In memory, which is quick: what a real disk does is played here.
+    // Use a tmpfs for speed. The disk's behaviour is simulated.
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
     let mut chance = StdRng::seed_from_u64(seed);
     let device = Arc::new(Faulty::new(seed));
@@ -316,15 +316,18 @@ fn live(seed: u64) {
                 committed: false,
             };
             let (done, told) = mpsc::channel();
-            let tell = Done::new(move |result| done.send(result).expect("somebody waits"));
+            let tell = Done::new(move |result| done.send(result).expect("the receiver exists"));
             let votes = chance.random_range(0..4) == 0;
             let taken = if votes {
                 wal.save_vote(ballot, tell)
             } else {
                 wal.append(items.clone(), tell)
             };
-            if taken.is_err() || told.recv().expect("it is told").is_err() {
-                assert!(wal.truncate_after(None).is_err(), "nothing more is taken");
+            if taken.is_err() || told.recv().expect("receive the result").is_err() {
+                assert!(
+                    wal.truncate_after(None).is_err(),
+                    "a failed log accepted a write"
+                );
                 break;
             }
             if votes {
@@ -341,7 +344,7 @@ fn live(seed: u64) {
 }
 
 #[test]
-fn what_a_log_has_acknowledged_or_shown_survives_failed_flushes_and_power_cuts() {
+fn acknowledged_and_visible_entries_survive_failed_flushes_and_power_cuts() {
     match std::env::var("SHOAL_SEED") {
         Ok(seed) => live(seed.parse().expect("a number")),
         Err(_unset) => (0..100).for_each(live),

@@ -53,16 +53,20 @@ pub(super) fn item(term: u64, index: u64, size: usize) -> Item {
 /// Appends and waits until it is on disk.
 pub(super) fn append(wal: &Wal, items: impl IntoIterator<Item = Item>) {
     let (done, told) = mpsc::channel();
-    let tell = Done::new(move |result| done.send(result).expect("somebody waits"));
+    let tell = Done::new(move |result| done.send(result).expect("the receiver exists"));
     wal.append(items, tell).expect("the log takes entries");
-    told.recv().expect("it is told").expect("it is written");
+    told.recv()
+        .expect("receive the result")
+        .expect("the write succeeds");
 }
 
 pub(super) fn save_vote(wal: &Wal, vote: Ballot) {
     let (done, told) = mpsc::channel();
-    let tell = Done::new(move |result| done.send(result).expect("somebody waits"));
+    let tell = Done::new(move |result| done.send(result).expect("the receiver exists"));
     wal.save_vote(vote, tell).expect("the log takes votes");
-    told.recv().expect("it is told").expect("it is written");
+    told.recv()
+        .expect("receive the result")
+        .expect("the write succeeds");
 }
 
 pub(super) fn all(wal: &Wal) -> Vec<Item> {
@@ -74,7 +78,7 @@ pub(super) fn all(wal: &Wal) -> Vec<Item> {
 pub(super) fn segments(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(dir)
         .expect("the directory is there")
-        .map(|entry| entry.expect("it can be read").path())
+        .map(|entry| entry.expect("the read succeeds").path())
         .filter(|path| path.extension().is_some_and(|e| e == "wal"))
         .collect();
     paths.sort();
@@ -103,7 +107,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..40)
 }
 
-/// What the log should be.
+/// The expected contents of the log.
 #[derive(Default)]
 struct Model {
     items: Vec<Item>,
@@ -135,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn any_sequence_of_writes_and_reopenings_equals_a_vector(steps in steps()) {
+    fn any_sequence_of_writes_and_reopens_matches_the_model(steps in steps()) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut wal = open(dir.path());
         let mut model = Model::default();
@@ -211,7 +215,7 @@ fn purged_segments_are_removed_and_their_marks_are_not_lost() {
 }
 
 #[test]
-fn a_record_larger_than_a_segment_gets_one_of_its_size() {
+fn an_oversized_record_gets_a_larger_segment() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let items = [item(1, 0, 10), item(1, 1, 100_000), item(1, 2, 10)];
@@ -230,7 +234,7 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
     assert!(wal.read(99, 100, usize::MAX).is_ok(), "it is in memory");
     assert_eq!(all(&wal), items);
     let disk = wal.read(10, 90, 300).expect_err("it is only on disk");
-    let some = disk.run().expect("it can be read");
+    let some = disk.run().expect("the read succeeds");
     assert!(!some.is_empty() && some.len() < 10);
     assert_eq!(some, items[10..10 + some.len()]);
 }
@@ -246,7 +250,7 @@ fn many_waiters_share_a_flush() {
     let (done, told) = mpsc::channel();
     for index in 0..1000 {
         let done = done.clone();
-        let tell = Done::new(move |result| done.send(result).expect("somebody waits"));
+        let tell = Done::new(move |result| done.send(result).expect("the receiver exists"));
         wal.append([item(1, index, 10)], tell).expect("it is taken");
     }
     drop(done);
@@ -277,7 +281,7 @@ fn used(path: &Path) -> usize {
 }
 
 #[test]
-fn a_write_cut_short_at_any_byte_loses_nothing_that_was_reported() {
+fn a_torn_write_at_any_byte_loses_no_acknowledged_entry() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, after) = three_batches(dir.path());
     let whole = fs::read(&path).expect("the segment can be read");
@@ -292,7 +296,7 @@ fn a_write_cut_short_at_any_byte_loses_nothing_that_was_reported() {
             "cut at {cut}"
         );
         assert_eq!(found[..3], [item(1, 0, 30), item(1, 1, 30), item(1, 2, 30)]);
-        // It goes on from there, and what it writes then is found again.
+        // The log accepts new entries, and they survive a reopen.
         let next = item(2, found.len() as u64, 20);
         append(&wal, [next.clone()]);
         drop(wal);
@@ -302,13 +306,13 @@ fn a_write_cut_short_at_any_byte_loses_nothing_that_was_reported() {
         drop(wal);
         fs::write(&path, &whole).expect("the segment can be written");
         for extra in &segments(dir.path())[1..] {
-            fs::remove_file(extra).expect("it can be removed");
+            fs::remove_file(extra).expect("remove the file");
         }
     }
 }
 
 #[test]
-fn a_new_group_is_there_as_a_whole_or_not_at_all_after_a_crash() {
+fn a_change_of_group_is_atomic_across_a_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let ballot = |term| Ballot {
@@ -326,11 +330,13 @@ fn a_new_group_is_there_as_a_whole_or_not_at_all_after_a_crash() {
         "it has a group"
     );
     let (done, told) = mpsc::channel();
-    let tell = Done::new(move |result| done.send(result).expect("somebody waits"));
+    let tell = Done::new(move |result| done.send(result).expect("the receiver exists"));
     let alone = item(2, 2, 40);
     wal.leave_alone(6, ballot(2), alone.clone(), tell)
         .expect("it is taken");
-    told.recv().expect("it is told").expect("it is written");
+    told.recv()
+        .expect("receive the result")
+        .expect("the write succeeds");
     assert!(wal.join_group(6, Done::new(drop)).expect("it is the same"));
     drop(wal);
     let after = used(&path);
@@ -348,7 +354,7 @@ fn a_new_group_is_there_as_a_whole_or_not_at_all_after_a_crash() {
         seen[usize::from(found == new)] += 1;
         drop(wal);
         for extra in &segments(dir.path())[1..] {
-            fs::remove_file(extra).expect("it can be removed");
+            fs::remove_file(extra).expect("remove the file");
         }
     }
     assert!(seen[0] > 50 && seen[1] > 0, "{seen:?}");
@@ -367,12 +373,15 @@ fn blocks_of_one_write_may_reach_the_disk_in_any_order() {
     let wal = open(dir.path());
     assert_eq!(all(&wal).len(), 3);
     drop(wal);
-    assert!(used(&path) <= after, "nothing of it is left behind the end");
+    assert!(
+        used(&path) <= after,
+        "data remains after the end of the log"
+    );
     assert_eq!(all(&open(dir.path())).len(), 3);
 }
 
 #[test]
-fn every_flipped_bit_in_acknowledged_data_is_an_error_that_names_the_place() {
+fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, _) = three_batches(dir.path());
     let whole = fs::read(&path).expect("the segment can be read");
@@ -405,7 +414,7 @@ fn another_members_log_and_foreign_files_are_refused() {
         member: 2,
         ..config(dir.path())
     });
-    let error = other.err().expect("it is member 1's");
+    let error = other.err().expect("member 1 owns the directory");
     assert!(matches!(
         error,
         DiskError::OtherMember {
@@ -414,17 +423,19 @@ fn another_members_log_and_foreign_files_are_refused() {
             ..
         }
     ));
-    fs::write(dir.path().join("notes.txt"), "x").expect("it can be written");
-    let error = Wal::open(config(dir.path())).err().expect("it is noticed");
+    fs::write(dir.path().join("notes.txt"), "x").expect("write the file");
+    let error = Wal::open(config(dir.path()))
+        .err()
+        .expect("the damage is detected");
     assert!(matches!(error, DiskError::Foreign { .. }), "{error}");
 }
 
 #[test]
-fn after_a_failed_write_everyone_is_told_once_and_nothing_is_taken() {
+fn a_failed_write_notifies_each_waiter_once_and_blocks_later_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);
-    // The next segment cannot be made in a directory that is gone.
+    // Moving the directory makes the creation of the next segment fail.
     let moved = dir.path().with_extension("gone");
     fs::rename(dir.path(), &moved).expect("it can be renamed");
     let told = Arc::new(Mutex::new(Vec::new()));
@@ -448,5 +459,5 @@ fn after_a_failed_write_everyone_is_told_once_and_nothing_is_taken() {
     );
     assert!(wal.purge(point(1, 0)).is_err());
     assert_eq!(all(&open(&moved)).len(), written + 1);
-    fs::remove_dir_all(&moved).expect("it can be removed");
+    fs::remove_dir_all(&moved).expect("remove the file");
 }

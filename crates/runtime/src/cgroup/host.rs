@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_may_be_anywhere() {
+    fn cgroup_paths_can_be_relative_or_absolute() {
         let host = CgroupHost {
             parent: "shoal".to_owned(),
             owns_parent: true,

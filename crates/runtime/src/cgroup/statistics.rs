@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_say_the_same() {
+    fn cgroup_v1_and_v2_give_the_same_statistics() {
         let root = tempfile::tempdir().unwrap();
         let (unified, v1) = (root.path().join("v2"), root.path().join("v1"));
         let cpu = "usage_usec 3\nuser_usec 2\nsystem_usec 1\nnr_periods 9\nnr_throttled 8\nthrottled_usec 7\n";

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn support_is_what_the_trees_have() {
+    fn supported_features_are_detected_from_the_hierarchies() {
         let root = tempfile::tempdir().unwrap();
         let (unified, memory) = (root.path().join("unified"), root.path().join("memory"));
         for path in [unified.join("a"), memory.clone()] {

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_kept() {
+    fn a_copy_preserves_contents_and_metadata() {
         let directory = tempfile::tempdir().expect("a directory");
         let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         std::fs::create_dir_all(from.join("sub")).expect("made");
@@ -214,7 +214,7 @@ mod tests {
         let (user, group) = (Some(Uid::from_raw(12)), Some(Gid::from_raw(34)));
         for name in ["sub/file", "link", "pipe", "sub"] {
             let itself = AtFlags::SYMLINK_NOFOLLOW;
-            rustix::fs::chownat(&at, name, user, group, itself).expect("given away");
+            rustix::fs::chownat(&at, name, user, group, itself).expect("change the owner");
         }
         let mode = Mode::from_raw_mode(0o4711);
         rustix::fs::chmodat(&at, "sub/file", mode, AtFlags::empty()).expect("changed");

@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_runtime_says_becomes_dockers_exit_codes() {
+    fn runtime_errors_map_to_docker_exit_codes() {
         let log = "{\"level\":\"warning\",\"msg\":\"old kernel\"}\n\
             {\"level\":\"error\",\"msg\":\"exec: \\\"nope\\\": executable file not found in $PATH\"}\n\
             not JSON\n{\"level\":\"debug\",\"msg\":\"bye\"}\n";

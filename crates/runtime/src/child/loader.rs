@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn the_missing_file_is_named() {
         for (head, errno, expected) in [
             (&b"#!/bin/sh\r\necho\r\n"[..], libc::ENOENT, "CRLF"),
             (b"#! /bin/bash -e\r\n", libc::ENOENT, "\"/bin/bash\""),

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_of_other_processes_are_told_from_the_hosts() {
+    fn proc_root_paths_are_distinguished_from_host_paths() {
         let of = |path: &str| {
             let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_names_are_refused_in_dockers_words() {
+    fn unknown_users_are_refused_with_docker_error_messages() {
         let text = |user, groups: &[&str]| {
             resolve_in(&process(user, groups), PASSWD, GROUP)
                 .expect_err("unknown")

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_holds_a_record_lock_for_writing_is_looked_at() {
+    fn only_holders_of_a_posix_write_lock_are_considered() {
         let text = "1: POSIX  ADVISORY  WRITE 708 00:15:2165 0 EOF\n\
                     1: -> POSIX  ADVISORY  WRITE 709 00:15:2165 0 EOF\n\
                     2: FLOCK  ADVISORY  WRITE 710 08:01:12 0 EOF\n\
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_line_tells_whose_a_supervisor_is() {
+    fn the_owner_of_a_supervisor_is_read_from_its_command_line() {
         let of = |text: &str| of_command_line(text.as_bytes(), 7);
         let flags = "--exec-root\0/e\0--state-root\0/s\0--cgroup-parent\0shoal-abcdef\0";
         let found = of(&format!("/bin/shoal\0supervisor\0{flags}")).expect("a supervisor");

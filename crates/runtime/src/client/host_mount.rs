@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_flags_propagation_or_the_file_systems_own() {
+    fn options_are_split_into_flags_propagation_and_file_system_data() {
         let words =
             MountOptions::parse("addr=10.0.0.1,ro,vers=4.1,nosuid,rw,noatime,defaults,soft");
         assert_eq!(words.flags, MountFlags::NOSUID | MountFlags::NOATIME);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_are_read_as_the_kernel_writes_them() {
+    fn mount_points_are_parsed_from_the_kernel_format() {
         let text = b"36 35 98:0 /mnt1 /a\\040b/c rw,noatime master:1 - ext3 /dev/root rw\n\
                      37 35 98:0 / /\\134x rw - tmpfs none rw\n";
         let found: Vec<PathBuf> = targets(text).collect();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_may_be_known_by_a_link() {
+    fn a_directory_can_be_named_through_a_symlink() {
         let text = b"1 0 8:0 / /mnt/v rw - ext4 a rw\n2 1 8:0 / /mnt/v/a/_data rw - ext4 a rw\n\
                      3 1 8:0 / /mnt/vx rw - ext4 a rw\n";
         let found = within(text, Path::new("/mnt/v"), Path::new("/link"));

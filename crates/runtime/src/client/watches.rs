@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_watcher_hears_of_its_directory_and_the_instance_goes_with_the_last() {
+    async fn watchers_get_their_own_events_and_the_last_one_closes_inotify() {
         let directory = tempfile::tempdir().expect("a directory");
         let (a, b) = (directory.path().join("a"), directory.path().join("b"));
         fs::create_dir(&a).expect("made");

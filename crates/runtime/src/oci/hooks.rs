@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_read_the_state_and_the_first_that_fails_is_the_last() {
+    fn hooks_receive_the_state_and_stop_at_the_first_failure() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("said");
         let write = shell(&format!("cat >{}; test \"$A$HOME\" = 1", file.display()));

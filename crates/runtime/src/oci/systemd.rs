@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_are_below_those_that_their_names_begin_with() {
+    fn slices_nest_by_their_name_prefixes() {
         let path = |path: &str| Scope::new(path, "box").expect("valid").path();
         assert_eq!(
             path("machine.slice:libpod:ab"),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_written_as_dbus_has_them() {
+    fn calls_use_the_dbus_wire_format() {
         let mut body = Body::default();
         body.text("a.scope");
         body.array(8, |list| {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_told_and_other_messages_are_not_answers() {
+    fn errors_are_reported_and_unrelated_messages_are_ignored() {
         let message = |kind: u8, text: &str| {
             let mut body = Body::default();
             body.text(text);

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_paths_are_those_of_the_bundle() {
+    fn relative_paths_resolve_against_the_bundle() {
         let mut spec = spec();
         spec["mounts"] = json!([
             {"destination": "/a", "source": "data", "options": ["bind"]},
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_joined_namespace_may_be_changed_and_what_is_the_hosts_not() {
+    fn joined_namespaces_can_be_configured_but_host_namespaces_cannot() {
         let mut joined = spec();
         joined["linux"]["namespaces"] = json!([
             {"type": "mount"},
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_devices_may_be_used_whatever_the_spec_says() {
+    fn default_devices_are_always_allowed() {
         let mut spec = spec();
         spec["linux"]["resources"] = json!({"devices": [{"allow": false, "access": "rwm"}]});
         let rules = plan(spec).expect("valid").container.device_rules;
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn user_namespaces_come_with_their_users() {
+    fn user_namespaces_require_id_mappings() {
         let range = json!([{"containerID": 0, "hostID": 100_000, "size": 1000}]);
         let mut mapped = spec();
         mapped["linux"]["uidMappings"] = range.clone();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused_by_name() {
+    fn unsupported_settings_are_refused_with_their_name() {
         assert!(refusal("/ociVersion", json!("2.0.0")).starts_with("ociVersion: "));
         assert_eq!(refusal("/root", json!(null)), "root: is missing");
         assert_eq!(refusal("/process", json!(null)), "process: is missing");

@@ -138,7 +138,7 @@ mod tests {
     use crate::plan::{MountKind, mounts::mount_plan};
 
     #[test]
-    fn another_runtime_gets_paths_of_its_place_and_no_words_of_ours() {
+    fn an_external_runtime_gets_its_own_paths_and_no_shoal_specific_options() {
         let mut spec = crate::default_spec();
         let mut mounts = spec.mounts().clone().unwrap_or_default();
         mounts.push(bind(

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn content_is_not_shown() {
+    fn debug_output_hides_the_content() {
         let text = format!("{:?}", file("/run/secrets/a"));
         assert!(
             text.contains("14 bytes") && !text.contains("100, 111"),
@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn content_crosses_the_socket_as_it_is(data: Vec<u8>) {
+        fn content_round_trips_through_the_protocol(data: Vec<u8>) {
             let sent = ContainerFile { data, ..file("/a") };
             let bytes = serde_json::to_vec(&sent).unwrap();
             prop_assert_eq!(serde_json::from_slice::<ContainerFile>(&bytes).unwrap(), sent);

@@ -287,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn no_known_option_is_left_to_the_file_system() {
+    fn known_options_are_not_passed_to_the_file_system() {
         let options = KNOWN_OPTIONS.map(str::to_owned);
         assert!(MountOptions::parse(options.iter()).data.is_empty());
     }
 
     #[test]
-    fn an_image_is_the_names_of_its_layers() {
+    fn an_image_mount_lists_its_layers() {
         let options = ["ro", "lowerdir=ro:1", "subpath=a/b"];
         let plan = plan(&mount("image", "x", &options)).unwrap();
         let lower = vec!["ro".to_owned(), "1".to_owned()];
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_words_become_attributes() {
+    fn bind_options_become_mount_attributes() {
         let plan =
             plan(&mount("bind", "/srv", &["rbind", "ro", "nosuid", "rslave"])).expect("valid");
         assert_eq!(
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_option_counts_and_recursive_ones_override() {
+    fn the_last_option_wins_and_recursive_ones_override() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),

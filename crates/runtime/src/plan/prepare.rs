@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hosts_network_is_not_changed_by_who_shares_it() {
+    fn a_container_in_the_host_network_cannot_configure_it() {
         let mut request = request();
         if let Some(linux) = request.spec.linux_mut() {
             let mut namespaces = linux.namespaces().clone().unwrap_or_default();
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_shared_namespace_is_not_changed() {
+    fn settings_of_a_shared_namespace_cannot_be_changed() {
         let without = |typ| {
             move |request: &mut CreateRequest| {
                 let linux = request.spec.linux_mut().as_mut().expect("linux");

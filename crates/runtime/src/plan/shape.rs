@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_come_out_differently_has_no_shape() {
+    fn plans_that_a_sandbox_cannot_serve_have_no_shape() {
         let changes: [fn(&mut Plan); 12] = [
             |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hidden_and_which_devices_are_allowed_is_a_shape_of_its_own() {
+    fn masked_paths_and_device_rules_change_the_shape() {
         let usual = Shape::of(&plan());
         let changes: [fn(&mut Plan); 3] = [
             |plan| plan.masked_paths.clear(),

@@ -322,7 +322,7 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn filter_agrees_with_the_rules_read_one_by_one(
+        fn the_filter_matches_sequential_evaluation_of_the_rules(
             rules in prop::collection::vec((0_u32..40, 0_u32..3, conditions()), 1..80),
             number in 0_u32..45,
             a in prop_oneof![0_u64..4, Just(1 << 32), Just(u64::MAX)],
@@ -392,7 +392,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn programs_without_rules_get_enosys_and_others_their_own() {
+    fn each_architecture_gets_its_own_rules_or_enosys() {
         let (own, older) = (Programs::Own.audit_arch(), Programs::OLDER.audit_arch());
         let answer = |program: &[u64], arch| run(program, arch, 1, [0; 6]);
         let alone = compile(&Rules::none(None), Action::ALLOW);

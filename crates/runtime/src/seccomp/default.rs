@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn programs_of_32_bits_are_held_to_the_same() {
+    fn the_same_rules_apply_to_32_bit_programs() {
         for (name, first, expected) in [
             ("mmap2", 0, ALLOW),
             ("socketcall", 0, ALLOW),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_open_their_calls() {
+    fn capabilities_allow_their_syscalls() {
         assert_eq!(answer(DEFAULT | 1 << 21, "mount", 0), ALLOW);
         assert_eq!(answer(DEFAULT | 1 << 21, "clone3", 0), ALLOW);
         assert_eq!(answer(DEFAULT | 1 << 21, "clone", 0x1000_0000), ALLOW);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_listed_name_is_a_call() {
+    fn every_listed_name_is_a_syscall() {
         if cfg!(target_arch = "x86_64") {
             let lists = WITH_CAPABILITY.iter().map(|(_, list)| *list).chain([
                 NEVER,

@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn a_profile_says_whose_programs_it_is_for_and_its_flags_count() {
+    fn profile_architectures_and_flags_are_applied() {
         let of = |more: &str| {
             let json = format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW"{more}}}"#);
             let (rules, _, flags) = rules(&json, 0).expect("a valid profile");

@@ -58,7 +58,7 @@ mod tests {
     use crate::seccomp::{SeccompFilter, default_seccomp};
 
     #[test]
-    fn a_program_is_read_as_it_was_written_now_and_before() {
+    fn filters_deserialize_from_the_current_and_the_earlier_format() {
         let filter = default_seccomp(0);
         let mut json = serde_json::to_value(&*filter).expect("plain data");
         assert!(json["program"].is_string());

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_i386_are_those_of_its_table() {
+    fn i386_syscall_numbers_match_its_table() {
         for (name, expected) in [
             ("exit", 1),
             ("socketcall", 102),

@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_that_cannot_be_logged_is_taken_and_one_that_cannot_be_moved_is_left() {
+    fn a_log_failure_consumes_the_batch_but_a_spool_failure_does_not() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),
@@ -430,7 +430,7 @@ mod tests {
 
         fs::remove_dir(container.log()).expect("is removed");
         writer.write_all(b"kept\n").expect("writes");
-        // What splice(2) refuses stands for a spool that is full.
+        // A read-only spool makes splice(2) fail, as a full one would.
         journal.spool = fs::File::open(paths.spool()).expect("opens read-only");
         let failed = journal.pump(reader.as_fd(), Stream::Stdout, &mut output, true);
         assert!(matches!(failed, Err(PumpError::Stuck(_))), "{failed:?}");

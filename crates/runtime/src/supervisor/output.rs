@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_keep_their_newline_and_the_rest_is_carried() {
+    fn complete_lines_keep_their_newline_and_a_partial_line_is_buffered() {
         let (lines, rest) = entries(b"a", b"b\n\nc", false);
         assert_eq!(lines, [b"ab\n".to_vec(), b"\n".to_vec()]);
         assert_eq!(rest, b"c");
@@ -270,7 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_lost_however_output_is_cut(
+        fn output_can_be_split_anywhere_without_loss(
             parts in prop::collection::vec(prop::collection::vec(prop_oneof![Just(b'\n'), Just(b'x')], 0..40), 0..10),
         ) {
             let (mut seen, mut carry) = (Vec::new(), Vec::new());
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_dockers_json() {
+    fn entries_use_the_docker_json_format() {
         let mut line = Vec::new();
         encode(
             b"say \"hi\"\n",
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_has_a_time_of_its_own() {
+    fn every_line_has_a_unique_timestamp() {
         for first in [
             "2024-01-02T03:04:05Z",
             "2024-01-02T03:04:05.123456789Z",
@@ -353,8 +353,8 @@ mod tests {
     }
 
     #[test]
-    fn a_write_cut_short_leaves_no_half_entry() {
-        // Every write beyond its room fails with ENOSPC, after a part of it was written or not.
+    fn a_short_write_leaves_no_partial_entry() {
+        // Writes to `/dev/full` fail with ENOSPC.
         let mut log = LogFile::new(Path::new("/dev/full"), LogConfig::default());
         log.prepare().expect("opens");
         assert!(log.write_at(0, b"text").is_err());
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn full_logs_are_rotated_and_the_oldest_goes() {
+    fn full_logs_are_rotated_and_the_oldest_is_deleted() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let config = LogConfig {

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_are_wanted_as_were_lately_asked_for() {
+    fn the_pool_size_follows_recent_demand() {
         let start = Instant::now();
         let mut demand = Demand::default();
         assert_eq!(demand.wanted(start), 0);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_is_nearly_empty_waits_for_the_next_start_only() {
+    fn a_nearly_empty_pool_refills_at_the_next_start() {
         let now = Instant::now();
         let settled = now + SETTLE;
         let mut pool = Pool {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_are_asked_for_the_number_is_bounded() {
+    fn the_pool_size_is_bounded() {
         let start = Instant::now();
         let mut demand = Demand::default();
         for _ in 0..CAPACITY * 3 {

@@ -59,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_there_after_it_was_given_back() {
+    fn the_program_still_runs_after_its_pages_are_released() {
         let text = std::hint::black_box("still here").to_owned();
         let code = program_pages();
-        let here = the_program_is_there_after_it_was_given_back as fn() as usize;
+        let here = the_program_still_runs_after_its_pages_are_released as fn() as usize;
         let holds = |(start, length): &(*mut c_void, usize)| {
             (*start as usize..*start as usize + length).contains(&here)
         };

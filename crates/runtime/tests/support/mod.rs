@@ -28,7 +28,7 @@ pub(crate) struct Node {
     before: Traces,
 }
 
-/// What of this node the kernel and the file system know, sandboxes that wait for a container left out.
+/// The node's cgroups, mounts and files, except those of prepared sandboxes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Traces {
     cgroups: BTreeSet<PathBuf>,
@@ -40,7 +40,7 @@ impl Node {
     pub(crate) async fn start() -> Self {
         assert!(
             rustix_is_root(),
-            "these tests make containers: run them as root"
+            "these tests create containers: run them as root"
         );
         let number = NODES.fetch_add(1, Ordering::Relaxed);
         let directory = tempfile::Builder::new()
@@ -107,20 +107,26 @@ impl Node {
         self.request(&["sh", "-c", script])
     }
 
-    /// Creates and starts; the id.
+    /// Creates and starts a container, and returns its ID.
     pub(crate) async fn run(&self, request: CreateRequest) -> String {
         let id = request.id.clone();
-        self.runtime.create(request).await.expect("is created");
+        self.runtime
+            .create(request)
+            .await
+            .expect("create the container");
         self.runtime.start(&id).await.expect("starts");
         id
     }
 
-    /// Runs a container to its end: its status and everything it wrote.
+    /// Runs a container to completion, and returns its status and output.
     pub(crate) async fn output(&self, request: CreateRequest) -> (ExitStatus, String) {
         let id = self.run(request).await;
         let status = within(self.runtime.wait(&id)).await.expect("ends");
         let text = self.text(&id).await;
-        self.runtime.delete(&id).await.expect("is deleted");
+        self.runtime
+            .delete(&id)
+            .await
+            .expect("delete the container");
         (status, text)
     }
 
@@ -189,9 +195,12 @@ impl Node {
     /// Ends the supervisor and checks that nothing of any container is left.
     pub(crate) async fn finish(self) {
         for state in self.runtime.list().await.expect("a list") {
-            self.runtime.delete(&state.id).await.expect("is deleted");
+            self.runtime
+                .delete(&state.id)
+                .await
+                .expect("delete the container");
         }
-        assert_eq!(self.traces(), self.before, "something is left");
+        assert_eq!(self.traces(), self.before, "resources leaked");
         let pid = self.runtime.supervisor_pid().await.expect("a supervisor");
         self.runtime
             .shutdown_supervisor()
@@ -202,7 +211,7 @@ impl Node {
         wait_for("the supervisor's end", || !alive(pid)).await;
     }
 
-    /// The bundles of sandboxes that wait, or are being made.
+    /// Returns the bundles of all unused sandboxes, including unfinished ones.
     pub(crate) fn sandboxes(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.config.exec_root.join("warm"));
         let entries = entries.into_iter().flatten().flatten();
@@ -216,7 +225,7 @@ impl Node {
         bundle.join("group").exists()
     }
 
-    /// Creates and starts a container in a sandbox: what `request` gives, until there is one that was ready; the id.
+    /// Starts containers from `request` until one uses a sandbox, and returns its ID.
     pub(crate) async fn run_in_sandbox(&self, request: impl Fn() -> CreateRequest) -> String {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -225,13 +234,16 @@ impl Node {
                 return id;
             }
             assert!(Instant::now() < deadline, "no sandbox is ever ready");
-            self.runtime.delete(&id).await.expect("is deleted");
+            self.runtime
+                .delete(&id)
+                .await
+                .expect("delete the container");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
-/// Whatever a failed test left.
+/// Cleans up after a failed test.
 impl Drop for Node {
     fn drop(&mut self) {
         let parent = &self.config.cgroup_parent;
@@ -358,7 +370,7 @@ fn traces(config: &RuntimeConfig, directory: &Path) -> Traces {
     }
 }
 
-/// All groups of the node's.
+/// Returns all of the node's cgroups.
 fn cgroups(config: &RuntimeConfig) -> BTreeSet<PathBuf> {
     let parents = cgroup_roots().into_iter();
     let parents = parents.map(|root| root.join(&config.cgroup_parent));
@@ -397,7 +409,7 @@ pub(crate) fn kill(pid: u32) {
 pub(crate) async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -405,5 +417,5 @@ pub(crate) async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future)
         .await
-        .expect("it takes too long")
+        .expect("timed out")
 }

@@ -32,7 +32,7 @@ const RAFT: Purpose = Purpose::Raft {
     lane: RaftLane::Heartbeat,
 };
 
-/// A manager's cluster port that answers every byte with the same one.
+/// A manager whose cluster port echoes its input.
 struct Manager {
     addr: String,
     credentials: watch::Sender<Credentials>,
@@ -52,7 +52,7 @@ impl Manager {
         let listener = tls.bind(([127, 0, 0, 1], 0).into()).await.expect("bound");
         let mut listener = listener;
         listener.limit = limit;
-        let addr = listener.local_addr().expect("has one").to_string();
+        let addr = listener.local_addr().expect("a local address").to_string();
         let (seen, incoming) = mpsc::unbounded_channel();
         let handler = move |mut incoming: Incoming| {
             let _ = seen.send((incoming.identity, incoming.remote, incoming.purpose));
@@ -101,7 +101,7 @@ async fn refused(manager: &Manager, from: &ClusterTls, purpose: Purpose) -> Conn
 }
 
 #[tokio::test]
-async fn members_are_let_in_and_known_by_their_certificates() {
+async fn members_are_admitted_and_identified_by_their_certificates() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let identity = |n, role| Identity {
@@ -152,15 +152,15 @@ async fn adjacent_phases_of_a_root_rotation_accept_each_other() {
 }
 
 #[tokio::test]
-async fn a_session_over_tls_ends_in_order_when_closed_and_with_an_error_when_cut() {
+async fn a_tls_session_distinguishes_a_clean_close_from_a_dropped_connection() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(1, Role::Manager));
     let listener = tls.bind(([127, 0, 0, 1], 0).into()).await.expect("bound");
-    let addr = listener.local_addr().expect("has one").to_string();
+    let addr = listener.local_addr().expect("a local address").to_string();
     let handler = |incoming: Incoming| {
         tokio::spawn(async move {
             let (mut out, _input) = session::open::<Vec<u8>, Purpose, _>(incoming.stream);
-            // More than any buffer on the way holds.
+            // The message is larger than all buffers on the path.
             out.send(&vec![7; 3 << 20]).await.expect("sent");
             if incoming.purpose == Purpose::Session {
                 out.close().await.expect("closed");
@@ -183,7 +183,7 @@ async fn a_session_over_tls_ends_in_order_when_closed_and_with_an_error_when_cut
 }
 
 #[tokio::test]
-async fn a_token_leads_to_its_swarm_and_to_no_other() {
+async fn a_token_is_valid_only_for_its_own_swarm() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let digest = crate::ca::digest(&swarm.root);
@@ -205,9 +205,9 @@ async fn a_token_leads_to_its_swarm_and_to_no_other() {
     assert!(text.ends_with(&hex::encode(other)), "{text}");
 }
 
-/// The root certificate is no secret: whoever has it can show it.
+/// The root certificate is public, so anyone can present it.
 #[tokio::test]
-async fn showing_the_right_root_without_its_key_does_not_help() {
+async fn presenting_the_root_without_its_key_is_refused() {
     let swarm = Swarm::new(1);
     let forger = Swarm::new(1);
     let forged = forger.credentials(1, Role::Manager);
@@ -219,10 +219,10 @@ async fn showing_the_right_root_without_its_key_does_not_help() {
             forged.private_key(),
             &aws_lc_rs::default_provider(),
         )
-        .expect("fit together"),
+        .expect("valid credentials"),
     ));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let addr = listener.local_addr().expect("has one").to_string();
+    let addr = listener.local_addr().expect("a local address").to_string();
     tokio::spawn(async move {
         let (tcp, _) = listener.accept().await.expect("accepted");
         drop(
@@ -238,7 +238,7 @@ async fn showing_the_right_root_without_its_key_does_not_help() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_nothing_but_joining_is_let_in() {
+async fn a_client_without_a_certificate_can_only_join() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let digest = crate::ca::digest(&swarm.root);
@@ -256,7 +256,7 @@ async fn without_a_certificate_nothing_but_joining_is_let_in() {
         let (mut stream, admission, ()) = opened.expect("answered");
         let error = check_admission(&manager.addr, admission, None).expect_err("must be refused");
         assert!(error.to_string().contains("no certificate"), "{error}");
-        // And the connection is of no use.
+        // The connection is closed.
         let mut rest = Vec::new();
         assert_eq!(stream.read_to_end(&mut rest).await.expect("closed"), 0);
     }
@@ -264,7 +264,7 @@ async fn without_a_certificate_nothing_but_joining_is_let_in() {
 }
 
 #[tokio::test]
-async fn a_worker_may_not_do_what_managers_do() {
+async fn a_worker_cannot_open_manager_only_connections() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let worker = client(swarm.credentials(2, Role::Worker));
@@ -281,7 +281,7 @@ async fn a_worker_may_not_do_what_managers_do() {
 }
 
 #[tokio::test]
-async fn nodes_of_another_ca_and_of_another_swarm_under_the_same_ca_are_told_apart() {
+async fn a_wrong_ca_and_a_wrong_swarm_give_different_errors() {
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
 
@@ -305,7 +305,7 @@ async fn nodes_of_another_ca_and_of_another_swarm_under_the_same_ca_are_told_apa
         (swarm.cluster, neighbour.identity().cluster)
     );
 
-    // The server's own view, of a client that does not look.
+    // The server also refuses a client that skips its own check.
     let config = neighbour.client_config();
     let opened = open(&manager.addr, config, None, Purpose::Session, |_| Ok(())).await;
     let (_, admission, ()) = opened.expect("answered");
@@ -326,7 +326,7 @@ async fn a_client_certificate_of_another_ca_is_refused_and_the_client_is_told() 
             foreign.private_key(),
             &aws_lc_rs::default_provider(),
         )
-        .expect("fit together"),
+        .expect("valid credentials"),
     ));
     for _ in 0..20 {
         let config = Arc::new(config.clone());
@@ -340,7 +340,7 @@ async fn a_client_certificate_of_another_ca_is_refused_and_the_client_is_told() 
 }
 
 #[tokio::test]
-async fn clocks_hours_apart_are_named_with_both_clocks() {
+async fn a_clock_skew_error_shows_both_times() {
     let swarm = Swarm::at(1, past(HOUR * 48));
     let life = Duration::from_hours(2);
     let expired = |n| swarm.credentials_at(n, Role::Manager, past(HOUR * 5), life);
@@ -349,7 +349,7 @@ async fn clocks_hours_apart_are_named_with_both_clocks() {
     let names_both = |error: &ConnectError, of: &Credentials| {
         let text = error.to_string();
         assert!(text.contains(&of.validity().to_string()), "{text}");
-        // To the hour, unless it just struck.
+        // Compare only up to the hour, and allow for the hour having just changed.
         let hour = |at| clock::Utc(at).to_string()[..14].to_owned();
         let (now, before) = (clock::now(), past(Duration::from_mins(1)));
         assert!(
@@ -384,7 +384,7 @@ async fn clocks_hours_apart_are_named_with_both_clocks() {
 }
 
 #[tokio::test]
-async fn another_node_than_the_one_meant_and_a_worker_that_listens_are_refused() {
+async fn a_server_with_the_wrong_node_id_or_a_worker_role_is_refused() {
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let tls = client(swarm.credentials(2, Role::Manager));
@@ -430,12 +430,12 @@ async fn a_renewed_certificate_is_used_by_the_next_handshake_on_both_ends() {
     manager.incoming.recv().await.expect("the session");
     let (seen, ..) = manager.incoming.recv().await.expect("the promoted node");
     assert_eq!(seen.expect("a certificate").role, Role::Manager);
-    // What was connected before goes on.
+    // Existing connections keep working.
     echoes(session).await;
 }
 
 #[tokio::test]
-async fn slow_handshakes_hold_up_nobody_and_are_ended() {
+async fn slow_handshakes_time_out_without_blocking_others() {
     let swarm = Swarm::new(1);
     let limit = Duration::from_secs(3);
     let manager = Manager::with_limit(swarm.credentials(1, Role::Manager), limit).await;
@@ -445,7 +445,7 @@ async fn slow_handshakes_hold_up_nobody_and_are_ended() {
     for n in 0..100 {
         let mut tcp = TcpStream::connect(&manager.addr).await.expect("connected");
         if n % 2 == 0 {
-            // The beginning of a TLS record that never goes on.
+            // Send an incomplete TLS record.
             tcp.write_all(&[22, 3, 1]).await.expect("written");
         }
         slow.push(tcp);
@@ -459,14 +459,14 @@ async fn slow_handshakes_hold_up_nobody_and_are_ended() {
     .await;
     assert!(started.elapsed() < limit, "{:?}", started.elapsed());
     for mut tcp in slow {
-        // An orderly end or a reset: whatever was sent has not been read.
+        // The server may reset the connection, because it has unread data.
         drop(tcp.read_to_end(&mut Vec::new()).await);
     }
-    assert!(started.elapsed() >= limit, "they had their time");
+    assert!(started.elapsed() >= limit, "closed before the timeout");
 }
 
 #[tokio::test]
-async fn more_slow_handshakes_than_are_allowed_delay_others_but_lock_nobody_out() {
+async fn too_many_slow_handshakes_delay_but_do_not_block_other_clients() {
     let swarm = Swarm::new(1);
     let limit = Duration::from_secs(1);
     let manager = Manager::with_limit(swarm.credentials(1, Role::Manager), limit).await;
@@ -480,10 +480,10 @@ async fn more_slow_handshakes_than_are_allowed_delay_others_but_lock_nobody_out(
 }
 
 #[tokio::test]
-async fn what_is_not_tls_13_of_this_protocol_is_refused_and_told_apart() {
+async fn other_protocols_and_tls_versions_are_refused_with_distinct_errors() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
-    // Garbage, more than is looked at. It is read to its end: a reset could overtake the alert.
+    // The server must drain the excess input, or a reset could overtake its alert.
     let mut tcp = TcpStream::connect(&manager.addr).await.expect("connected");
     tcp.write_all(&b"GET / HTTP/1.1\r\n".repeat(2000))
         .await
@@ -524,7 +524,7 @@ async fn what_is_not_tls_13_of_this_protocol_is_refused_and_told_apart() {
         }
     }
     assert!(manager.incoming.try_recv().is_err());
-    // After all that it still works.
+    // The server still accepts valid clients.
     let tls = client(swarm.credentials(2, Role::Worker));
     echoes(
         manager
@@ -536,7 +536,7 @@ async fn what_is_not_tls_13_of_this_protocol_is_refused_and_told_apart() {
 }
 
 #[tokio::test]
-async fn ports_where_no_manager_listens_are_told_apart() {
+async fn ports_without_a_manager_give_distinct_errors() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(2, Role::Worker));
     let connect = async |addr: &str| {
@@ -544,10 +544,10 @@ async fn ports_where_no_manager_listens_are_told_apart() {
         connected.err().expect("must fail")
     };
 
-    // Nothing listens; the port was free a moment ago and is now held without listening.
+    // Reserve a port without listening on it.
     let held = tokio::net::TcpSocket::new_v4().expect("a socket");
     held.bind(([127, 0, 0, 1], 0).into()).expect("bound");
-    let addr = held.local_addr().expect("has one").to_string();
+    let addr = held.local_addr().expect("a local address").to_string();
     let error = connect(&addr).await;
     let ConnectError::Unreachable { source, .. } = &error else {
         panic!("{error}");
@@ -562,7 +562,7 @@ async fn ports_where_no_manager_listens_are_told_apart() {
 
     let answer_with = async |answer: &'static [u8]| {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-        let addr = listener.local_addr().expect("has one").to_string();
+        let addr = listener.local_addr().expect("a local address").to_string();
         tokio::spawn(async move {
             let (mut tcp, _) = listener.accept().await.expect("accepted");
             drop(tcp.read(&mut [0; 4096]).await);
@@ -577,7 +577,7 @@ async fn ports_where_no_manager_listens_are_told_apart() {
 
     // Accepts and stays silent.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let addr = silent.local_addr().expect("has one").to_string();
+    let addr = silent.local_addr().expect("a local address").to_string();
     let started = Instant::now();
     let error = connect(&addr).await;
     assert!(matches!(error, ConnectError::Timeout { .. }), "{error:?}");
@@ -600,20 +600,23 @@ async fn a_stopped_listener_frees_its_port_and_leaves_connections_alone() {
         error.err(),
         Some(ConnectError::Unreachable { .. })
     ));
-    // Again at once, although connections of the first one are open.
+    // The port can be bound again while the first listener's connections are still open.
     let again = ClusterTls::new(watch::channel(credentials).1)
         .bind(addr)
         .await;
-    assert_eq!(again.expect("bound").local_addr().expect("has one"), addr);
+    assert_eq!(
+        again.expect("bound").local_addr().expect("a local address"),
+        addr
+    );
     echoes(stream).await;
 }
 
 #[tokio::test]
-async fn a_question_gets_its_answer_over_the_cluster_port() {
+async fn a_request_gets_its_response_over_the_cluster_port() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(1, Role::Manager));
     let listener = tls.bind(([127, 0, 0, 1], 0).into()).await.expect("bound");
-    let addr = listener.local_addr().expect("has one").to_string();
+    let addr = listener.local_addr().expect("a local address").to_string();
     let handler = |incoming: Incoming| {
         tokio::spawn(answer(
             incoming.stream,
@@ -635,7 +638,7 @@ async fn a_question_gets_its_answer_over_the_cluster_port() {
     let got: MemberAnswer = ask(connect().await, &question, HOUR).await.expect("answer");
     let reason = "Leave".to_owned();
     assert_eq!(got, MemberAnswer::Refused { reason });
-    // An answer of another type is an error and not a wrong answer.
+    // A response of the wrong type is an error.
     let got = ask::<_, JoinAnswer>(connect().await, &RAFT, HOUR).await;
     assert!(matches!(got, Err(AskError::Closed | AskError::Receive(_))));
     let (near, _far) = crate::session::local_stream();
@@ -644,9 +647,9 @@ async fn a_question_gets_its_answer_over_the_cluster_port() {
     assert!(matches!(got, Err(AskError::Timeout(_))));
 }
 
-/// As a newer release would.
+/// A newer release may send an unknown purpose.
 #[tokio::test]
-async fn a_purpose_that_is_not_known_is_refused_with_a_reason() {
+async fn an_unknown_purpose_is_refused_with_a_reason() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     for body in [&[1, 200][..], &[9, 2], &[]] {

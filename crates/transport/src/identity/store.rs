@@ -244,11 +244,11 @@ mod tests {
     use super::*;
     use crate::testing::{Swarm, node};
 
-    /// Tells the process that the crash test starts where to save.
+    /// Names the directory in which the crash test's child process saves.
     const SAVE_IN: &str = "SHOAL_TEST_SAVE_CREDENTIALS_IN";
 
     #[test]
-    fn what_was_saved_is_loaded_and_nothing_is_found_where_nothing_was_saved() {
+    fn credentials_round_trip_and_an_empty_directory_has_none() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("made/if/need/be");
         assert!(Credentials::load(&dir).expect("no error").is_none());
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_key_is_read_with_its_seal_alone() {
+    fn a_locked_key_can_be_read_only_with_its_seal() {
         let dir = tempfile::tempdir().expect("a directory");
         let saved = Swarm::new(1).credentials(7, Role::Manager);
         let (seal, other) = (Seal::new([1; 32]), Seal::new([2; 32]));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_for_its_owner_alone_and_old_sets_do_not_stay() {
+    fn the_key_has_owner_only_access_and_old_sets_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("certificates");
         let swarm = Swarm::new(1);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_leaves_is_ignored_and_swept_by_the_next_save() {
+    fn crash_leftovers_are_ignored_and_removed_by_the_next_save() {
         let dir = tempfile::tempdir().expect("a directory");
         let swarm = Swarm::new(1);
         swarm
@@ -353,10 +353,10 @@ mod tests {
     }
 
     #[test]
-    fn a_save_that_fails_leaves_nothing_of_its_own() {
+    fn a_failed_save_leaves_no_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let credentials = Swarm::new(1).credentials(1, Role::Worker);
-        // No link can take the place of a directory.
+        // A directory at this path keeps the symlink from being installed.
         fs::create_dir(dir.path().join(CURRENT)).expect("made");
         credentials.save(dir.path()).expect_err("must fail");
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);
@@ -439,7 +439,7 @@ mod tests {
             while !writer.is_finished() {
                 let loaded = Credentials::load(dir.path());
                 assert!(loaded.expect("never a mixture").is_some());
-                // As often as can be: a moment without a link would be short.
+                // Poll rapidly, to catch even a brief absence of the link.
                 for _ in 0..200 {
                     fs::read_link(dir.path().join(CURRENT)).expect("always there");
                 }
@@ -468,11 +468,11 @@ mod tests {
             while fs::read_link(dir.path().join(CURRENT)).ok() == before {
                 assert!(
                     started.elapsed() < Duration::from_secs(20),
-                    "nothing is saved"
+                    "the child saved nothing"
                 );
                 std::thread::yield_now();
             }
-            // Any point of any of the steps.
+            // Kill the child at a random point of a save.
             std::thread::sleep(Duration::from_micros(rand::rng().random_range(0..8000)));
             child.kill().expect("killed");
             child.wait().expect("ended");

@@ -50,7 +50,8 @@ impl World {
         }
     }
 
-    /// `known`: another manager was named, which is called at once, the first time.
+    /// `known` means that the agent was redirected to another manager. The first redirect is
+    /// followed without a delay.
     fn session_ends(&mut self, host: usize, known: bool) {
         let resend = !self.is(Mutant::NoResend);
         let agent = self.agent(host);
@@ -141,7 +142,7 @@ impl World {
             other => other,
         };
         match message {
-            ManagerMessage::Changes(_) => unreachable!("made a whole set of above"),
+            ManagerMessage::Changes(_) => unreachable!("converted to a full set above"),
             ManagerMessage::Welcome { heartbeat } => {
                 session.period = Some(heartbeat);
                 agent.backoff.reset();

@@ -1,4 +1,4 @@
-//! One task at a time: the next step of the real task machine, and its effect on the modelled kernel.
+//! Steps the real task state machine, and applies its effects to the modelled kernel.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,7 +41,7 @@ impl World {
             .is_some_and(|task| task.desired.wants_run());
         match worker.busy.as_ref().map(|busy| busy.what) {
             Some(Work::Prepare) if !wants_run => {
-                // Preparing is cut short, and what was half made goes.
+                // Cancel the preparation, and remove the partly created container.
                 worker.busy = None;
                 self.hosts[host].kernel.containers.remove(&id);
                 self.step_again(host, id);
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// A program is asked to end only after connections have ceased to be sent to it.
+    /// Checks that a task is removed from load balancing before it is signalled to stop.
     pub(super) fn check_removed(&mut self, host: usize, id: TaskId) {
         let machine = &self.hosts[host];
         let Some(worker) = machine.agent.workers.get(&id) else {
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// The kernel says that a container has ended.
+    /// Handles a container's exit.
     pub(crate) fn container_exited(&mut self, host: usize, task: TaskId) {
         if let Some(worker) = self.worker(host, task) {
             worker.busy.take_if(|busy| busy.what == Work::Stop);

@@ -1,4 +1,4 @@
-//! A term of a manager: the loop of `reconcile`, and what becomes of proposals.
+//! The leader's `reconcile` loop, and the outcomes of its proposals.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,8 +41,8 @@ impl World {
         let life = self.hosts[host].life;
         self.waiters.insert(id, Waiter { host, life, what });
         self.later(host, PROPOSE_TIMEOUT, What::GiveUp { proposal: id });
-        // What follows is for the next moment: whoever proposes is in the middle of something. A
-        // single manager's commit waits for its flush anyway.
+        // Defer the consequences, because the caller is still in the middle of a step. Even a
+        // single manager commits only after its flush.
         self.set_off(host, out);
         Ok(id)
     }
@@ -73,7 +73,7 @@ impl World {
         };
         match waiter.what {
             Waiting::Plan => {
-                // A term that ended and began again waits for nothing of the one before.
+                // Ignore the outcome of a proposal from an earlier term.
                 if self
                     .lead(host)
                     .is_some_and(|lead| lead.awaiting == Some(id))
@@ -252,8 +252,8 @@ impl World {
     }
 }
 
-/// The tasks that a command makes, once more: under other ids, and without addresses, of which each
-/// has one owner.
+/// Duplicates the tasks that a command creates, with new IDs and without addresses, which must be
+/// unique.
 fn made_again(command: &Command) -> Option<Command> {
     let again = |change: &Change| {
         let Change::CreateTask(task) = change else {

@@ -1,4 +1,4 @@
-//! A leader's conversations with agents, and their reports on the way into the log.
+//! The leader's sessions with agents, and the commits of their reports.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Opens the session, or says who can, or waits for a leader to be known.
+    /// Opens the session, redirects the agent to the leader, or waits for an election.
     pub(crate) fn greet(&mut self, host: usize, stream: u64, node: NodeId, until: Timestamp) {
         let now = self.now;
         if !self.streams.contains_key(&stream) {
@@ -227,7 +227,10 @@ impl World {
         if self.scenario == Scenario::Routed {
             self.hold_stops(host, node, &mut next);
         }
-        let manager = self.hosts[host].manager.as_mut().expect("a manager tells");
+        let manager = self.hosts[host]
+            .manager
+            .as_mut()
+            .expect("the sender is a manager");
         let Some(session) = manager
             .lead
             .as_mut()

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_understood_as_typed_and_as_shown() {
+    fn links_are_parsed_in_both_cli_and_inspect_form() {
         let given = ["db", "db:sql", "/db:/web/sql"].map(str::to_owned);
         let pair = |alias: &str| ("db".to_owned(), alias.to_owned());
         assert_eq!(links(given.iter()), [pair("db"), pair("sql"), pair("sql")]);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_must_be_one_and_within_what_is_online() {
+    fn a_cpuset_must_be_a_valid_list_of_online_cpus() {
         let message = |asked| problem(asked, Some("0-3,8"), "CPUs").unwrap_or_default();
         for fine in ["0", "0-3", "8,1-2", "2-2"] {
             assert_eq!(message(fine), "", "{fine}");

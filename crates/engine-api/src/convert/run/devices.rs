@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_are_asked_for_by_name() {
+    fn devices_can_be_requested_by_name() {
         let names = |request: Value| named(&request).map_err(|error| error.to_string());
         let gpu = |mut request: Value| {
             request["Capabilities"] = json!([["gpu"]]);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_counts() {
+    fn the_last_security_option_wins() {
         let all = parse(&[
             "apparmor:web",
             "apparmor=unconfined",

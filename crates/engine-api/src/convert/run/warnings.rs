@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_effect_is_named() {
+    fn ignored_settings_cause_warnings() {
         let host = wire::HostConfig {
             memory: 64 << 20,
             memory_swappiness: Some(10),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_the_hosts_network_are_discarded() {
+    fn published_ports_are_discarded_in_the_host_network() {
         let host = wire::HostConfig {
             network_mode: "host".to_owned(),
             publish_all_ports: true,

@@ -204,7 +204,7 @@ mod tests {
     use super::{container_events::local_event, *};
 
     #[test]
-    fn events_are_found_as_in_docker() {
+    fn event_filters_match_as_in_docker() {
         let event = |kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]| {
             let pairs = attributes
                 .iter()

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_of_a_long_line_are_one_line_whatever_comes_between() {
+    async fn interleaved_fragments_of_a_long_line_are_joined() {
         let piece = "x".repeat(PIECE);
         let error = LogRecord {
             stream: OutputStream::Stderr,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_time_stamp_lands_inside_a_line_however_long() {
+    async fn no_timestamp_is_inserted_inside_a_long_line() {
         let stamp = "1970-01-01T00:00:00.000000001Z";
         for (details, expected) in [
             (false, format!("{stamp} end\n{stamp} next\n")),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_of_several_tasks_come_in_order_of_time_and_errors_last() {
+    async fn lines_of_several_tasks_are_sorted_by_time_with_errors_last() {
         let broken = SwarmError::Unavailable("node is down".into());
         let a = of(
             "a",

@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_managers_get_the_port_they_lack() {
+    fn manager_addresses_get_the_default_port() {
         for (given, whole) in [
             ("10.0.0.1", "10.0.0.1:2377"),
             ("10.0.0.1:99", "10.0.0.1:99"),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn listen_addresses_may_lack_either_half() {
+    fn listen_addresses_may_omit_the_host_or_the_port() {
         assert_eq!(listen_addr(""), Ok(None));
         for (given, whole) in [
             ("0.0.0.0:2377", "0.0.0.0:2377"),
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_have_two_numbers() {
+    fn a_join_token_must_have_both_parts() {
         assert!(is_token("SWMTKN-1-0abc-9z"));
         for text in [
             "",
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_live_for_an_hour_at_least() {
+    fn certificate_expiry_is_at_least_an_hour() {
         assert_eq!(certificate_life(0), Ok(Duration::from_hours(90 * 24)));
         assert_eq!(
             certificate_life(3_600_000_000_000),
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_periods_are_those_that_liveness_can_keep() {
+    fn unsupported_heartbeat_periods_are_refused() {
         assert_eq!(heartbeat_period(0), Ok(Cluster::HEARTBEAT_PERIOD));
         assert_eq!(heartbeat_period(1_000_000_000), Ok(Duration::from_secs(1)));
         for nanos in [-1, 1, 999_999_999, 3_600_000_000_001] {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_taken_and_what_people_rely_on_is_not() {
+    fn harmless_settings_are_accepted_and_unsupported_ones_are_refused() {
         let current = wire::SwarmSpec::default();
         assert!(settings(&current).is_ok());
         let mut spec = current.clone();

@@ -90,7 +90,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: proptest::test_runner::RngSeed::Fixed(60), ..ProptestConfig::default() })]
 
     #[test]
-    fn the_image_with_the_changes_equals_the_copy(
+    fn applying_the_changes_to_the_image_reproduces_the_copy(
         steps in prop::collection::vec((0..6_u8, 0..PATHS.len(), 0..PATHS.len()), 0..10),
     ) {
         let directory = tempfile::tempdir().unwrap();

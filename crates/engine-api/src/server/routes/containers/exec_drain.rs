@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_client_gets_everything_and_waits_for_no_child() {
+    async fn a_slow_client_gets_all_output_without_waiting_for_child_processes() {
         let (mut child, output) = io::duplex(4 * PIECE);
         child.write_all(&vec![0; 3 * PIECE]).await.unwrap();
         let mut output = until(output, async {});

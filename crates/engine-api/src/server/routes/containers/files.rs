@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_are_gos() {
+    fn file_modes_use_the_go_encoding() {
         assert_eq!(go_mode(0o040_755), 0x8000_01ed);
         assert_eq!(go_mode(0o104_755), 0x0080_01ed);
         assert_eq!(go_mode(0o020_620), 0x0420_0190);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_laid_over_the_containers_own() {
+    fn the_request_config_overrides_the_container_config() {
         let own =
             json!({"Cmd": ["old"], "Env": ["A=1", "B=2"], "Labels": {"a": "b"}, "User": "web"});
         let sent = json!({"Entrypoint": ["new"], "Env": ["B=3"], "Labels": {"c": "d"}, "User": ""});

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn little_room_is_a_small_part_that_is_also_a_small_number_of_bytes() {
+    fn disk_space_is_low_only_if_both_the_percentage_and_the_bytes_are_low() {
         assert_eq!(low_space_warning("/d", 6 * GIB, 100 * GIB), None);
         assert_eq!(low_space_warning("/d", 40 * GIB, 1000 * GIB), None);
         let said = low_space_warning("/d", GIB + GIB / 2, 100 * GIB).unwrap();

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 . tests/phase.sh
 
 die() { echo "tests/run.sh: $*" >&2; exit 1; }
-[ "$(id -u)" = 0 ] || die "the tests make containers, so they need root: sudo -E tests/run.sh"
+[ "$(id -u)" = 0 ] || die "these tests create containers: run sudo -E tests/run.sh, or cargo xtask test --unit without root"
 command -v cargo >/dev/null || die "cargo is missing: install rustup first, from https://rustup.rs"
 
 # Programs, and the packages that bring them.

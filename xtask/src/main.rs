@@ -20,6 +20,7 @@ cargo xtask check          formatting, lints, crate arrows, licences and sources
                            --without-lints: for builds whose compiler is clippy's, as in .ci/run
 cargo xtask test [ARGS]    builds the binary and runs every test (needs root); ARGS go to the runner
                            --full: includes the slow tier
+cargo xtask test --unit    runs the unit tests that need no root; also takes ARGS
 cargo xtask fix            formats, and applies the lints' own suggestions";
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -28,6 +29,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let rest: Vec<String> = args.collect();
     match task.as_str() {
         "check" => check(rest.first().is_none_or(|flag| flag != "--without-lints"))?,
+        "test" if rest.iter().any(|arg| arg == "--unit") => unit_tests(&rest)?,
         "test" => test(&rest)?,
         "fix" => {
             cargo(&[
@@ -69,6 +71,29 @@ fn check(lints: bool) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Runs the tests in the crates' `src` directories. Those that need root are marked `#[ignore]`.
+fn unit_tests(args: &[String]) -> anyhow::Result<()> {
+    if args.iter().any(|arg| arg == "--full") {
+        bail!("--unit and --full select different tiers: pass only one");
+    }
+
+    let mut command = if has("cargo-nextest") {
+        vec!["nextest", "run"]
+    } else {
+        vec!["test", "--no-fail-fast"]
+    };
+    command.extend(["--locked", "--workspace", "--lib", "--bins"]);
+    // This library includes files of other crates, whose tests compile only in those crates.
+    command.extend(["--exclude", "shoal-fuzz"]);
+    command.extend(
+        args.iter()
+            .map(String::as_str)
+            .filter(|arg| *arg != "--unit"),
+    );
+
+    cargo(&command)
 }
 
 /// The end-to-end tests drive the real binary, which is built with the tests of its own package. Building it separately

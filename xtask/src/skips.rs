@@ -2,6 +2,7 @@
 //!
 //! A test that cannot run everywhere is marked `#[ignore]` and listed here. `cargo xtask test` runs all other tests,
 //! ignored or not, so a test never passes without running and is never skipped without a reason.
+//! A unit test that only needs root is ignored for `--unit`, and needs no entry here.
 
 use std::{
     path::{Path, PathBuf},

@@ -77,6 +77,7 @@ fn transient() -> Result<Flow, StepError> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn transient_failures_back_off_and_become_final_despite_other_steps_succeeding() {
     let (mut script, _engine, _dir) = script().await;
     script.results = (0..9)
@@ -89,6 +90,7 @@ async fn transient_failures_back_off_and_become_final_despite_other_steps_succee
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn a_new_goal_gets_new_attempts() {
     let (mut script, _engine, _dir) = script().await;
     script.results = vec![transient(); 14].into();
@@ -98,6 +100,7 @@ async fn a_new_goal_gets_new_attempts() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn a_permanent_failure_is_final_at_once_and_can_end_the_lifecycle() {
     let (mut script, _engine, _dir) = script().await;
     script.results = [Err(StepError::Permanent("invalid".to_owned())), transient()].into();
@@ -107,6 +110,7 @@ async fn a_permanent_failure_is_final_at_once_and_can_end_the_lifecycle() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn a_container_is_killed_only_if_it_outlives_the_stop_timeout() {
     // A fake container exits on any signal, so it outlives only a stop that sends none.
     for (signal, sent, seconds) in [(Some(Signal::TERM), 15, 0), (None, 9, 10)] {

@@ -70,6 +70,7 @@ fn described(path: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_goes_in_comes_out_the_same() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (directory.path().join("from"), directory.path().join("to"));
@@ -178,6 +179,7 @@ fn layers(directory: &Path) -> (std::path::PathBuf, std::path::PathBuf) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_are_listed_with_their_parents() {
     let directory = tempfile::tempdir().unwrap();
     let (upper, lower) = layers(directory.path());
@@ -200,6 +202,7 @@ fn changes_are_listed_with_their_parents() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_layers_archive_says_what_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let (upper, _) = layers(directory.path());
@@ -238,6 +241,7 @@ fn archive(members: &[(tar::EntryType, &str, &str)]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kinds_are_kept_if_asked_for() {
     use tar::EntryType::{Directory, Regular};
     let directory = tempfile::tempdir().unwrap();
@@ -296,6 +300,7 @@ fn users_are_those_of_the_container() {
 proptest! {
     /// No archive can modify the directory next to the container's root, whatever its entries and their order.
     #[test]
+    #[ignore = "needs root"]
     fn nothing_is_written_outside(
         members in proptest::collection::vec(
             (0..5_usize, "(/|\\.\\./|\\./|[ab]/){0,4}[ab]", "(/|\\.\\./|[ab]/){0,4}(outside/secret|outside|[ab])"),
@@ -322,6 +327,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_that_swaps_directories_for_links_gains_nothing() {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use tar::EntryType::{Directory, Regular};
@@ -376,6 +382,7 @@ async fn an_archive_that_cannot_be_finished_ends_in_an_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn holes_of_files_stay_holes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();

@@ -263,6 +263,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn conntrack_entries_are_deleted_directly_or_from_a_listing() {
         let ways: [Forget; 3] = [
             |socket, addr, which| socket.forget_connections_to(&[addr], which),

@@ -37,6 +37,7 @@ impl Drop for Tmpfs {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_room() {
     let disk = Tmpfs::new(640);
     let config = StoreConfig {
@@ -86,6 +87,7 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_r
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn opening_on_a_full_disk_fails_and_leaves_no_files() {
     let disk = Tmpfs::new(32);
     let config = StoreConfig {

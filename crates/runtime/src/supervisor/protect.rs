@@ -125,6 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn clones_have_the_content_and_cannot_be_written() {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(b"#!/bin/sh\n").expect("writes");

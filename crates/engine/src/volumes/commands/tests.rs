@@ -60,6 +60,7 @@ impl Owner for Task {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_uses_its_volume_until_its_container_is_no_longer_listed() {
     for (stage, is_listed, is_in_use) in [
         (Stage::Active, false, true),

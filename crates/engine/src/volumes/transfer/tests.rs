@@ -97,6 +97,7 @@ fn open(path: &Path) -> File {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_file_type_is_copied_with_its_attributes() {
     let (from, to) = (tempdir().unwrap(), tempdir().unwrap());
     let path = |name: &str| from.path().join(name);
@@ -106,10 +107,8 @@ fn every_file_type_is_copied_with_its_attributes() {
     fs::hard_link(path("a/program"), path("link")).unwrap();
     symlink("../missing", path("a/symlink")).unwrap();
     rustix::fs::mknodat(CWD, path("fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
-    if rustix::process::geteuid().is_root() {
-        for name in ["", "a", "a/program", "a/symlink"] {
-            lchown(path(name), Some(70), Some(71)).unwrap();
-        }
+    for name in ["", "a", "a/program", "a/symlink"] {
+        lchown(path(name), Some(70), Some(71)).unwrap();
     }
     fs::set_permissions(path("a/program"), Permissions::from_mode(0o6750)).unwrap();
     let flags = XattrFlags::empty();
@@ -231,6 +230,7 @@ fn corrupt_and_truncated_streams_fail() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_sender_cannot_reach_outside_of_the_directory() {
     let parent = tempdir().unwrap();
     let (to, outside) = (parent.path().join("to"), parent.path().join("outside"));

@@ -15,6 +15,7 @@ async fn until(outbox: &Outbox, state: TaskState) -> TaskStatus {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = fake_engine(dir.path()).await;

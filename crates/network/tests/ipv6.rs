@@ -13,13 +13,13 @@ use std::{
 use common::{cluster::*, *};
 use shoal_network::{Datapath, NetworkState, Protocol, Published, PublishedTarget};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries a server over TCP and UDP, and returns its name and the client address that it saw.
 pub(crate) fn asked(from: &Container, addr: Ipv6Addr, port: u16) -> [(String, IpAddr); 2] {
     let over_udp = from.run(|| {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE / 5)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT / 5)).unwrap();
         socket.connect((addr, port)).unwrap();
         let mut buffer = [0; 256];
         // Retry, because a datagram may be lost.
@@ -34,9 +34,9 @@ pub(crate) fn asked(from: &Container, addr: Ipv6Addr, port: u16) -> [(String, Ip
 
 pub(crate) fn asked_by_tcp(from: &Container, addr: Ipv6Addr, port: u16) -> (String, IpAddr) {
     from.run(|| {
-        let stream = TcpStream::connect_timeout(&(addr, port).into(), PATIENCE);
+        let stream = TcpStream::connect_timeout(&(addr, port).into(), TIMEOUT);
         let mut stream = stream.unwrap_or_else(|error| panic!("{addr} {port}: {error}"));
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
             let mut byte = [0];
@@ -129,7 +129,7 @@ async fn published_on_three_nodes(
         from.inside.run(|| {
             let own = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 9090)).unwrap();
             let to = own.local_addr().unwrap();
-            TcpStream::connect_timeout(&to, PATIENCE).expect("the host still reaches ::1");
+            TcpStream::connect_timeout(&to, TIMEOUT).expect("the host still reaches ::1");
         });
     }
     for datapath in &datapaths {
@@ -225,7 +225,7 @@ fn ipv6_clients_reach_a_container_only_through_its_published_port() {
         let target: Ipv6Addr = target.split('/').next().unwrap().parse().unwrap();
         cluster.client.run(|| {
             sh(&format!("ip route add fd00::/8 via {}", v6(host.addr)));
-            let refused = TcpStream::connect_timeout(&(v6(host.addr), 80).into(), PATIENCE);
+            let refused = TcpStream::connect_timeout(&(v6(host.addr), 80).into(), TIMEOUT);
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused);
             let short = Duration::from_millis(500);
             TcpStream::connect_timeout(&(target, 80).into(), short).unwrap_err();

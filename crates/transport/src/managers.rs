@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(managers.list(), [peer(1), peer(2), peer(3)]);
         assert!(firsts(&managers).iter().all(|n| (900..1100).contains(n)));
 
-        // 129 + 65 = 194 parts of good against 33 and 129.
+        // The weights become 194 for the good manager, 33 for the bad one and 129 for the new one.
         managers.succeeded(peer(1).node);
         managers.failed(peer(2).node);
         managers.failed(peer(2).node);

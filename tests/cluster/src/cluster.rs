@@ -490,7 +490,7 @@ impl Cluster {
         let kept = |change: &String| change.ends_with("/run/netns.forwarding");
         for i in running() {
             wait_for(
-                &format!("nothing to be left on node{}", i + 1),
+                &format!("node{} to have no leaks", i + 1),
                 || self.hosts[i].inventory().changes_since(&self.before[i]),
                 |changes| changes.iter().all(kept),
             );

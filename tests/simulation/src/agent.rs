@@ -199,7 +199,7 @@ impl World {
         agent.progress.run_offline();
         // The node cannot know whether these tasks have been replaced.
         self.witness.doubt(set.tasks.iter().map(|task| task.id));
-        self.note(|| format!("host {host} goes on alone"));
+        self.note(|| format!("host {host} resumes without a manager"));
         self.schedule_agent_pass(host);
     }
 

@@ -37,7 +37,7 @@ impl World {
     /// Describes the first thing that has not converged.
     pub(crate) fn unsettled(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
-            return Some("nobody leads".to_owned());
+            return Some("there is no leader".to_owned());
         };
         let Some(manager) = self.hosts[leader].manager.as_ref() else {
             return Some("the leader is no manager".to_owned());
@@ -120,7 +120,7 @@ impl World {
             if self.witness.effect(version.0) != op.proposal {
                 let is = self.witness.effect(version.0);
                 let text = format!("{:?} was told {version}, where {is:?} is", op.proposal);
-                wrong = wrong.or(Some(("acknowledged writes stay", text)));
+                wrong = wrong.or(Some(("acknowledged writes persist", text)));
             }
             if self.witness.changed(version.0)
                 && let Some(names) = op.ask.names()
@@ -172,7 +172,7 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
         .find(|task| !task.desired.wants_run() && !task.status.state.is_terminal());
     if let Some(task) = stopping {
         return Some(format!(
-            "{} is to stop and is {}",
+            "{} should stop but is {}",
             task.name(),
             task.status.state
         ));

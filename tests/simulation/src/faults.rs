@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::{RngExt, seq::IndexedRandom};
 
-use crate::world::{Event, Mend, World};
+use crate::world::{Event, Recovery, World};
 
 impl World {
     pub(crate) fn fault(&mut self) {
@@ -47,7 +47,7 @@ impl World {
                 for other in 0..hosts {
                     for link in [(host, other), (other, host)] {
                         self.links.loss.insert(link, percent);
-                        self.after(length, Event::Mend(Mend::Link(link.0, link.1)));
+                        self.after(length, Event::Recovery(Recovery::Link(link.0, link.1)));
                     }
                 }
                 self.note(|| format!("{host} loses {percent} % for {length:?}"));
@@ -58,7 +58,7 @@ impl World {
                 for other in 0..hosts {
                     for link in [(host, other), (other, host)] {
                         self.links.delay.insert(link, delay);
-                        self.after(length, Event::Mend(Mend::Link(link.0, link.1)));
+                        self.after(length, Event::Recovery(Recovery::Link(link.0, link.1)));
                     }
                 }
                 self.note(|| format!("{host} is {delay} us away for {length:?}"));
@@ -78,14 +78,14 @@ impl World {
                 if let Some(manager) = &mut self.hosts[host].manager {
                     manager.replica.disk_full = true;
                     let length = self.between(200_000, 4_000_000);
-                    self.after(length, Event::Mend(Mend::Disk(host)));
+                    self.after(length, Event::Recovery(Recovery::Disk(host)));
                     self.note(|| format!("the disk of {host} is full for {length:?}"));
                 }
             }
             13 => {
                 self.hosts[host].slow = self.rng.random_range(3..25);
                 let length = self.between(500_000, 9_000_000);
-                self.after(length, Event::Mend(Mend::Slow(host)));
+                self.after(length, Event::Recovery(Recovery::Slow(host)));
                 self.note(|| format!("{host} is slow for {length:?}"));
             }
             14 => {
@@ -111,7 +111,7 @@ impl World {
         if self.hosts[host].up {
             self.crash(host, machine_too);
             let pause = self.between(from, to);
-            self.after(pause, Event::Mend(Mend::Boot(host)));
+            self.after(pause, Event::Recovery(Recovery::Boot(host)));
         }
     }
 
@@ -124,24 +124,24 @@ impl World {
     pub(crate) fn cut(&mut self, from: usize, to: usize, length: Duration) {
         if from != to {
             self.links.cut.insert((from, to));
-            self.after(length, Event::Mend(Mend::Link(from, to)));
+            self.after(length, Event::Recovery(Recovery::Link(from, to)));
         }
     }
 
-    pub(crate) fn mend(&mut self, mend: Mend) {
-        match mend {
-            Mend::Boot(host) => {
+    pub(crate) fn recover(&mut self, recovery: Recovery) {
+        match recovery {
+            Recovery::Boot(host) => {
                 if !self.hosts[host].up {
                     self.boot(host);
                 }
             }
-            Mend::Link(from, to) => {
+            Recovery::Link(from, to) => {
                 self.links.cut.remove(&(from, to));
                 self.links.loss.remove(&(from, to));
                 self.links.delay.remove(&(from, to));
             }
-            Mend::Slow(host) => self.hosts[host].slow = 1,
-            Mend::Disk(host) => {
+            Recovery::Slow(host) => self.hosts[host].slow = 1,
+            Recovery::Disk(host) => {
                 if let Some(manager) = &mut self.hosts[host].manager {
                     manager.replica.disk_full = false;
                 }
@@ -161,9 +161,9 @@ impl World {
         self.links.loss.clear();
         self.links.delay.clear();
         for host in 0..self.hosts.len() {
-            self.mend(Mend::Boot(host));
-            self.mend(Mend::Slow(host));
-            self.mend(Mend::Disk(host));
+            self.recover(Recovery::Boot(host));
+            self.recover(Recovery::Slow(host));
+            self.recover(Recovery::Disk(host));
             // Frozen processes resume shortly.
             let until = self.hosts[host].frozen_until;
             self.hosts[host].frozen_until = until.min(self.now.after(Duration::from_millis(10)));

@@ -113,10 +113,7 @@ impl Witness {
     }
 
     /// A manager has applied the entry at `index`; `changes` are `None` when it was refused.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "they are the parts of one moment"
-    )]
+    #[expect(clippy::too_many_arguments, reason = "they describe one commit")]
     pub(crate) fn commit(
         &mut self,
         index: u64,
@@ -198,7 +195,7 @@ impl Witness {
             ObjectChange::Task { before, after } => {
                 let own = match (before, after) {
                     (Some(before), Some(after)) => only_forward(before, after),
-                    (None, Some(after)) => self.born_right(after),
+                    (None, Some(after)) => self.check_new_task(after),
                     _gone => None,
                 };
                 let addresses = self.give(
@@ -245,12 +242,12 @@ impl Witness {
     }
 
     /// Checks that a new task matches its service's current spec.
-    fn born_right(&self, task: &Task) -> Option<Wrong> {
+    fn check_new_task(&self, task: &Task) -> Option<Wrong> {
         let service = self.state.service(&task.service)?;
         let right = task.spec_version != service.spec_version || task.spec == service.spec.task;
         (!right).then(|| {
             let text = format!("{} claims version {}", task.name(), task.spec_version);
-            ("tasks are of their spec", text)
+            ("tasks match their spec", text)
         })
     }
 
@@ -308,7 +305,7 @@ impl Witness {
         };
         (here && filling.len() > allowed).then(|| {
             let text = format!("{:?} of {}: {filling:?}", task.slot, task.service_name);
-            ("one task in each place", text)
+            ("one task per slot", text)
         })
     }
 
@@ -323,7 +320,7 @@ impl Witness {
         let wanted = self.state.tasks_of(task.service).filter(is_wanted).count();
         if wanted > 2 {
             let text = format!("{wanted} in {:?} of {}", task.slot, task.service_name);
-            return Some(("at most two wanted tasks in each place", text));
+            return Some(("at most two desired tasks per slot", text));
         }
         let node = self.state.node(&task.node?)?;
         let tasks = self.state.tasks_on(node.id);
@@ -400,7 +397,12 @@ impl Witness {
 
 /// Checks that a task's state never moves backwards.
 fn only_forward(before: &Task, after: &Task) -> Option<Wrong> {
-    let wrong = |what: &str| Some(("status moves up", format!("{what} of {}", after.name())));
+    let wrong = |what: &str| {
+        Some((
+            "status only advances",
+            format!("{what} of {}", after.name()),
+        ))
+    };
     if after.status.state < before.status.state {
         return wrong("the observed state");
     }

@@ -227,7 +227,7 @@ fn chaos_then_rest(world: &mut World, shape: &mut StdRng) {
             if let Some(why) = unsettled
                 && world.now.since(begun) > REST
             {
-                world.violate("healed clusters come to rest", why);
+                world.violate("healed clusters converge", why);
             }
         }
     }
@@ -247,7 +247,7 @@ pub fn pauses_restart_nothing(seed: u64, options: Options) -> Result<Summary, Bo
     world.add_services();
     world.run_until(START.after(Duration::from_secs(20)));
     if let Some(why) = world.unsettled() {
-        world.violate("a calm cluster comes to rest", why);
+        world.violate("a calm cluster converges", why);
     }
     let before = world
         .witness

@@ -15,7 +15,7 @@ pub(crate) type Member = usize;
 
 const HEARTBEAT: Duration = Duration::from_millis(150);
 /// The minimum election timeout; see [`Replica::rest`].
-pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Entries in one message.
 const BATCH: usize = 64;
 /// Entries kept behind a snapshot, for followers that lag a little.
@@ -182,7 +182,8 @@ impl Replica {
 
     /// Resets the election timer to the minimum timeout plus a random delay.
     fn rest(&mut self, now: Timestamp, rng: &mut StdRng) {
-        self.deadline = now.after(PATIENCE + Duration::from_millis(rng.random_range(150..700)));
+        self.deadline =
+            now.after(ELECTION_TIMEOUT + Duration::from_millis(rng.random_range(150..700)));
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -236,7 +237,7 @@ impl Replica {
             return false;
         };
         let lately = lead.peers.iter();
-        let lately = lately.filter(|peer| now.since(peer.answered) <= PATIENCE * 2);
+        let lately = lately.filter(|peer| now.since(peer.answered) <= ELECTION_TIMEOUT * 2);
         self.term_at(self.commit) == Some(self.term) && lately.count() + 1 >= self.quorum()
     }
 
@@ -531,7 +532,7 @@ impl Replica {
     ) {
         let content = match &self.role {
             Role::Leader(_) => self.leads(now),
-            Role::Follower => self.leader.is_some() && now.since(self.heard) < PATIENCE,
+            Role::Follower => self.leader.is_some() && now.since(self.heard) < ELECTION_TIMEOUT,
             Role::Candidate { .. } => false,
         };
         if content {

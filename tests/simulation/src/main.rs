@@ -1,5 +1,5 @@
 //! Runs simulated clusters: `cargo run -p simulation --release -- --seeds 1000`.
-#![expect(clippy::print_stdout, reason = "a tool talks to its user")]
+#![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 use std::{process::ExitCode, time::Instant};
 

@@ -205,7 +205,7 @@ impl World {
             let version = snapshot.index;
             self.violate(
                 "snapshots",
-                format!("what comes back from the one of {version} differs"),
+                format!("snapshot {version} restores a different state"),
             );
         }
         let pause = self.between(0, 50_000);

@@ -1,5 +1,5 @@
-//! A large cluster, placed by the real planner and held by the real state: how fast, in how much memory,
-//! and how soon a dead node's tasks are elsewhere.
+//! Benchmarks the real planner and state on a large cluster: placement rate, memory use, and the
+//! time to reschedule a dead node's tasks.
 
 use std::{cmp::Ordering, fs, time::Duration};
 
@@ -15,7 +15,7 @@ use shoal_types::{
 
 use crate::{cluster, world::START};
 
-/// What was measured. Times are the CPU's, which other programs on the machine do not stretch.
+/// The benchmark's results. Durations are CPU time, so other processes do not inflate them.
 #[derive(Debug, Clone)]
 pub struct Scale {
     pub tasks: usize,
@@ -72,8 +72,8 @@ impl Leader {
     }
 }
 
-/// `tasks` tasks of services of a thousand replicas on `nodes` nodes, at least one time. Each figure is the median of
-/// `rounds`, since whatever else uses the CPU's caches is felt.
+/// Places `tasks` tasks on `nodes` nodes, in services of 1,000 replicas. Each figure is the median
+/// of `rounds` runs (at least one), because other processes affect the CPU caches.
 pub fn measure(nodes: usize, tasks: usize, rounds: usize) -> Scale {
     let rounds: Vec<Scale> = (0..rounds).map(|_| fill(nodes, tasks)).collect();
     let last = &rounds[rounds.len() - 1];
@@ -213,7 +213,7 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
     (took, elsewhere)
 }
 
-/// What this thread has had of a CPU.
+/// Returns this thread's CPU time.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .expect("every Linux has this clock")

@@ -22,10 +22,7 @@ impl Trace {
         self.digest = (self.digest ^ value).wrapping_mul(0x0000_0100_0000_01b3);
     }
 
-    #[expect(
-        clippy::print_stderr,
-        reason = "the runner was asked to tell everything"
-    )]
+    #[expect(clippy::print_stderr, reason = "verbose mode prints every event")]
     pub(crate) fn note(&mut self, now: Timestamp, text: impl FnOnce() -> String) {
         if !self.on {
             return;

@@ -24,7 +24,7 @@ use crate::{
     world::{Event, World},
 };
 
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_SERVICES: usize = 5;
 /// Images whose programs run until they are stopped.
 const GOOD: [&str; 3] = ["good:1", "good:2", "good:3"];
@@ -171,7 +171,7 @@ impl World {
         self.users.ops.insert(op, record);
         let pause = self.between(100, 3_000);
         self.after(pause, Event::UserArrives { op, host });
-        self.after(PATIENCE, Event::UserGivesUp { op });
+        self.after(TIMEOUT, Event::UserGivesUp { op });
     }
 
     pub(crate) fn user_arrives(&mut self, op: u64, host: usize) {
@@ -286,8 +286,8 @@ impl World {
             .note(self.now, || format!("user {op} is told {answer:?}"));
         if let Answer::Done(version) | Answer::Read(version) = answer {
             if version < floor || (version == floor && matches!(answer, Answer::Done(_))) {
-                let detail = format!("{answer:?}, after somebody was told of {floor}");
-                self.violate("answers follow each other", detail);
+                let detail = format!("{answer:?}, after a user saw {floor}");
+                self.violate("responses are ordered", detail);
             }
             self.users.told = self.users.told.max(version);
         }

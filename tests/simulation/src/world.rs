@@ -102,7 +102,7 @@ pub(crate) enum Event {
         op: u64,
     },
     Fault,
-    Mend(Mend),
+    Recovery(Recovery),
     /// The operator makes a removed node leave.
     Leave(usize),
     /// The machine joins again as a new node.
@@ -110,7 +110,7 @@ pub(crate) enum Event {
 }
 
 /// The end of a fault.
-pub(crate) enum Mend {
+pub(crate) enum Recovery {
     Boot(usize),
     Link(usize, usize),
     Slow(usize),
@@ -356,7 +356,7 @@ impl World {
             self.now = next.at;
             self.events += 1;
             if self.events == TOO_BUSY {
-                self.violate("a cluster comes to rest", format!("{TOO_BUSY} events"));
+                self.violate("a cluster converges", format!("{TOO_BUSY} events"));
             }
             self.trace.mix(next.at.0.cast_unsigned());
             self.trace.mix(next.seq);
@@ -393,7 +393,7 @@ impl World {
                 self.user_answer(op, crate::users::Answer::Unknown);
             }
             Event::Fault => self.fault(),
-            Event::Mend(mend) => self.mend(mend),
+            Event::Recovery(recovery) => self.recover(recovery),
             Event::Leave(host) => self.leave(host),
             Event::Rejoin(host) => self.rejoin(host),
         }

@@ -3,14 +3,14 @@
 use simulation::{Mutant, Options, Scenario, pauses_restart_nothing, run, run_all};
 
 /// Lowers this process's priority, so that the real daemons of other tests meet their timeouts.
-fn give_way() {
+fn lower_priority() {
     rustix::process::nice(19).expect("lower the priority");
 }
 
 /// Runs one part of the 1,000 seeds. The parts are separate tests.
 fn part(number: u64) {
     const SEEDS: u64 = 125;
-    give_way();
+    lower_priority();
     let seeds = number * SEEDS..(number + 1) * SEEDS;
     let (held, failed) = run_all(seeds, 1, Options::default(), false);
     if let Some(failure) = failed.first() {
@@ -43,7 +43,7 @@ clusters_hold_their_promises! {
 
 #[test]
 fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
-    give_way();
+    lower_priority();
     let options = Options {
         scenario: Some(Scenario::Routed),
         ..Options::default()
@@ -55,7 +55,7 @@ fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
 
 #[test]
 fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
-    give_way();
+    lower_priority();
     let options = Options {
         scenario: Some(Scenario::Projects),
         ..Options::default()
@@ -71,7 +71,7 @@ fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
 /// These seeds have found bugs before.
 #[test]
 fn regression_seeds_pass() {
-    give_way();
+    lower_priority();
     // The seeds cover a jump of the leader's clock, a start-first update that is superseded twice,
     // and an address that is reused on another node.
     let options = Options {
@@ -87,7 +87,7 @@ fn regression_seeds_pass() {
 
 #[test]
 fn a_power_failure_neither_repeats_a_run_nor_doubles_a_task() {
-    give_way();
+    lower_priority();
     for seed in [1399, 10_924, 16_447, 17_995] {
         if let Err(failure) = run(seed, Options::default()) {
             panic!("{failure}");
@@ -97,7 +97,7 @@ fn a_power_failure_neither_repeats_a_run_nor_doubles_a_task() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    give_way();
+    lower_priority();
     for seed in 0..8 {
         let once = run(seed, Options::default()).expect("the invariants hold");
         let again = Options {
@@ -114,7 +114,7 @@ fn a_seed_replays_exactly() {
 
 #[test]
 fn a_pause_of_five_seconds_restarts_nothing() {
-    give_way();
+    lower_priority();
     for seed in 0..20 {
         if let Err(failure) = pauses_restart_nothing(seed, Options::default()) {
             panic!("{failure}");
@@ -131,7 +131,7 @@ mod mutants_slow {
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
     fn mutants_are_noticed() {
-        give_way();
+        lower_priority();
         let mut missed = Vec::new();
         for mutant in Mutant::ALL {
             let options = Options {

@@ -44,7 +44,7 @@ pub(crate) mod cluster;
 
 pub(crate) const HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct World {
     pub(crate) config: NetworkConfig,
@@ -272,7 +272,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn open(addr: Ipv4Addr, port: u16) -> std::io::Result<Self> {
-        Self::over(TcpStream::connect_timeout(&(addr, port).into(), PATIENCE)?)
+        Self::over(TcpStream::connect_timeout(&(addr, port).into(), TIMEOUT)?)
     }
 
     /// Connects from the source port `from`.
@@ -297,7 +297,7 @@ impl Connection {
     }
 
     fn over(stream: TcpStream) -> std::io::Result<Self> {
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut line = String::new();
         BufReader::new(stream.try_clone()?).read_line(&mut line)?;
         Ok(Self {
@@ -315,7 +315,7 @@ impl Connection {
 
 pub(crate) fn udp(addr: Ipv4Addr, port: u16) -> std::io::Result<(String, Ipv4Addr)> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect((addr, port))?;
     socket.send(b"x")?;
     let mut buffer = [0; 2048];
@@ -367,7 +367,7 @@ impl Mirror {
                 let Ok((mut stream, _)) = listener.accept() else {
                     continue;
                 };
-                stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                 let mut bytes = vec![0; BULK];
                 if stream.read_exact(&mut bytes).is_ok() {
                     drop(stream.write_all(&bytes));
@@ -403,7 +403,7 @@ impl Sink {
             let mut buffer = vec![0; 1 << 20];
             while !flag.load(Ordering::Relaxed) {
                 if let Ok((mut stream, _)) = listener.accept() {
-                    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                     while stream.read(&mut buffer).is_ok_and(|length| length > 0) {}
                 }
             }
@@ -421,7 +421,7 @@ impl Drop for Sink {
 
 /// Sends to a [`Sink`] for `time`, and returns the throughput in Gbit/s.
 pub(crate) fn stream(addr: Ipv4Addr, port: u16, time: Duration) -> f64 {
-    let mut stream = TcpStream::connect_timeout(&(addr, port).into(), PATIENCE).unwrap();
+    let mut stream = TcpStream::connect_timeout(&(addr, port).into(), TIMEOUT).unwrap();
     // CUBIC is the usual default. Pacing algorithms take longer to reach full speed.
     setsockopt(&stream, sockopt::TcpCongestion, &"cubic".into()).unwrap();
     let bytes = vec![42; 128 << 10];
@@ -435,9 +435,9 @@ pub(crate) fn stream(addr: Ipv4Addr, port: u16, time: Duration) -> f64 {
 
 /// Sends [`BULK`] bytes to a [`Mirror`], and checks the echo.
 pub(crate) fn transfer(addr: Ipv4Addr, port: u16) {
-    let mut stream = TcpStream::connect_timeout(&(addr, port).into(), PATIENCE).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    let mut stream = TcpStream::connect_timeout(&(addr, port).into(), TIMEOUT).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     let sent: Vec<u8> = (0..=250).cycle().take(BULK).collect();
     stream.write_all(&sent).unwrap();
     let mut got = vec![0; BULK];
@@ -580,7 +580,7 @@ pub(crate) fn texts<E: std::error::Error>(errors: &[E]) -> String {
 pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(2));
     }
 }

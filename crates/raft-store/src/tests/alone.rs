@@ -6,7 +6,7 @@ use shoal_types::{RaftId, object::kind};
 use tokio::time::timeout;
 
 use super::{
-    group::{Group, PATIENCE, leads},
+    group::{Group, TIMEOUT, leads},
     world::{config, config_id, create, tuning},
 };
 use crate::{Leadership, MembershipError, NoPeers, OpenError, RaftTuning, Router, Store};
@@ -105,7 +105,7 @@ async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term()
             .expect("the store is the leader");
         old.transfer_leader(next).await.expect("the other is there");
         let mut gained = group.members[&next].leadership();
-        let gained = timeout(PATIENCE, gained.wait_for(|now| now.is_leader())).await;
+        let gained = timeout(TIMEOUT, gained.wait_for(|now| now.is_leader())).await;
         gained.expect("no timeout").expect("it runs");
         old = group.members[&next].clone();
     }

@@ -21,7 +21,7 @@ use crate::{
     StoreConfig,
 };
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Group {
     pub(super) dir: TempDir,
@@ -81,7 +81,7 @@ impl Group {
 
     /// Waits until a running member is the leader, and returns it.
     pub(super) async fn leader(&self) -> Store {
-        let found = timeout(PATIENCE, async {
+        let found = timeout(TIMEOUT, async {
             loop {
                 let leader = self.members.values().find(|store| leads(store));
                 if let Some(leader) = leader {
@@ -95,7 +95,7 @@ impl Group {
 
     /// Waits until all running members have the same state, and returns it.
     pub(super) async fn settled(&self) -> Arc<State> {
-        let found = timeout(PATIENCE, async {
+        let found = timeout(TIMEOUT, async {
             loop {
                 let leader = self.leader().await;
                 if let Ok(state) = leader.read().await {
@@ -171,7 +171,7 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
         .await
         .expect("transfer leadership");
     let mut leadership = group.members[&next].leadership();
-    let gained = timeout(PATIENCE, leadership.wait_for(|now| now.is_leader())).await;
+    let gained = timeout(TIMEOUT, leadership.wait_for(|now| now.is_leader())).await;
     gained.expect("no timeout").expect("it runs");
     let second = group.members[&next].clone();
     second
@@ -187,7 +187,7 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
     ));
 
     second.remove_member(next).await.expect("it is removed");
-    let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
+    let lost = timeout(TIMEOUT, leadership.wait_for(|now| !now.is_leader())).await;
     lost.expect("no timeout").expect("it runs");
     group.stop(next).await;
     let third = group.leader().await;
@@ -225,7 +225,7 @@ async fn a_leader_without_a_quorum_reports_it_and_acknowledges_nothing() {
         ),
         "{proposal:?}"
     );
-    let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
+    let lost = timeout(TIMEOUT, leadership.wait_for(|now| !now.is_leader())).await;
     lost.expect("no timeout").expect("it runs");
     assert!(
         old.read().await.is_err(),

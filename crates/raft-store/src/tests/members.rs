@@ -6,7 +6,7 @@ use shoal_types::{RaftId, object::kind};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    group::{Group, PATIENCE},
+    group::{Group, TIMEOUT},
     world::{create, tuning},
 };
 use crate::{MemberHealth, MembershipError, RaftTuning, Store};
@@ -20,7 +20,7 @@ fn quick() -> RaftTuning {
 
 /// Waits until the leader's view of its members satisfies `wanted`.
 async fn health_is(leader: &Store, wanted: impl Fn(&[MemberHealth]) -> bool) -> Vec<MemberHealth> {
-    let found = timeout(PATIENCE, async {
+    let found = timeout(TIMEOUT, async {
         loop {
             let health = leader.health();
             if wanted(&health) {

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     full_disk::Tmpfs,
-    group::{Group, PATIENCE},
+    group::{Group, TIMEOUT},
     world::{create, create_sized, tuning},
 };
 use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, ReadError, SnapshotBody, Store};
@@ -91,7 +91,7 @@ async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
         .await
         .expect("transfer leadership");
     let mut leadership = frozen.store.leadership();
-    let gained = timeout(PATIENCE, leadership.wait_for(|now| now.is_leader())).await;
+    let gained = timeout(TIMEOUT, leadership.wait_for(|now| now.is_leader())).await;
     gained.expect("no timeout").expect("it runs");
     frozen
         .store
@@ -103,7 +103,7 @@ async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
     // A proposal to the frozen leader may be acknowledged only if it was committed.
     let asked = frozen.store.propose(create(2));
     let others = async {
-        let new = timeout(PATIENCE, async {
+        let new = timeout(TIMEOUT, async {
             loop {
                 let new = [1, 2].map(|id| &group.members[&RaftId(id)]);
                 if let Some(new) = new.into_iter().find(|store| term(store) > 0) {
@@ -116,7 +116,7 @@ async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
         new.propose(create(3)).await.expect("there is a majority");
     };
     let (asked, ()) = tokio::join!(asked, others);
-    let lost = timeout(PATIENCE, leadership.wait_for(|now| !now.is_leader())).await;
+    let lost = timeout(TIMEOUT, leadership.wait_for(|now| !now.is_leader())).await;
     lost.expect("no timeout").expect("it runs");
     let state = group.settled().await;
     let written = state.get_by_name::<kind::Config>("config-2").is_some();
@@ -303,7 +303,7 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
     group.start(RaftId(3)).await;
     let third = group.members[&RaftId(3)].clone();
     *peers.receiver.lock() = Some(third);
-    let broke = timeout(PATIENCE, async {
+    let broke = timeout(TIMEOUT, async {
         while peers.broken.load(Ordering::Relaxed) == 0 {
             sleep(Duration::from_millis(5)).await;
         }

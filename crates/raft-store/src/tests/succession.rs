@@ -13,7 +13,7 @@ use shoal_types::{RaftId, object::kind};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    group::{Group, PATIENCE, leads},
+    group::{Group, TIMEOUT, leads},
     world::{create, tuning},
 };
 use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, SnapshotBody, Store};
@@ -22,7 +22,7 @@ use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, SnapshotBody, 
 fn patient() -> RaftTuning {
     RaftTuning {
         election_min: Duration::from_millis(300),
-        election_max: PATIENCE * 10,
+        election_max: TIMEOUT * 10,
         ..tuning()
     }
 }
@@ -145,7 +145,7 @@ async fn a_false_report_of_a_dead_leader_causes_no_election() {
     group.settled().await;
     let before = term(&leader);
     second.hung_up();
-    let refused = timeout(PATIENCE, async {
+    let refused = timeout(TIMEOUT, async {
         while mistaken.asked.load(Ordering::Relaxed) < 3 {
             sleep(Duration::from_millis(5)).await;
         }

@@ -18,7 +18,7 @@ use shoal_runtime::{
 /// Docker's default capabilities.
 pub(crate) const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
 static NODES: AtomicU32 = AtomicU32::new(0);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Node {
     pub(crate) runtime: Runtime,
@@ -155,7 +155,7 @@ impl Node {
     /// Waits until the log of a container holds `text`.
     pub(crate) async fn wait_for_output(&self, id: &str, text: &str) {
         let mut seen = String::new();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !seen.contains(text) {
             assert!(
                 Instant::now() < deadline,
@@ -175,7 +175,7 @@ impl Node {
     }
 
     pub(crate) async fn new_supervisor_than(&self, old: u32) -> u32 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.runtime.supervisor_pid().await {
                 Some(pid) if pid != old => return pid,
@@ -227,7 +227,7 @@ impl Node {
 
     /// Starts containers from `request` until one uses a sandbox, and returns its ID.
     pub(crate) async fn run_in_sandbox(&self, request: impl Fn() -> CreateRequest) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let id = self.run(request()).await;
             if self.is_of_sandbox(&id) {
@@ -407,7 +407,7 @@ pub(crate) fn kill(pid: u32) {
 }
 
 pub(crate) async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -415,7 +415,7 @@ pub(crate) async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
+    tokio::time::timeout(TIMEOUT, future)
         .await
         .expect("timed out")
 }

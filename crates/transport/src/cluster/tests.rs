@@ -480,7 +480,7 @@ async fn too_many_slow_handshakes_delay_but_do_not_block_other_clients() {
 }
 
 #[tokio::test]
-async fn other_protocols_and_tls_versions_are_refused_with_distinct_errors() {
+async fn other_protocols_and_tls_versions_are_refused() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     // The server must drain the excess input, or a reset could overtake its alert.

@@ -1,4 +1,4 @@
-# What the forty begin with, all made of busybox: no test needs a registry. Each stage is an image of its name.
+# The base images, built from busybox so that no test needs a registry. Each stage is tagged with its name.
 
 FROM scratch AS busybox
 ADD busybox.tar /

@@ -153,7 +153,7 @@ fn a_worker_has_only_its_own_secrets_and_refuses_manager_requests() {
     let on_tmpfs = |line: &str| line.contains(" /run/secrets") && line.contains(" - tmpfs ");
     assert!(mounts.lines().any(on_tmpfs), "{mounts}");
 
-    calls_for_managers_are_refused_at_a_worker(&cluster);
+    a_worker_refuses_manager_requests(&cluster);
     managers_show_no_secrets(&cluster);
 
     cluster.host(0).shoal(&["service", "rm", "one"]);
@@ -170,7 +170,7 @@ fn a_worker_has_only_its_own_secrets_and_refuses_manager_requests() {
     assert!(left.is_empty(), "{left:?}");
 }
 
-fn calls_for_managers_are_refused_at_a_worker(cluster: &Cluster) {
+fn a_worker_refuses_manager_requests(cluster: &Cluster) {
     let worker = cluster.host(1);
     let path = worker.path("four");
     fs::write(&path, "four").unwrap();

@@ -174,7 +174,7 @@ fn nodes_and_networks_can_be_managed() {
     docker(&host, "service rm web");
     // The network cannot be removed until its task is gone.
     wait_for(
-        "the network to go",
+        "the network's removal",
         || try_docker(&host, "network rm back").stdout,
         |removed| removed == "back\n",
     );
@@ -510,7 +510,7 @@ fn past_and_live_events_are_reported() {
         docker(host, &format!("events --since 10m --until 0s {filter}"))
     };
     wait_for(
-        "the containers to go",
+        "the containers' removal",
         || past(&host, "--filter event=destroy --filter type=container"),
         |destroyed| destroyed.lines().count() == 2,
     );
@@ -602,7 +602,7 @@ fn past_and_live_events_are_reported() {
     docker(&host, "service rm stays");
     let of_containers = "--filter type=container --filter type=service --format {{.Action}}";
     let after = wait_for(
-        "the container to go",
+        "the container's removal",
         || past(&host, of_containers),
         |after| after.contains("destroy"),
     );

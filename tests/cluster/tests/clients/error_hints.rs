@@ -71,7 +71,7 @@ fn an_existing_program_that_fails_to_start_reports_the_cause() {
 }
 
 #[test]
-fn swarm_init_refuses_a_busy_port_and_leave_removes_task_containers() {
+fn init_refuses_a_busy_port_and_containers_can_disconnect_after_leave() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";

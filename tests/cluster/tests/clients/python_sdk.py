@@ -73,7 +73,7 @@ try:
     raise AssertionError("the service is still there")
 except docker.errors.NotFound:
     pass
-wait("the containers to go", lambda: not client.containers.list(all=True, ignore_removed=True))
+wait("the containers' removal", lambda: not client.containers.list(all=True, ignore_removed=True))
 wait("the tasks to go", lambda: not client.api.tasks())
 network.remove()
 client.images.remove("busybox:sdk")

@@ -116,7 +116,7 @@ fn an_auto_removed_container_keeps_its_files_across_a_restart() {
     docker(&host, "exec short ls /kept");
     docker(&host, "stop --timeout 0 short");
     wait_for(
-        "the container to go",
+        "the container's removal",
         || docker(&host, "ps --all --quiet"),
         String::is_empty,
     );

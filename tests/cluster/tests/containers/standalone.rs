@@ -118,7 +118,7 @@ fn compose_runs_an_application_of_five_services() {
 }
 
 #[test]
-fn a_local_network_is_in_use_while_its_containers_run() {
+fn running_containers_can_join_and_leave_local_networks() {
     let host = host();
     docker(&host, "network create --subnet 10.9.0.0/24 back");
     docker(

@@ -364,11 +364,11 @@ fn a_stack_is_updated_pruned_and_waited_for() {
     }
     done(&host, "shoal", "stack rm s other");
     gone(&host, "s");
-    each_stack_means_its_own_service(&host);
+    names_resolve_within_each_stack(&host);
 }
 
 /// Two stacks share a network, and each has a service `app`. The shared network's name sorts first.
-fn each_stack_means_its_own_service(host: &Host) {
+fn names_resolve_within_each_stack(host: &Host) {
     done(host, "docker", "network create -d overlay edge");
     let external = "networks: {edge: {external: true}}";
     let shared = "networks: [default, edge]";

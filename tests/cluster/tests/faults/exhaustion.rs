@@ -55,7 +55,7 @@ fn tasks_report_a_full_subnet_and_start_when_an_address_is_free() {
     assert!(pids.iter().all(|pid| after.contains(pid)));
     host.shoal(&["service", "rm", "wants"]);
     wait_for(
-        "the network to go",
+        "the network's removal",
         || host.try_shoal(&["network", "rm", "small"]).status.success(),
         |gone| *gone,
     );

@@ -132,7 +132,7 @@ fn a_power_cut_keeps_only_the_disk_and_the_host_boots_again() {
     );
     cluster.host(0).shoal(&["swarm", "leave", "--force"]);
     wait_for(
-        "the containers to go",
+        "the containers' removal",
         || cluster.host(0).inventory().processes,
         |processes| processes.len() <= before.processes.len(),
     );

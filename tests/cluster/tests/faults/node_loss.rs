@@ -55,7 +55,7 @@ fn kill(cluster: &mut Cluster, via: usize, i: usize, clients: &[Load]) {
 /// Each client has one connection at a time, so it can lose at most one request to the dead node.
 /// Requests on new connections must succeed, however long failure detection takes.
 #[track_caller]
-fn at_most_one_lost_by_each(clients: Vec<Load>) {
+fn assert_at_most_one_loss_each(clients: Vec<Load>) {
     let all: Vec<Answers> = clients.into_iter().map(Load::finish).collect();
     for answers in &all {
         assert!(answers.failures.len() <= 1, "{all:#?}");
@@ -90,13 +90,13 @@ fn losing_a_worker_and_then_the_leader_fails_only_requests_in_flight() {
     let via = [0, 3];
     let asking = clients(&cluster, via);
     kill(&mut cluster, 0, 4, &asking);
-    at_most_one_lost_by_each(asking);
+    assert_at_most_one_loss_each(asking);
 
     let leader = cluster.leader(0);
     let manager = (leader + 1) % 3;
     let asking = clients(&cluster, [manager, 3]);
     kill(&mut cluster, manager, leader, &asking);
-    at_most_one_lost_by_each(asking);
+    assert_at_most_one_loss_each(asking);
 
     // Each node balances independently, but none may use a task that another node is stopping.
     let asking = clients(&cluster, [manager, 3]);
@@ -145,7 +145,7 @@ fn an_unreachable_node_gets_no_new_connections_even_before_it_is_marked_down() {
     let asking = clients(&cluster, [0, 1]);
     cluster.isolate(&[2]);
     answer_more(&asking);
-    at_most_one_lost_by_each(asking);
+    assert_at_most_one_loss_each(asking);
     assert_eq!(cluster.node(0, 2).status, "Ready");
     let doctor = || cluster.host(0).try_shoal(&["doctor"]).stdout;
     let named = format!("node {} does not answer", cluster.node(0, 2).id);

@@ -126,7 +126,7 @@ fn network_damage_is_reported_and_repaired_by_the_next_change() {
 }
 
 /// A host process keeps a port that a service publishes, until the process exits.
-fn leaves_its_port_to_a_program(host: &Host) {
+fn a_host_program_keeps_its_port(host: &Host) {
     let url = "http://127.0.0.1:8081/";
     fs::write(host.path("index.html"), "a program of the host").unwrap();
     let mut program = host.in_network("busybox");
@@ -170,7 +170,7 @@ fn leaves_its_port_to_a_program(host: &Host) {
 #[test]
 fn conflicts_with_the_host_configuration_are_reported() {
     let host = host_with_services();
-    leaves_its_port_to_a_program(&host);
+    a_host_program_keeps_its_port(&host);
     let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";
     run(host.in_network("nft").arg(rule));
     // The daemon's own rules let container traffic through, so this is only a warning.

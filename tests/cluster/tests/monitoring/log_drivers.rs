@@ -16,7 +16,7 @@ use cluster_tests::{
 };
 use nix::sched::{CloneFlags, setns};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn host() -> Host {
     let mut host = Host::new().unwrap();
@@ -44,7 +44,7 @@ fn text(bytes: &[u8]) -> String {
 fn each_log_driver_sends_its_own_format() {
     let host = host();
     let graylog = in_network(&host, || UdpSocket::bind("127.0.0.1:12201").unwrap());
-    graylog.set_read_timeout(Some(PATIENCE)).unwrap();
+    graylog.set_read_timeout(Some(TIMEOUT)).unwrap();
     let said = docker(
         &host,
         "run --rm --name one --label tier=front --log-driver gelf --log-opt gelf-address=udp://127.0.0.1:12201 \
@@ -65,7 +65,7 @@ fn each_log_driver_sends_its_own_format() {
 
     let path = host.dir().join("log");
     let local = UnixDatagram::bind(&path).unwrap();
-    local.set_read_timeout(Some(PATIENCE)).unwrap();
+    local.set_read_timeout(Some(TIMEOUT)).unwrap();
     let syslog = format!(
         "run --name two --log-driver syslog --log-opt syslog-address=unixgram://{} --log-opt tag=two busybox:1 ls /none",
         path.display()
@@ -89,7 +89,7 @@ fn each_log_driver_sends_its_own_format() {
     );
     docker(&host, &line);
     let (mut stream, _) = fluentd.accept().unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut message = vec![0; 4096];
     let length = stream.read(&mut message).unwrap();
     let message = text(&message[..length]);
@@ -120,7 +120,7 @@ fn lines_are_sent_once_when_the_server_becomes_available() {
     let server = in_network(&host, || TcpListener::bind("127.0.0.1:601").unwrap());
     let next = |server: &TcpListener| {
         let (stream, _) = server.accept().unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         BufReader::new(stream).lines().map(Result::unwrap)
     };
     let tag = &id[..12];

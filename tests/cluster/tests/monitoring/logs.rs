@@ -318,7 +318,7 @@ fn service_log_options_apply_to_its_containers() {
 }
 
 #[test]
-fn a_tty_service_logs_terminal_output_and_keeps_its_terminal() {
+fn a_service_with_a_tty_logs_terminal_output_and_keeps_the_terminal() {
     let mut host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);

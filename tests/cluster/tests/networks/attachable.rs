@@ -85,7 +85,7 @@ fn containers_and_services_resolve_each_other_in_an_attachable_network() {
 
     docker(cluster.host(1), "network disconnect front c1");
     wait_for(
-        "its name to go",
+        "the name's removal",
         || fetch(&cluster, 0, "http://c1/"),
         String::is_empty,
     );

@@ -109,7 +109,7 @@ fn with_wireguard_traffic_between_nodes_is_encrypted() {
 
     shoal(cluster.host(0), "service rm web");
     wait_for(
-        "the network to go",
+        "the network's removal",
         || {
             let removed = cluster.host(0).try_shoal(&["network", "rm", "sealed"]);
             removed.status.success()

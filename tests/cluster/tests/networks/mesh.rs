@@ -59,15 +59,15 @@ fn every_node_routes_to_exactly_the_running_replicas() {
 
     published_ports_answer_on_every_node_and_show_the_client(&cluster);
     names_and_virtual_addresses_reach_all_replicas_from_every_node(&cluster, &probes);
-    large_answers_cross_between_nodes_whole(&cluster, &probes);
-    tasks_of_a_node_that_is_gone_are_neither_tried_nor_named(&mut cluster);
+    large_responses_cross_nodes_intact(&cluster, &probes);
+    lost_tasks_are_removed_from_balancing_and_dns(&mut cluster);
 }
 
 fn published_ports_answer_on_every_node_and_show_the_client(cluster: &Cluster) {
     let client = cluster.client_addr().to_string();
     for i in 0..NODES {
         let seen = wait_for(
-            &format!("all six through node{}", i + 1),
+            &format!("all six tasks through node{}", i + 1),
             || answering(cluster, i, 24),
             |seen| seen.len() == REPLICAS,
         );
@@ -119,7 +119,7 @@ fn names_and_virtual_addresses_reach_all_replicas_from_every_node(
             );
         }
         wait_for(
-            &format!("all six by the name from {on}"),
+            &format!("all six tasks by name from {on}"),
             || {
                 let answers = (0..18).map(|_| fetch(probe, "http://web/", ""));
                 let names = answers.filter_map(|answer| field(&answer, "task").map(str::to_owned));
@@ -131,7 +131,7 @@ fn names_and_virtual_addresses_reach_all_replicas_from_every_node(
 }
 
 /// The responses span many packets, so a wrong tunnel MTU would stall them.
-fn large_answers_cross_between_nodes_whole(cluster: &Cluster, probes: &[TaskLine]) {
+fn large_responses_cross_nodes_intact(cluster: &Cluster, probes: &[TaskLine]) {
     let url = "http://web/bytes?n=300000";
     for probe in probes {
         for _ in 0..REPLICAS {
@@ -151,7 +151,7 @@ fn large_answers_cross_between_nodes_whole(cluster: &Cluster, probes: &[TaskLine
     }
 }
 
-fn tasks_of_a_node_that_is_gone_are_neither_tried_nor_named(cluster: &mut Cluster) {
+fn lost_tasks_are_removed_from_balancing_and_dns(cluster: &mut Cluster) {
     cluster.host_mut(4).cut_power();
     cluster.wait_status(0, 4, "Down");
     let web = wait_for(

@@ -369,7 +369,7 @@ fn udp_ingress_ports_work_on_every_node_and_host_ports_on_only_one() {
             (cluster.addr6(i).into(), client.1),
         ] {
             let seen = wait_for(
-                &format!("an answer over UDP of {to}"),
+                &format!("a UDP reply from {to}"),
                 || ask(cluster.client(), to, 5300),
                 Result::is_ok,
             );

@@ -39,7 +39,7 @@ fn swarm_state(host: &Host) -> String {
 
 /// Leaves the swarm, and joins it again as a new node.
 #[track_caller]
-fn join_anew(cluster: &Cluster, i: usize) {
+fn rejoin(cluster: &Cluster, i: usize) {
     cluster.host(i).shoal(&["swarm", "leave", "--force"]);
     cluster.join(i, Role::Worker, 0);
 }
@@ -73,7 +73,7 @@ fn a_cloned_node_is_refused_while_the_original_runs() {
     let during = identities(&cluster.wait_running(0, "hello", 2));
     assert_eq!(during, before, "a task was restarted");
 
-    join_anew(&cluster, 2);
+    rejoin(&cluster, 2);
     cluster.wait_ready(0, 3);
     assert_ne!(cluster.node_id(2), cluster.node_id(1));
     // Leaving the swarm removed any tasks that the clone had started from its saved state.
@@ -140,7 +140,7 @@ fn a_node_with_an_expired_certificate_is_told_to_join_again() {
     let during = identities(&cluster.wait_running(0, "hello", 1));
     assert_eq!(during, before, "a task was restarted");
 
-    join_anew(&cluster, 1);
+    rejoin(&cluster, 1);
     cluster.wait_ready(0, 2);
 }
 

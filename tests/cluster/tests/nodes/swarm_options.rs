@@ -72,10 +72,10 @@ fn listen_address_data_path_and_address_pool_options_apply() {
     assert!(listening.contains(&manager), "{listening}");
     assert!(!listening.contains(":2377"), "{listening}");
 
-    networks_come_from_the_pool_and_lead_to_the_other_node(&cluster);
+    networks_use_the_pool_and_the_data_path(&cluster);
 }
 
-fn networks_come_from_the_pool_and_lead_to_the_other_node(cluster: &Cluster) {
+fn networks_use_the_pool_and_the_data_path(cluster: &Cluster) {
     let host = cluster.host(0);
     host.shoal(&["network", "create", "--driver", "overlay", "back"]);
     for network in ["ingress", "back"] {

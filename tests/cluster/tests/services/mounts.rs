@@ -411,7 +411,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
     assert_eq!(both.len(), 3, "{both:?}");
     host.shoal(&["service", "rm", "one"]);
     let left = wait_for(
-        "its own volume to go",
+        "the anonymous volume's removal",
         || mounted(&host),
         |left| left.len() < 3,
     );

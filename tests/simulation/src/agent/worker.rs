@@ -228,7 +228,7 @@ impl World {
         let allowed = self.witness.at_once(task.service);
         if running.len() > allowed {
             let detail = format!("{:?} of {}: {running:?}", task.slot, task.service_name);
-            self.violate("one program in each place", detail);
+            self.violate("one container per slot", detail);
         }
     }
 
@@ -290,7 +290,7 @@ impl World {
                 .any(|vip| vip.backends.contains(&attachment.addr))
             {
                 wrong = Some(format!(
-                    "host {host} stops {} while {} is still balanced to",
+                    "host {host} stops {} while {} is still a backend",
                     worker.task.name(),
                     attachment.addr
                 ));
@@ -343,7 +343,7 @@ impl World {
         agent.outbox.put(id, status);
         if state < before {
             self.violate(
-                "status moves up",
+                "status only advances",
                 format!("{id} goes from {before} to {state}"),
             );
         }

@@ -163,7 +163,7 @@ impl World {
                 };
                 if now < earliest {
                     wrong = Some(format!(
-                        "{id} is given up {:?} after it spoke",
+                        "{id} is down {:?} after its last message",
                         now.since(heard)
                     ));
                 }
@@ -181,7 +181,7 @@ impl World {
         lead.plan_at = time;
         lead.plan = plan.commands.into();
         if twice {
-            let again: Vec<Command> = lead.plan.iter().filter_map(made_again).collect();
+            let again: Vec<Command> = lead.plan.iter().filter_map(duplicate_tasks).collect();
             lead.plan.extend(again);
         }
         let until = [
@@ -254,7 +254,7 @@ impl World {
 
 /// Duplicates the tasks that a command creates, with new IDs and without addresses, which must be
 /// unique.
-fn made_again(command: &Command) -> Option<Command> {
+fn duplicate_tasks(command: &Command) -> Option<Command> {
     let again = |change: &Change| {
         let Change::CreateTask(task) = change else {
             return None;

@@ -1,0 +1,2 @@
+FROM nginx:stable-alpine
+COPY public /usr/share/nginx/html

@@ -4,7 +4,8 @@ const WebSocket = require("ws");
 
 setTimeout(() => process.exit(1), 60_000);
 
-const options = { headers: { host: "chat.localhost" }, ca: process.env.CA };
+const host = "chat.localhost";
+const options = { servername: host, headers: { host }, ca: process.env.CA };
 const [sender, receiver] = [1, 2].map(() => new WebSocket("wss://127.0.0.1/chat", options));
 
 Promise.all([once(sender, "open"), once(receiver, "open")]).then(() => sender.send("hello"));

@@ -1,4 +1,4 @@
-//! Runs the examples in the guides to tokens, alerts and production.
+//! Runs the examples in the guides to tokens, CI, alerts and production.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use cluster_tests::{Cluster, Host, Runbook, Webhook, line::contains_all, wait_fo
 
 /// Returns the `sh` blocks of a page. Their number is fixed, so that a new block needs a test.
 #[track_caller]
-fn examples<const N: usize>(page: &str) -> [String; N] {
+pub(super) fn examples<const N: usize>(page: &str) -> [String; N] {
     let runbook = Runbook::read(page).unwrap();
     let scripts: Vec<String> = runbook.scripts().map(str::to_owned).collect();
     scripts.try_into().expect("the page's number of blocks")
@@ -94,6 +94,18 @@ fn deploy_token_example_permits_only_its_stack_and_its_port() {
 
     client.run(&deploy("shop", 8080));
     client.cluster.wait_running(0, "shop_web", 1);
+}
+
+#[test]
+fn ci_example_deploys_with_only_an_address_and_a_token() {
+    let [create, deploy] = examples("docs/ci.md");
+    let mut client = TokenClient::new(&create);
+    let file = "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 1s}}}}\n";
+    fs::write(client.cluster.host(0).desk().join("compose.yaml"), file).unwrap();
+
+    let printed = client.run(&format!("exec 2>&1\n{deploy}"));
+
+    contains_all(&printed, &["tcp://", "Deployed shop (deployment 1)"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{env, fs};
 
 use cluster_tests::{
-    Cluster, Host, Manual, Registry, Role, Runbook, busybox_tar, docker_archive, wait_for,
+    Cluster, Host, Manual, Registry, Runbook, busybox_tar, docker_archive, wait_for,
 };
 
 /// The start of a block's first line, and the strings that its output must contain.
@@ -162,12 +162,12 @@ fn the_commands_in_the_manual_work_as_documented() {
     cluster.host_mut(0).operate("true", &[]);
     fs::copy(docker, cluster.host(0).dir().join("bin-of-shoal/docker")).unwrap();
 
-    readme(&mut cluster);
-    cluster.host(0).shoal(&["swarm", "init"]);
-    cluster.wait_ready(0, 1);
+    readme(cluster.host_mut(0));
     compose(cluster.host_mut(0));
     schedules(cluster.host_mut(0));
+    volumes(cluster.host_mut(0));
     services(cluster.host_mut(0));
+    networks(cluster.host_mut(0));
     monitoring(cluster.host_mut(0));
     logs(cluster.host_mut(0));
     containers(cluster.host_mut(0));
@@ -178,57 +178,21 @@ fn the_commands_in_the_manual_work_as_documented() {
     tour(cluster.host_mut(0));
 }
 
-fn readme(cluster: &mut Cluster) {
+fn readme(host: &mut Host) {
     let mut page = Reading::open("README.md");
-    let first: &[Step] = &[
-        (
-            "on the first machine",
-            &[
-                "is now a manager.",
-                "3 out of 3 tasks",
-                "web.3",
-                "hostname: ",
-            ],
-        ),
-        (
-            "on the first machine, in any directory",
-            &["Creating service shop_page\n", "2/2", "*:8090->80/tcp"],
-        ),
-        (
-            "on the first machine: print the join command",
-            &["shoal swarm join --token SWMTKN-1-", ":2377"],
-        ),
-    ];
-    page.follow(cluster.host_mut(0), &[], first);
-    let (token, manager) = (cluster.token(0, Role::Worker), cluster.addr(0).to_string());
-    let joining = [("TOKEN", token.as_str()), ("MANAGER", manager.as_str())];
-    let second: &[Step] = &[(
-        "on the second machine",
-        &["This node joined a swarm as a worker."],
+    let steps: &[Step] = &[(
+        "on a machine with Shoal installed",
+        &[
+            "is now a manager.",
+            "3 out of 3 tasks",
+            "web.3",
+            "hostname: ",
+        ],
     )];
-    page.follow(cluster.host_mut(1), &joining, second);
-    cluster.wait_ready(0, 2);
-
-    let node = [("NODE", "node2")];
-    let both: &[Step] = &[
-        (
-            "on the first machine: check that both nodes are Ready",
-            &["node1", "node2"],
-        ),
-        ("on the first machine: drain the node", &["node2"]),
-    ];
-    page.follow(cluster.host_mut(0), &node, both);
-    let leaves: &[Step] = &[("on the node to remove", &["Node left the swarm."])];
-    page.follow(cluster.host_mut(1), &[], leaves);
-    page.follow(
-        cluster.host_mut(0),
-        &node,
-        &[("on the first machine: remove the node", &["node2"])],
-    );
-    assert_eq!(cluster.nodes(0).len(), 1);
-    let everything: &[Step] = &[("on the last machine", &["web\n", "Node left the swarm."])];
-    page.follow(cluster.host_mut(0), &[], everything);
+    page.follow(host, &[], steps);
     page.close();
+
+    host.shoal(&["service", "rm", "web"]);
 }
 
 fn compose(host: &mut Host) {
@@ -253,21 +217,34 @@ fn schedules(host: &mut Host) {
     page.close();
 }
 
+/// The page's other block needs PostgreSQL, so `volumes::databases` runs it.
+fn volumes(host: &mut Host) {
+    let page = Runbook::read("docs/state.md").unwrap();
+    assert_eq!(page.len(), 2);
+
+    let create = page.block("NFS and other mounted volumes", "on the node");
+    assert_eq!(host.operate(create, &[]), "media\nshare\nfiles\nscratch\n");
+}
+
 fn services(host: &mut Host) {
     let mut page = Reading::open("docs/services.md");
     let steps: &[Step] = &[
-        (
-            "on the node: create volumes",
-            &["media\nshare\nfiles\nscratch\n"],
-        ),
+        ("on a manager: create a service", &["greeter\n"]),
+        ("on a manager: limit each task to 64 MB", &[]),
+    ];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn networks(host: &mut Host) {
+    let mut page = Reading::open("docs/networks.md");
+    let steps: &[Step] = &[
         (
             "on a manager: publish a port on each task's own node",
             &["direct.1"],
         ),
-        ("on a manager: limit each task to 64 MB", &[]),
         ("on a manager: create a network that encrypts", &[]),
         ("on a manager: run a task in the host network", &[]),
-        ("on a manager: create a config that is expanded", &[]),
     ];
     page.follow(host, &[], steps);
     page.close();
@@ -435,18 +412,24 @@ fn commands_flags_and_links_in_the_manual_exist() {
         "docs/access.md",
         "docs/alerts.md",
         "docs/backup.md",
+        "docs/certificates.md",
+        "docs/ci.md",
         "docs/compose.md",
         "docs/confinement.md",
         "docs/containers.md",
+        "docs/deploy.md",
         "docs/from-swarm.md",
         "docs/keys.md",
         "docs/logs.md",
         "docs/monitoring.md",
+        "docs/networks.md",
         "docs/offline.md",
         // By `operations`, which has the cluster for it.
         "docs/operations.md",
         "docs/production.md",
+        "docs/routing.md",
         "docs/schedules.md",
+        "docs/secrets.md",
         "docs/services.md",
         // By `volumes::databases`.
         "docs/state.md",

@@ -1,4 +1,4 @@
-//! What the pages of the manual mention, compared with what there is.
+//! Checks the commands, links and messages that the manual mentions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,21 +11,29 @@ use anyhow::{Context, Result};
 
 use crate::{command::run, host::binary};
 
-/// Outside of `docs`, whose pages are all of the manual.
-const PAGES: [&str; 4] = [
+/// The manual is every Markdown file in and below these paths.
+const SOURCES: [&str; 9] = [
     "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "README.md",
+    "SECURITY.md",
     "bench/README.md",
     "deploy/firewall.md",
+    "docs",
+    "examples",
 ];
 
-/// The page that the program writes.
+/// The generated page that lists all commands and flags.
 const REFERENCE: &str = "docs/reference.md";
 
-/// The page that quotes what the program says.
+/// The page that quotes the program's messages.
 const MESSAGES: &str = "docs/troubleshooting.md";
 
-/// Every page, by its path below the root of the repository.
+/// Decision records have their own index, and may mention commands that were never implemented.
+const DECISIONS: &str = "docs/decisions/0";
+
+/// Every page, by its path below the root of the repository or of an installed manual.
 #[derive(Debug)]
 pub struct Manual {
     root: PathBuf,
@@ -33,52 +41,94 @@ pub struct Manual {
 }
 
 impl Manual {
+    /// Reads the manual in the repository.
     pub fn read() -> Result<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let mut paths: Vec<String> = PAGES.map(str::to_owned).into();
-        for entry in fs::read_dir(root.join("docs"))? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            if has_extension(&name, "md") {
-                paths.push(format!("docs/{name}"));
+        Self::read_from(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+    }
+
+    /// Reads a copy of the manual, such as an installed one.
+    pub fn read_from(root: &Path) -> Result<Self> {
+        let mut pending: Vec<String> = SOURCES.map(str::to_owned).into();
+        let mut pages = BTreeMap::new();
+        while let Some(path) = pending.pop() {
+            let file = root.join(&path);
+            if has_extension(&path, "md") {
+                let text = fs::read_to_string(file).with_context(|| path.clone())?;
+                pages.insert(path, text);
+            } else if file.is_dir() && !file.ends_with("node_modules") {
+                for entry in fs::read_dir(file)? {
+                    pending.push(format!("{path}/{}", entry?.file_name().to_string_lossy()));
+                }
             }
         }
-        let read = |path: String| {
-            let text = fs::read_to_string(root.join(&path)).with_context(|| path.clone())?;
-            Ok((path, text))
-        };
-        let pages = paths.into_iter().map(read).collect::<Result<_>>()?;
+
+        let root = root.to_owned();
         Ok(Self { root, pages })
     }
 
-    /// The pages with blocks to be typed, in the order of their paths.
-    pub fn with_commands(&self) -> Vec<&str> {
-        let has_blocks = |text: &String| text.lines().any(|line| line == "```sh");
-        let pages = self.pages.iter().filter(|(_, text)| has_blocks(text));
-        pages.map(|(path, _)| path.as_str()).collect()
+    /// Returns the text of a page.
+    pub fn page(&self, path: &str) -> &str {
+        &self.pages[path]
     }
 
-    /// Commands, flags, scripts, pages and messages that are mentioned and do not exist.
-    pub fn errors(&self) -> Vec<String> {
-        let reference = Reference::of(&self.pages[REFERENCE]);
+    /// Returns the sorted paths of the pages that have `sh` blocks, except those of the examples.
+    pub fn with_commands(&self) -> Vec<&str> {
+        let paths = self.pages.keys().map(String::as_str);
+        paths
+            .filter(|path| !path.starts_with("examples/"))
+            .filter(|path| self.page(path).lines().any(|line| line == "```sh"))
+            .collect()
+    }
+
+    /// Returns the pages in `docs` to which `index`, a page in that directory, has no link.
+    pub fn missing_from(&self, index: &str) -> Vec<&str> {
+        let mut linked: BTreeSet<&str> = links(self.page(index)).collect();
+        linked.extend(["README.md", "SUMMARY.md"]);
+
+        let paths = self.pages.keys();
+        paths
+            .filter(|path| !path.starts_with(DECISIONS))
+            .filter_map(|path| path.strip_prefix("docs/"))
+            .filter(|name| !linked.contains(name))
+            .collect()
+    }
+
+    /// Describes each link to a file or heading that does not exist.
+    pub fn dead_links(&self) -> Vec<String> {
         let mut errors = Vec::new();
-        for (page, text) in self.pages.iter().filter(|(page, _)| *page != REFERENCE) {
+        for (page, text) in &self.pages {
+            let dead = links(text).filter_map(|link| self.dead_link(page, link));
+            errors.extend(dead.map(|error| format!("{page}: {error}")));
+        }
+        errors
+    }
+
+    /// Describes each mentioned command, flag, script, page and message that does not exist.
+    pub fn errors(&self) -> Vec<String> {
+        let reference = Reference::of(self.page(REFERENCE));
+        let mut errors = self.dead_links();
+
+        for (page, text) in &self.pages {
+            if page == REFERENCE || page.starts_with(DECISIONS) {
+                continue;
+            }
             let commands = mentioned(text);
             let wrong = commands.iter().filter_map(|command| {
                 let words: Vec<&str> = command.split_whitespace().collect();
                 match words[0] {
-                    "shoal" => reference.refuses(&words),
-                    script => self.lacks(script, &words[1..]),
+                    "shoal" => reference.command_error(&words),
+                    script => self.script_error(script, &words[1..]),
                 }
             });
-            let dead = links(text).filter_map(|link| self.dead_link(page, link));
-            errors.extend(wrong.chain(dead).map(|error| format!("{page}: {error}")));
+            errors.extend(wrong.map(|error| format!("{page}: {error}")));
         }
-        errors.extend(self.unsaid());
+
+        errors.extend(self.unknown_messages());
         errors
     }
 
-    /// Why this script of the repository cannot be run with these words.
-    fn lacks(&self, script: &str, words: &[&str]) -> Option<String> {
+    /// Returns an error if the repository lacks the script, or the script lacks a flag.
+    fn script_error(&self, script: &str, words: &[&str]) -> Option<String> {
         let Ok(text) = fs::read_to_string(self.root.join(script)) else {
             return Some(format!("{script} does not exist"));
         };
@@ -106,8 +156,8 @@ impl Manual {
         (!found).then(|| format!("{link} is no heading"))
     }
 
-    /// Messages on the page of messages that the program does not have.
-    fn unsaid(&self) -> Vec<String> {
+    /// Describes each message that the troubleshooting page quotes and the binary lacks.
+    fn unknown_messages(&self) -> Vec<String> {
         let text = &self.pages[MESSAGES];
         let mut quoted = BTreeSet::new();
         let mut is_said = false;
@@ -137,8 +187,7 @@ impl Manual {
     }
 }
 
-/// The commands of the reference by their words, each with its long flags. Both are the program's: that is tested beside what
-/// writes the page.
+/// The long flags of each command in the reference. Another test keeps that page current.
 #[derive(Debug)]
 struct Reference<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
@@ -153,14 +202,14 @@ impl<'a> Reference<'a> {
         Self(commands)
     }
 
-    /// Why the program does not take these words. Only names of commands and long flags are looked at.
-    fn refuses(&self, words: &[&str]) -> Option<String> {
+    /// Returns an error for an unknown command or long flag. Other arguments are not checked.
+    fn command_error(&self, words: &[&str]) -> Option<String> {
         let mut command = "shoal".to_owned();
         let is_group = |command: &str| {
             let below = format!("{command} ");
             self.0.keys().any(|other| other.starts_with(&below))
         };
-        // What does not begin so is a placeholder, or a flag before the command.
+        // Any other word is a placeholder, or a flag before the command.
         let names = words.iter().skip(1);
         for name in names.take_while(|name| name.starts_with(|c: char| c.is_ascii_lowercase())) {
             if !is_group(&command) {
@@ -178,7 +227,7 @@ impl<'a> Reference<'a> {
     }
 }
 
-/// `--flag` of `--flag=value`, `--flag[=<bool>]` or `--flag,`.
+/// Extracts `--flag` from `--flag=value`, `--flag[=<bool>]` or `--flag,`.
 fn flag(word: &str) -> Option<&str> {
     let name = word.strip_prefix("--")?;
     let end = name.find(|c: char| !c.is_ascii_lowercase() && !c.is_ascii_digit() && c != '-');
@@ -186,7 +235,7 @@ fn flag(word: &str) -> Option<&str> {
     (length > 0).then(|| &word[..length + 2])
 }
 
-/// Commands of ours in a page: `shoal …` and scripts of the repository, in blocks and in sentences.
+/// Returns the `shoal` commands and repository scripts in a page's blocks and sentences.
 fn mentioned(text: &str) -> Vec<String> {
     let text = text.replace("\\\n", " ");
     let mut commands = Vec::new();
@@ -196,7 +245,7 @@ fn mentioned(text: &str) -> Vec<String> {
             is_block = !is_block;
         } else if is_block {
             let line = line.split(" #").next().unwrap_or_default();
-            // What stands between these is a command of its own.
+            // These characters separate commands.
             let parts = line.split(['|', ';', '&', '(', ')', '`']);
             commands.extend(parts.map(|part| part.trim_start_matches(['$', ' '])));
         } else {
@@ -222,14 +271,14 @@ fn has_extension(path: &str, extension: &str) -> bool {
         .is_some_and(|it| it == extension)
 }
 
-/// Where a page's links lead, except to other sites.
+/// Returns the targets of a page's links, except those on other sites.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let ends = text.split("](").skip(1);
     let links = ends.filter_map(|rest| Some(rest.split_once(')')?.0));
     links.filter(|link| !link.contains("://"))
 }
 
-/// The name by which a heading is linked to.
+/// Returns the URL fragment of a heading.
 fn anchor(heading: &str) -> String {
     let text = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = text

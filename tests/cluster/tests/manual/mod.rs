@@ -1,6 +1,7 @@
 //! Runs the commands in the manual, and checks its claims.
 
 mod comparison;
+mod contents;
 mod deploy_guides;
 mod examples_slow;
 mod guides;

@@ -1,0 +1,31 @@
+//! Checks that readers can find every page of the manual.
+
+use cluster_tests::Manual;
+
+#[test]
+fn index_and_sidebar_link_to_every_page() {
+    let manual = Manual::read().unwrap();
+
+    for index in ["docs/README.md", "docs/SUMMARY.md"] {
+        let missing = manual.missing_from(index);
+        assert!(missing.is_empty(), "{index} lacks links to {missing:?}");
+    }
+}
+
+#[test]
+fn readme_has_at_most_900_words() {
+    let manual = Manual::read().unwrap();
+
+    let words = manual.page("README.md").split_whitespace().count();
+    assert!(words <= 900, "README.md has {words} words");
+}
+
+#[test]
+fn readme_starts_with_the_commands_that_run_and_test_shoal() {
+    let manual = Manual::read().unwrap();
+
+    let (introduction, _) = manual.page("README.md").split_once("\n## ").unwrap();
+    for command in ["$ deploy/quickstart.sh", "$ tests/run.sh"] {
+        assert!(introduction.contains(command), "{command} is missing");
+    }
+}

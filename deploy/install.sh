@@ -106,6 +106,22 @@ place_pages() {
     install -D -m 644 -t "$directory" "$@"
     changed=yes
 }
+# place_manual SOURCE DIRECTORY: replaces the whole directory, so that no page of an older release stays.
+place_manual() {
+    local directory=$DESTDIR$2 new=$pages/manual
+    "$1/deploy/copy-manual.sh" "$new"
+    [ ! -f "$1/THIRD-PARTY-NOTICES" ] || install -m 644 "$1/THIRD-PARTY-NOTICES" "$new"
+    # Prometheus and Grafana may be configured with these paths.
+    install -m 644 "$new"/deploy/monitoring/* "$new"
+    ! diff -r "$new" "$directory" >/dev/null 2>&1 || return 0
+
+    partial=$directory.partial
+    rm -rf "$partial"
+    (umask 022 && mkdir -p "${directory%/*}" && cp -R "$new" "$partial") || die "failed to install $directory; it was not changed"
+    rm -rf "$directory"
+    mv "$partial" "$directory"
+    changed=yes
+}
 place 755 "$binary" "$PREFIX/bin/shoal"
 # Adjust the unit's paths to the prefix.
 unit=$(mktemp)
@@ -129,9 +145,14 @@ for shell in bash zsh fish; do run_binary completion "$shell" >"$pages/$shell"; 
     place 644 "$pages/bash" "$share/bash-completion/completions/shoal"
     place 644 "$pages/zsh" "$share/zsh/site-functions/_shoal"
     place 644 "$pages/fish" "$share/fish/vendor_completions.d/shoal.fish"
-    for page in "$here/firewall.md" "$here"/monitoring/* "$manual"/{LICENSE,THIRD-PARTY-NOTICES,README.md,CHANGELOG.md,docs/*.md}; do
-        [ ! -f "$page" ] || place 644 "$page" "$share/doc/shoal/${page##*/}"
-    done
+    if [ -f "$manual/deploy/copy-manual.sh" ]; then
+        place_manual "$manual" "$share/doc/shoal"
+    else
+        # "shoal node add" uploads only these files.
+        for page in firewall.md LICENSE; do
+            [ ! -f "$here/$page" ] || place 644 "$here/$page" "$share/doc/shoal/$page"
+        done
+    fi
 } >/dev/null
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"
 

@@ -24,7 +24,7 @@ program=shoal
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work/$name/docs" "$OUT"
+mkdir -p "$work/$name" "$OUT"
 install -m 755 "$client" "$work/$name/$program"
 for archive in "$@"; do
     directory=$(basename "$archive" .tar.gz)
@@ -34,7 +34,6 @@ for archive in "$@"; do
     chmod 755 "$work/$name/shoal-linux-$machine"
 done
 [ -z "${NOTICES:-}" ] || cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
-cp "$root"/{LICENSE,README.md,CHANGELOG.md} "$work/$name/"
-cp "$root"/docs/*.md "$work/$name/docs/"
+"$root/deploy/copy-manual.sh" "$work/$name"
 tar -C "$work" -czf "$OUT/$name.tar.gz" "$name"
 echo "package-client: created $OUT/$name.tar.gz"

@@ -59,7 +59,7 @@ mkdir -p "$OUT"
 name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
-cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} LICENSE README.md CHANGELOG.md "$work/$name/"
+cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service} "$work/$name/"
 if [ -n "${NOTICES:-}" ]; then
     cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
 elif command -v cargo >/dev/null; then
@@ -67,9 +67,8 @@ elif command -v cargo >/dev/null; then
 else
     say "skipping the licence notices: cargo is missing"
 fi
-cp -r deploy/monitoring "$work/$name/"
-mkdir "$work/$name/docs"
-cp docs/*.md "$work/$name/docs/"
+deploy/copy-manual.sh "$work/$name"
+cp deploy/copy-manual.sh "$work/$name/deploy/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$OUT/$name.tar.gz" "$name"
 say "created $OUT/$name.tar.gz"
 
@@ -150,7 +149,7 @@ $(sed 's/%/%%/g' deploy/debian/postrm)
 
 %files
 %defattr(-,root,root)
-%dir /usr/share/doc/shoal
+$(cd "$root" && find usr/share/doc/shoal -type d -printf '%%dir /%p\n')
 $(find "$root/usr" ! -type d -printf '/usr/%P\n')
 SPEC
 

@@ -22,7 +22,7 @@ write_files:
     content: |
       [Unit]
       Description=Shoal, a container orchestrator
-      Documentation=file:/usr/local/share/doc/shoal/operations.md
+      Documentation=file:/usr/local/share/doc/shoal/docs/README.md
       After=network-online.target nftables.service firewalld.service ufw.service time-sync.target
       Wants=network-online.target
       # Keep retrying a failed start, because the network may come up late.

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Output},
 };
 
-use cluster_tests::binary;
+use cluster_tests::{Manual, binary};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -62,7 +62,7 @@ fn all_packages_contain_the_binary_unit_completions_and_documentation() {
         "/usr/share/zsh/site-functions/_shoal",
         "/usr/share/doc/shoal/copyright",
         "/usr/share/doc/shoal/THIRD-PARTY-NOTICES",
-        "/usr/share/doc/shoal/operations.md",
+        "/usr/share/doc/shoal/docs/operations.md",
     ] {
         assert!(package.contains(path), "{path} is not in\n{package}");
         assert!(rpm.contains(path), "{path} is not in\n{rpm}");
@@ -113,6 +113,31 @@ fn all_packages_contain_the_binary_unit_completions_and_documentation() {
     assert!(target.join("usr/local/bin/shoal-uninstall").exists());
     let link = fs::read_link(target.join("usr/local/bin/docker")).unwrap();
     assert_eq!(link, Path::new("shoal"));
+
+    let manual = Manual::read_from(&target.join("usr/local/share/doc/shoal")).unwrap();
+    let dead = manual.dead_links();
+    assert!(dead.is_empty(), "see deploy/copy-manual.sh: {dead:#?}");
+}
+
+#[test]
+fn upgrade_replaces_the_manual_and_a_second_run_changes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let manual = directory.path().join("usr/local/share/doc/shoal");
+    fs::create_dir_all(&manual).unwrap();
+    fs::write(manual.join("errors.md"), "old").unwrap();
+    let mut install = Command::new(root().join("deploy/install.sh"));
+    install
+        .args(["--no-docker", "--binary"])
+        .arg(binary())
+        .env("DESTDIR", directory.path());
+
+    run(&mut install);
+    assert!(!manual.join("errors.md").exists());
+    assert!(manual.join("examples/django/compose.yaml").exists());
+    assert!(manual.join("grafana-dashboard.json").exists());
+
+    let printed = run(&mut install);
+    assert!(!printed.contains("install: installed"), "{printed}");
 }
 
 #[test]

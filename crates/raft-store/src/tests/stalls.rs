@@ -177,6 +177,7 @@ async fn a_member_that_was_cut_off_comes_back_without_an_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_only_that_follower_which_catches_up_later() {
     let disk = Tmpfs::new(4096);
     let mut group = Group::new(2, tuning()).await;

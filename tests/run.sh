@@ -12,7 +12,7 @@ die() { echo "tests/run.sh: $*" >&2; exit 1; }
 [ "$(id -u)" = 0 ] || die "these tests create containers: run sudo -E tests/run.sh, or cargo xtask test --unit without root"
 command -v cargo >/dev/null || die "cargo is missing: install rustup first, from https://rustup.rs"
 
-# Programs, and the packages that bring them.
+# The required programs and their packages.
 packages=()
 need() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || packages+=("$2"); }
 need cc build-essential
@@ -42,7 +42,7 @@ if [ "${#packages[@]}" -gt 0 ]; then
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
 fi
 
-# One program out of a package that would start a service if it were installed.
+# Extracts one program from a package, because installing the package would start a service.
 #   extract PROGRAM FILE PACKAGE...   makes FILE of the first package that exists
 extract() {
     local program=$1 file=$2 directory
@@ -100,7 +100,8 @@ unpack typescript node-typescript
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 
-# Docker's Python SDK and Compose in an environment of their own. Without a way to PyPI their tests fail.
+# Install Docker's Python SDK and Compose in a virtual environment. Their tests fail if this step
+# cannot download them.
 python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python
 if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/docker-compose" ]; then
     rm -rf "$python"
@@ -111,12 +112,12 @@ if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/
     }
 fi
 
-# The package's own launcher ends with 0 whatever Compose says.
+# The package's launcher always exits with status 0, so use the binary directly.
 for compose in "$python"/lib/*/site-packages/compose/docker-compose; do
     [ ! -f "$compose" ] || { chmod +x "$compose" && ln -sf "$compose" "$python/bin/docker-compose"; }
 done
 
-# The distribution's docker, whatever other one is installed.
+# Use the distribution's Docker CLI, even if another one is installed.
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
 
 # A gRPC client and server from conda-forge, for tests/cluster/tests/routing/clients_slow.rs.

@@ -1,4 +1,4 @@
-//! What a container can see and do, tried from inside.
+//! Checks a container's isolation from the inside.
 
 use crate::support;
 

@@ -25,7 +25,7 @@ async fn clear(node: &Node, id: &str) {
     cleared.expect("delete the container");
 }
 
-/// Counts its runs, and says how its root is mounted.
+/// Prints the number of runs, and whether the root is a volatile mount.
 const COUNT: &str =
     "echo run >> /runs; wc -l < /runs; grep -c ' / .*volatile' /proc/self/mountinfo";
 

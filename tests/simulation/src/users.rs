@@ -228,7 +228,8 @@ impl World {
         }
     }
 
-    /// What `Control` proposes for the request on this state; `None` when it refuses it.
+    /// Returns the change that `Control` proposes for the request, or `None` if it refuses the
+    /// request.
     fn translated(&self, host: usize, state: &State, ask: Ask) -> Option<Change> {
         let change = match ask {
             Ask::Read => return None,

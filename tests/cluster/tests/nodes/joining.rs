@@ -327,7 +327,7 @@ fn a_removed_node_is_refused_until_it_joins_again() {
     assert_eq!(cluster.nodes(0).len(), 1);
 }
 
-/// Waits until node2 has asked for a session since its daemon's last start, and says that it was refused.
+/// Waits until node2 reports a refused session since its last restart.
 #[track_caller]
 fn wait_refused(cluster: &Cluster, id: &str) {
     let why = format!(

@@ -14,6 +14,7 @@ paths=(
     docs examples bench/README.md fuzz/README.md
     deploy/{cloud-init,firewall.md,monitoring}
     tests/cluster/{differential,differential/projects,dockerfiles}/README.md
+    tests/cluster/testdata/example-bases/Dockerfile
 )
 
 # Untracked files are left out, because someone who tries an example keeps passwords beside it.

@@ -24,8 +24,8 @@ fn deploy_example_builds_and_publishes_the_project() {
 
     let printed = host.operate(&format!("exec 2>&1\n{deploy}"), &[]);
 
-    contains_all(&printed, &["Deployed shop (deployment 1)", "port 8080/tcp"]);
-    wait_for_answer(&mut host, "curl -fsS http://127.0.0.1:8080/", "shop_web");
+    contains_all(&printed, &["Deployed demo (deployment 1)", "port 8080/tcp"]);
+    wait_for_answer(&mut host, "curl -fsS http://127.0.0.1:8080/", "demo_web");
 }
 
 #[test]

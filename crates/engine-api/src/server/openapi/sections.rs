@@ -23,7 +23,7 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Usage",
-            guides: "",
+            guides: "See [resource usage](monitoring.md#resource-usage).",
             operations: usage(),
         },
         Section {

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -184,10 +184,20 @@ impl Response {
 pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
     let found = limited(CONNECT_TIMEOUT, lookup_host((host, 0))).await;
     let mut addresses: Vec<IpAddr> = found.into_iter().flatten().map(|a| a.ip()).collect();
+    if addresses.is_empty() {
+        addresses.extend(builtin_address(host));
+    }
+
     addresses.sort_unstable();
     addresses.dedup();
     addresses.truncate(MAX_ADDRESSES);
     addresses
+}
+
+/// Browsers and curl resolve `*.localhost` themselves (RFC 6761), but many system resolvers do not.
+fn builtin_address(host: &str) -> Option<IpAddr> {
+    let is_local = host.rsplit('.').next() == Some("localhost");
+    is_local.then_some(Ipv4Addr::LOCALHOST.into())
 }
 
 /// Checks that a router of this cluster answers at `ip`, and then requests the page. Returns the
@@ -383,6 +393,15 @@ mod tests {
             let response = exchange(stream, CHECK).await.unwrap();
             assert_eq!(response.check, expected, "{head}{body}");
         }
+    }
+
+    #[test]
+    fn only_localhost_names_have_a_builtin_address() {
+        let loopback = Some(Ipv4Addr::LOCALHOST.into());
+
+        assert_eq!(builtin_address("shop.localhost"), loopback);
+        assert_eq!(builtin_address("localhost.test"), None);
+        assert_eq!(builtin_address("notlocalhost"), None);
     }
 
     #[test]

@@ -105,15 +105,7 @@ fn deploy(example: &str, bases: &[Base]) -> Host {
     let env = host.path("env");
     fs::write(&env, "DB_PASSWORD=password\nSECRET_KEY=key\n").unwrap();
     let file = format!("{EXAMPLES}/{example}/compose.yaml");
-    host.shoal(&[
-        "deploy",
-        "--yes",
-        "--no-check",
-        "--env-file",
-        &env,
-        "--file",
-        &file,
-    ]);
+    host.shoal(&["deploy", "--yes", "--env-file", &env, "--file", &file]);
     host
 }
 

@@ -1,5 +1,7 @@
 //! Extended attributes and access control lists, as archives carry them.
 
+use std::collections::BTreeSet;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use percent_encoding::percent_decode;
 
@@ -15,8 +17,10 @@ const NO_ID: u32 = u32::MAX;
 /// All attributes of a member: star's records, which Go and GNU tar write, and libarchive's.
 pub(super) fn xattrs(pax: &PaxRecords) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+    // A header can hold 40,000 attributes, too many to search the list for each.
+    let mut names = BTreeSet::new();
     let mut add = |name: Vec<u8>, value| {
-        if !found.iter().any(|(known, _)| *known == name) {
+        if names.insert(name.clone()) {
             found.push((name, value));
         }
     };

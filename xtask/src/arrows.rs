@@ -8,6 +8,9 @@ use serde_json::Value;
 /// Leaves that every crate may use.
 const LEAVES: [&str; 3] = ["shoal-backoff", "shoal-go-json", "shoal-image-name"];
 
+/// Compiles source files of other crates, and so needs their external dependencies.
+const FUZZ: &str = "shoal-fuzz";
+
 /// Each crate, and the crates of the workspace that it may know.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-types", &[]),
@@ -121,6 +124,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-types",
         ],
     ),
+    (FUZZ, &["shoal-state", "shoal-types"]),
     ("xtask", &[]),
     ("base2histogram", &[]),
     ("display-more", &[]),
@@ -157,7 +161,7 @@ pub(crate) fn check() -> anyhow::Result<()> {
             if may_know.contains_key(other) && !is_allowed {
                 wrong.push(format!("{name} may not know {other}"));
             }
-            if known_to_one.get(other).is_some_and(|only| *only != name) {
+            if name != FUZZ && known_to_one.get(other).is_some_and(|only| *only != name) {
                 wrong.push(format!(
                     "{other} is known to {} alone, not to {name}",
                     known_to_one[other]

@@ -4,7 +4,7 @@
 //! to these, and `index` for labels. This module supports those, plus Go's comments and whitespace
 //! trim markers. Anything else is an error that names the expression.
 
-use std::cell::Cell;
+use std::{cell::Cell, collections::BTreeMap};
 
 use crate::object::{NodeDescription, Task, TaskSlot};
 
@@ -125,6 +125,29 @@ pub fn fill<E>(
 pub fn check(text: &str) -> Result<(), TemplateError> {
     let lookup = |expression: &str| Placeholder::parse(expression).map(|_| String::new());
     expand_with(text, lookup).map(drop)
+}
+
+/// Returns the total size of the labels that the placeholders in `text` name. `text` may hold
+/// several templates and other data, so placeholders are found by their ends.
+pub fn label_bytes(text: &str, labels: &BTreeMap<String, String>) -> usize {
+    let size = |rest: &str| {
+        let quoted = || rest.trim_start().strip_prefix('"')?.strip_suffix('"');
+        labels
+            .get(rest.strip_prefix('.').or_else(quoted)?)
+            .map(String::len)
+    };
+    let named = |part: &str| {
+        let part = part.trim_end();
+        let starts = part.match_indices(".Service.Labels");
+        starts
+            .filter_map(|(at, found)| size(&part[at + found.len()..]))
+            .max()
+    };
+
+    // A final `-` is a trim marker, or the end of the key.
+    text.split("}}")
+        .filter_map(|part| named(part).max(part.strip_suffix('-').and_then(named)))
+        .sum()
 }
 
 /// The tasks for which a template has the same value, from the widest to the narrowest.
@@ -301,5 +324,16 @@ mod tests {
 
         assert_eq!(error(16), None);
         assert_eq!(error(17), Some(TemplateError::TooLong));
+    }
+
+    #[test]
+    fn only_the_named_labels_count_as_inserted() {
+        for (text, expected) in [
+            ("{{.Service.Labels.tier}}{{.Service.Labels.none}}", 5),
+            (r#"{{ {{- index .Service.Labels "tier" -}}"#, 5),
+            ("{{ .Service.Labels.tier }}}{{.Service.Labels.tier}}", 10),
+        ] {
+            assert_eq!(label_bytes(text, &task().service_labels), expected);
+        }
     }
 }

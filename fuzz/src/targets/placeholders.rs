@@ -17,6 +17,15 @@ pub fn run(input: &[u8]) {
     assert_eq!(template::check(&text), strict.clone().map(drop));
     assert!(strict.is_err() || strict == Ok(lenient));
 
+    // The size limit of a spec must count every label that is inserted.
+    let mut marked = task(1, 1);
+    marked
+        .service_labels
+        .insert("a".to_owned(), "\0".to_owned());
+    let marks = |text: &str| text.matches('\0').count();
+    let counted = template::label_bytes(&text, &marked.service_labels);
+    assert!(marks(&template::expanded(&text, &marked, &node)) <= marks(&text) + counted);
+
     // Tasks are assumed to share a volume if its name has a wide scope.
     match template::scope(&text) {
         Scope::Service => assert_eq!(expand(2, 2), strict),

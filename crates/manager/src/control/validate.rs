@@ -13,7 +13,7 @@ use shoal_types::{
         ContainerOptions, ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode,
         ServiceSpec, check_name,
     },
-    template::MAX_INSERTED_BYTES,
+    template::{MAX_INSERTED_BYTES, label_bytes},
 };
 
 use super::{autoscale, error::ControlError, routes};
@@ -97,16 +97,13 @@ fn size(spec: &ServiceSpec) -> Checked {
 /// Limits the text that all templates of a spec insert together. Searching the encoded spec covers
 /// every field that can hold a template.
 fn expanded_size(spec: &ServiceSpec, encoded: &[u8]) -> Checked {
-    let uses = String::from_utf8_lossy(encoded)
-        .matches(".Service.Labels")
-        .count();
-    let longest = spec.labels.values().map(String::len).max().unwrap_or(0);
-    if uses.saturating_mul(longest) <= MAX_INSERTED_BYTES {
+    let bytes = label_bytes(&String::from_utf8_lossy(encoded), &spec.labels);
+    if bytes <= MAX_INSERTED_BYTES {
         return Ok(());
     }
 
     let message = format!(
-        "{uses} placeholders for labels of up to {longest} bytes could exceed the limit of \
+        "the placeholders insert {bytes} bytes of labels, which exceeds the limit of \
          {MAX_INSERTED_BYTES} bytes: put large values into configs"
     );
     Err(ControlError::invalid("Labels", message))
@@ -482,6 +479,7 @@ mod tests {
         for (variables, is_accepted) in [(64, true), (65, false)] {
             let mut spec = spec();
             spec.labels.insert("a".to_owned(), "x".repeat(256 << 10));
+            spec.labels.insert("b".to_owned(), "x".repeat(512 << 10));
             spec.task.container.env = vec!["A={{.Service.Labels.a}}".to_owned(); variables];
 
             assert_eq!(size(&spec).is_ok(), is_accepted);

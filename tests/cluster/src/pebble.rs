@@ -138,8 +138,8 @@ impl Pebble {
         self.fetch(&[&self.directory()]);
     }
 
-    /// Runs `action`, and waits for the next request whose path starts with `prefix`. The request never gets a response.
-    /// It reaches the CA only if `forward` is set.
+    /// Runs `action`, then waits for the next request whose path starts with `prefix`, and
+    /// withholds its response. The CA receives the request only if `forward` is set.
     #[track_caller]
     pub fn hold(&self, prefix: &str, forward: bool, action: impl FnOnce()) {
         let rule = json!([prefix, forward]).to_string();

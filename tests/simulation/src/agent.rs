@@ -253,7 +253,7 @@ impl World {
                 }
             }
         }
-        // The mutant: networks change after tasks.
+        // With this mutant, networks are updated after tasks instead of before them.
         if let Some(networks) = late.filter(|late| *late != self.hosts[host].kernel.tables) {
             if self.rng.random_ratio(1, 2) {
                 self.schedule_agent_pass(host);

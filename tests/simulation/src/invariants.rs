@@ -333,7 +333,8 @@ impl Witness {
         })
     }
 
-    /// The task has not started, and an older task of its slot still holds the resources and ports on the same node.
+    /// Returns whether the task is waiting to take over the resources and ports of an older task in
+    /// the same slot and on the same node.
     fn shares_with_predecessor(&self, task: &Task) -> bool {
         let is_predecessor = |other: &Arc<Task>| {
             other.id != task.id

@@ -63,9 +63,10 @@ pub enum Scenario {
     Stateless,
     /// Also databases, cluster images and scheduled jobs.
     Stateful,
-    /// Stateless services with routes. No seed chooses it.
+    /// Stateless services with routes. This scenario runs only on request.
     Routed,
-    /// A Compose project with shared data, and manager restores. No seed chooses it.
+    /// A Compose project with shared data, and manager restores. This scenario runs only on
+    /// request.
     Projects,
 }
 
@@ -151,7 +152,8 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
 fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
     let mut shape = StdRng::seed_from_u64(seed ^ 0x0005_1a9e);
     let managers = [1, 3, 3, 3, 5][shape.random_range(0..5)];
-    // One seed with 30 hosts can take as long as a hundred small ones, so only one scenario has them.
+    // A run with 30 hosts can take as long as a hundred small runs, so only the `Released` scenario
+    // uses clusters of that size.
     let is_released = Scenario::of(seed, options) == Scenario::Released;
     let most = if is_released { 30 } else { 14 };
     let hosts = match shape.random_range(0..40) {
@@ -161,7 +163,7 @@ fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
     };
     let is_project = options.scenario == Some(Scenario::Projects);
     let mut world = if is_project {
-        // Only a single manager is restored.
+        // Restores are simulated only in clusters with one manager.
         World::new(
             seed,
             if managers == 5 { 3 } else { 1 },

@@ -118,7 +118,7 @@ pub(crate) struct Replica {
     term: u64,
     voted: Option<Member>,
     snapshot: Arc<Snapshot>,
-    /// Index and term of the entry before the first that is kept.
+    /// The index and term of the last compacted entry.
     before: (u64, u64),
     entries: VecDeque<Entry>,
     flushed: u64,
@@ -241,7 +241,8 @@ impl Replica {
         self.term_at(self.commit) == Some(self.term) && lately.count() + 1 >= self.quorum()
     }
 
-    /// The round that must be confirmed for a read that begins now.
+    /// Starts a read. Returns the heartbeat round that a majority must confirm before the read is
+    /// served.
     pub(crate) fn begin_read(&mut self, out: &mut Vec<Effect>) -> Option<u64> {
         let Role::Leader(lead) = &mut self.role else {
             return None;

@@ -62,7 +62,7 @@ pub(crate) struct Lead {
     resync_at: Timestamp,
     gathered: Timestamp,
     hurry: bool,
-    /// Only the newest wake-up counts.
+    /// Identifies the latest scheduled wake-up. Earlier ones are ignored.
     wake: u64,
     sessions: BTreeMap<NodeId, Session>,
     reports: BTreeMap<TaskId, Report>,

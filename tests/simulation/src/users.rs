@@ -101,7 +101,7 @@ impl Users {
 }
 
 impl Ask {
-    /// The object and the version that an optimistic write names.
+    /// Returns the object that a conditional write targets, and the version that it expects.
     pub(crate) fn names(&self) -> Option<(String, Version)> {
         match self {
             Self::UpdateService(id, version, _) | Self::RollBack(id, version) => {

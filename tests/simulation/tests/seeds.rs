@@ -60,7 +60,8 @@ fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
         scenario: Some(Scenario::Projects),
         ..Options::default()
     };
-    // In the single seeds, a node that has sent a volume away meets an outdated manager.
+    // The three individual seeds are regression tests. In each, a node connects to a manager that
+    // does not know that the node's volume has moved.
     for seeds in [0..200, 3815..3816, 4078..4079, 9434..9435] {
         if let Some(failure) = run_all(seeds, 1, options, false).1.first() {
             panic!("{failure} --projects");

@@ -99,7 +99,8 @@ fn assert_denied(response: &str, reason: &str) {
     );
 }
 
-/// Returns the parts of a spec that are refused, each with the `--allow` value or the text in its refusal.
+/// Returns forbidden spec fragments. Each is paired with the `--allow` value or other text that its
+/// error must contain.
 fn refusals(secret: &str, config: &str) -> Vec<(&'static str, Value)> {
     let task = |task: Value| json!({"TaskTemplate": task});
     let container = |container: Value| task(json!({"ContainerSpec": container}));
@@ -368,7 +369,7 @@ fn a_recorded_deployment_contains_only_what_the_token_may_store() {
     let bind = json!({"Mounts": [{"Type": "bind", "Source": "/srv/shop", "Target": "/m"}]});
     refused(&record(first, bind.clone()), "--allow bind=/srv/shop");
 
-    // An ordinary config cannot become a record later.
+    // An ordinary config cannot be turned into a deployment record by an update.
     let id = record("shop_plain", bind).success("config create");
     let stored = host.api("GET", "/configs/shop_plain", None);
     let path = format!(
@@ -492,7 +493,7 @@ fn the_node_checks_the_volumes_of_a_record_that_an_administrator_restores() {
     let changes = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}});
     let file = host.path("record");
     fs::write(&file, json!([spec("shop_web", &changes)]).to_string()).unwrap();
-    // The cluster replaces the token's own value of the last label.
+    // The cluster overwrites any value that a token supplies for `shoal-stack.confined`.
     let labels = format!(
         "--label {STACK}=shop --label shoal-stack.deployment=1 --label shoal-stack.confined={{}}"
     );
@@ -551,7 +552,8 @@ fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their
         "a deploy token needs access to the registry",
     );
 
-    // The registry has this name, but the node's tag selects an image that an administrator named.
+    // The image name exists in the registry, but on this node an administrator has tagged a private
+    // image with it.
     host.docker(&["tag", &private, &other]);
     run(&format!(
         "{CREATE} --name shop_tag --with-registry-auth --no-resolve-image {other} sleep 600"

@@ -133,7 +133,8 @@ impl<'a> Remote<'a> {
                 _ => format!("request = {method}\ndata = \"[\""),
             };
             let next = if config.is_empty() { "" } else { "next" };
-            // The parameters end streams, and keep a search on the node.
+            // These query parameters make streaming routes return at once, and keep image searches
+            // on loopback.
             let url = format!("https://{address}{path}?until=1&stream=0&term=127.0.0.1:1/a");
             writeln!(
                 config,
@@ -522,7 +523,7 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
         write("Dockerfile", dockerfile);
         refused(&ci.try_run(&build(flags)), message);
     }
-    // The stack's own image has its name in later builds.
+    // Later builds can refer to the stack's image by name.
     write("Dockerfile", "FROM shop-web\nRUN test -e /version");
     ci.run(&build(""));
     ci.run("stack rm shop");

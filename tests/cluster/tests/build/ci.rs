@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::build::{compose, directory, host, try_build};
 
-/// Every run of a step writes another ID, so an equal ID proves a cache hit.
+/// The step writes a random ID each time that it runs, so an unchanged ID proves a cache hit.
 pub(super) const CROSS: &str = "FROM --platform=$BUILDPLATFORM busybox:1 AS build
 RUN cat /proc/sys/kernel/random/uuid >/id
 ARG TARGETARCH
@@ -90,7 +90,7 @@ fn several_platforms_are_built_pushed_and_exported_as_one_image() {
     assert_eq!(read("linux_s390x/link"), "s390x\n");
     assert_eq!(read("linux_arm64/id"), read("linux_amd64/id"));
 
-    // All platforms of a local image serve as a base, also without the build cache.
+    // Every platform of a local image can be used as a base image, even without the build cache.
     let archive = host.path("app.tar");
     shoal(
         &host,
@@ -100,7 +100,8 @@ fn several_platforms_are_built_pushed_and_exported_as_one_image() {
     shoal(&host, &format!("load -i {archive}"));
     assert_eq!(file_of(&host, "packed", "s390x", "arch"), "s390x\n");
 
-    // Pulling the other platforms of a base image leaves its tag and its digest with this node's platform.
+    // After other platforms of a base image are pulled, its tag and digest still refer to this
+    // node's platform.
     let own = || {
         docker(
             &host,

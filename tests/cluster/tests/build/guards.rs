@@ -148,7 +148,8 @@ fn no_dockerfile_exhausts_the_daemon() {
         let app = context(&host, &format!("FROM scratch AS s0\n{steps}\n"));
         refused(&try_shoal(&host, &format!("build -q {app}")), limit);
     }
-    // The longest chain builds, and a trigger may name a stage that nothing else needs.
+    // A chain of stages at the length limit builds. An `ONBUILD` trigger can refer to an otherwise
+    // unused stage.
     let first = "FROM scratch AS extra\nCOPY Dockerfile /f\nFROM scratch AS s0\nONBUILD COPY --from=extra /f /\n";
     let app = context(&host, &format!("{first}{}", chain(998)));
     let out = host.path("out");

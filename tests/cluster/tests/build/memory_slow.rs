@@ -23,7 +23,7 @@ fn a_context_of_100_000_files_takes_little_memory() {
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
     };
-    // The growth is compared: most of an unoptimised daemon's memory is its code.
+    // Measure the growth instead of the total, because most of a debug build's memory is code.
     let before = peak_kib();
     for version in ["1", "2"] {
         fs::write(format!("{app}/version"), version).unwrap();

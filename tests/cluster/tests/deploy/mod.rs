@@ -111,7 +111,7 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
     assert!(project.log().contains("a-2\n"));
     runs(1);
 
-    // After two more versions, only the record refers to the first image.
+    // After two more deployments, only the deployment history refers to the first image.
     for version in [3, 4] {
         project.set_version(version, "");
         project.deploy("--yes");

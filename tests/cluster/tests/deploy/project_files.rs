@@ -70,7 +70,7 @@ fn shipped_files_roll_back_and_data_is_populated_only_once() {
     let read = "cat /etc/web/version /data/rows /data/new/row";
     assert_eq!(run(read), "31ab");
 
-    // Only the record refers to the first version now.
+    // Now only the deployment history refers to the first version.
     for host in cluster.hosts() {
         shoal(host, "image prune --all --force");
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{data, data_lines};
 
-/// The case that all others are stored as differences from.
+/// The baseline case. The results of all other cases are stored as differences from it.
 pub(super) const BASELINE: &str = "run box";
 
 #[derive(Debug)]

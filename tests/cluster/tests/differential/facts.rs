@@ -39,7 +39,8 @@ fn has_group(facts: &Facts, group: &str) -> bool {
     facts.keys().any(|key| key.starts_with(group))
 }
 
-/// Returns a line `key: expected => actual` for each difference, without those that follow from another.
+/// Returns a line `key: expected => actual` for each difference. Differences that are implied by
+/// another one are omitted.
 pub(super) fn differences(
     expected: &Facts,
     actual: &Facts,

@@ -87,7 +87,8 @@ impl Intended {
         allowed
     }
 
-    /// Returns the lines that allowed nothing, except those that this run could not check.
+    /// Returns the rule lines that matched no difference. Lines that this run could not check are
+    /// omitted.
     pub(super) fn unused(&self, skipped: &[Case], comparable: impl Fn(&str) -> bool) -> Vec<&str> {
         let was_skipped = |p: &Pattern| skipped.iter().any(|case| p.matches(&case.text));
         let was_compared = |p: &Pattern| comparable(p.text.split(": ").next().unwrap());
@@ -96,7 +97,8 @@ impl Intended {
             if differences.iter().all(was_compared) {
                 unused.extend(cases.iter().filter(|p| !p.used && !was_skipped(p)));
             }
-            // A pattern such as `*` also matches skipped cases, but the cases that ran have checked it.
+            // A pattern such as `*` matches both skipped and executed cases, so it still counts as
+            // checked.
             if !cases.iter().any(|p| !p.used && was_skipped(p)) {
                 unused.extend(differences.iter().filter(|p| !p.used && was_compared(p)));
             }

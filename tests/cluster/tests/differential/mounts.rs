@@ -110,7 +110,7 @@ pub(super) fn facts(mountinfo: &[&str], directory: &Path) -> Facts {
     facts
 }
 
-/// Describes which of the paths pass a test, without naming those that do.
+/// Summarizes the results of `test` for the paths. Only failing paths are named.
 fn summary<'a>(paths: impl Iterator<Item = &'a str>, test: impl Fn(&str) -> bool) -> String {
     let (passed, failed): (Vec<&str>, Vec<&str>) = paths.partition(|path| test(path));
     match (passed.len(), failed.len()) {

@@ -222,7 +222,8 @@ impl<'a> Probe<'a> {
         }
     }
 
-    /// Adds limits in one form for both cgroup versions (`cgroup.`), and those that have no such form (`cgroupfs.`).
+    /// Adds the cgroup limits. Keys that start with `cgroup.` are comparable between cgroup v1 and
+    /// v2, and keys that start with `cgroupfs.` are version-specific.
     fn cgroup(&mut self) {
         let files: BTreeMap<&str, Vec<&str>> = (self.lines.iter())
             .filter(|(path, _)| path.starts_with("/sys/fs/cgroup/"))
@@ -299,7 +300,8 @@ impl<'a> Probe<'a> {
     }
 }
 
-/// Describes a set by its changes from the closest of: no capabilities, Docker's defaults, and all that the host has.
+/// Describes a capability set as a difference from the closest base set. The bases are the empty
+/// set, Docker's defaults and the host's set.
 fn capabilities(set: u64, host: u64) -> String {
     let bases = [
         ("none", 0),

@@ -27,7 +27,8 @@ use target::Target;
 /// The number of projects that run at once. They mostly wait for update monitors and restarts.
 const CONCURRENCY: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A recorded result has not changed for this long. It exceeds the longest `sleep` of a project.
+/// A result is recorded once it has been stable for this long. This exceeds the longest `sleep` in
+/// any project.
 const SETTLED: Duration = Duration::from_secs(12);
 
 #[test]

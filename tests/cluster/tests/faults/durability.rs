@@ -183,7 +183,7 @@ fn a_full_disk_reverts_no_state_change_and_dropped_log_lines_are_counted() {
     host.kill_daemon();
     host.free_disk();
     host.start();
-    // The workers have made their first decision by the time that another container has run.
+    // Run another container, to give the daemon time to apply its restart policies.
     sh(&host, "run --rm", "true");
     for (name, code) in [("stopped", "137"), ("killed", "137"), ("talker", "7")] {
         assert_eq!(inspect(&host, name, ".State.Status"), "exited", "{name}");

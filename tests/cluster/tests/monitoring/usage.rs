@@ -178,7 +178,8 @@ fn replicas_follow_the_cpu_load_without_changing_the_spec() {
         &["Replicas:\t3", "1 to 3 replicas, at 40% CPU per task"],
     );
 
-    // An update keeps the replicas, and its wait ends although the spec has another number.
+    // An update keeps the autoscaled replica count. The command must finish even though the spec
+    // has a different count.
     shoal(
         &host,
         "service update --update-monitor 100ms --label-add a=b web",

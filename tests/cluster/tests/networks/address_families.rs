@@ -146,7 +146,8 @@ fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
     let mut open = within(&namespace, || TcpStream::connect((addr, 8080)).unwrap());
     open.set_read_timeout(Some(Duration::from_secs(20)))
         .unwrap();
-    // This request is accepted after the open connection.
+    // Connections are accepted in order, so this response proves that the earlier connection was
+    // accepted.
     assert_eq!(get(cluster.client(), addr, 8080).as_deref(), Some("web"));
 
     let upgrade = another_build(programs.path()).unwrap();

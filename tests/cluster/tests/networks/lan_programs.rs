@@ -122,7 +122,8 @@ fn run_programs(driver: &str) {
     )
     .unwrap();
 
-    // The second instance has outlasted its timeout by now, so it hears the first.
+    // The second instance's election timeout has passed. If it is still a backup, it is receiving
+    // the first one's advertisements.
     wait_for("a single master", masters, |all| *all == [true, false]);
     let ping = format!("exec client ping -c 1 -W 10 {VIRTUAL_IP}");
     shoal(&host, &ping);

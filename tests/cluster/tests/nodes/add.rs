@@ -60,7 +60,8 @@ fn two_servers_form_a_swarm_that_accepts_vxlan_only_from_its_nodes() {
     let first = servers.server(0);
     first.sh("test ! -e /usr/local/lib/shoal-upload");
 
-    // This chain runs after Shoal's. The laptop's packet to the next port shows that the one before it has arrived.
+    // This chain counts the packets that Shoal's filter lets through. The laptop sends a second
+    // packet to an unfiltered port, whose arrival proves that the first was processed.
     first.sh(
         "nft 'add table ip seen; add chain ip seen input { type filter hook input priority 200; }; \
         add rule ip seen input ip saddr 10.200.7.2 udp dport 4789 counter comment node; \

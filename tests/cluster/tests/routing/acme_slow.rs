@@ -21,7 +21,8 @@ fn one_order_survives_the_leaders_death_in_each_phase() {
     ca.add_gate();
     use_ca(cluster.host(0), &ca, "");
     create_web(cluster.host(0), "http://web.test:80");
-    // The request during which the leader dies, whether the CA has received it, and the number of orders.
+    // Each row has the request during which the leader is killed, whether the CA receives that
+    // request, and the expected number of orders.
     let phases = [
         ("/sign-me-up", true, 1),
         ("/order-plz", false, 1),

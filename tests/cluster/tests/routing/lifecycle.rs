@@ -53,7 +53,8 @@ fn a_download_finishes_before_its_task_is_scaled_down_or_removed() {
         let pid: u32 = pid.trim().parse().unwrap();
 
         shoal(manager, stop);
-        // A task that does not drain stops while this new service starts.
+        // Start another service to let time pass. Without draining, the old task would stop in the
+        // meantime.
         shoal(
             manager,
             &format!("{CREATE} --name other{router} --constraint node.role==manager shoal/hello"),

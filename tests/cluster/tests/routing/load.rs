@@ -17,7 +17,8 @@ pub(crate) struct Site {
     loads: Vec<Load>,
     websockets: Vec<TcpStream>,
     other_build: PathBuf,
-    /// Holds `other_build`. In a host's directory, it would make the processes of other hosts count as that host's.
+    /// The directory of `other_build`. It is separate, because the harness attributes a process to
+    /// a host if its command line names that host's directory.
     _directory: tempfile::TempDir,
 }
 
@@ -87,7 +88,8 @@ impl Site {
         self.cluster.wait_ready(0, self.cluster.len());
     }
 
-    /// Restarts a daemon with the build that it does not run, and waits until a router process runs that build.
+    /// Restarts a daemon with the other build, and waits until a router process runs that build
+    /// too.
     pub(crate) fn upgrade(&mut self, round: usize) {
         let (i, turn) = (round % self.cluster.len(), round / self.cluster.len());
         let build = [self.other_build.clone(), binary()][turn % 2].clone();

@@ -29,7 +29,7 @@ fn a_task_runs_until_its_replacement_has_its_image() {
     let registry = Registry::start(&host, false);
     registry.push("app", "1");
     registry.push("app", "2");
-    // The replacement fits only into the old task's place.
+    // These flags leave no room for the replacement while the old task runs.
     let place = "--publish mode=host,published=8080,target=80 --replicas-max-per-node 1";
     shoal(
         &host,

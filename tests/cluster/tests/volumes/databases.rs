@@ -12,8 +12,8 @@ use serde_json::json;
 
 /// Starts PostgreSQL as its official image does, and initializes an empty volume.
 ///
-/// The volume counts the starts on it, and each start appends the count that it finds to a ledger outside the volume. A start
-/// on an empty or outdated volume therefore repeats a number.
+/// The volume stores a start counter, and each start appends its value to a ledger outside the
+/// volume. A repeated number in the ledger reveals a start on an empty or outdated volume.
 const POSTGRES: &str = r#"
 set -e
 mkdir -p /var/run/postgresql
@@ -76,7 +76,7 @@ impl Database {
         database
     }
 
-    /// Returns the ledger: for each start of PostgreSQL, the number of earlier starts that its volume knew of.
+    /// Returns the ledger, which has the volume's start counter at each start of PostgreSQL.
     pub(crate) fn starts(&self) -> Vec<u64> {
         let text = fs::read_to_string(self.ledger.path().join("starts")).unwrap_or_default();
         text.lines().map(|line| line.parse().unwrap()).collect()

@@ -115,7 +115,8 @@ fn vfs_takes_over_on_a_data_root_that_is_an_overlay() {
     assert_eq!(driver(&host), "vfs");
     use_layers(&host);
 
-    // overlayfs would show the files that these layers delete, so a copy of the data root keeps the driver.
+    // A copied data root must keep using vfs, because overlayfs would show files that these layers
+    // delete.
     host.stop_daemon();
     let mut moved = Host::new().unwrap();
     let copied = Command::new("cp")

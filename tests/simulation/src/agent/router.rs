@@ -10,12 +10,12 @@ use crate::{
     world::{What, World},
 };
 
-/// The router's process, which outlives the daemon but not the machine.
+/// The state of the router process. It survives a daemon restart, but not a reboot.
 #[derive(Debug, Default)]
 pub(crate) struct Router {
     generation: Generation,
     backends: BTreeSet<TaskId>,
-    /// The time at which the last request to each former backend ends.
+    /// For each removed backend, the time at which its last open request finishes.
     requests: BTreeMap<TaskId, Timestamp>,
     /// The last report, and the stream that it was sent on.
     reported: Option<(u64, AgentMessage)>,

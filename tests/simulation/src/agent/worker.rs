@@ -206,8 +206,8 @@ impl World {
         self.check_place(task);
     }
 
-    /// Checks that a slot runs no more programs than the update order allows. Programs on lost nodes do not count, but a single
-    /// writer counts until its node is removed.
+    /// Checks that a slot runs no more containers than the update order allows. Containers on lost
+    /// nodes are ignored, except that a single-writer task counts until its node is removed.
     pub(super) fn check_place(&mut self, task: &Task) {
         let counts = |id: &TaskId| {
             if task.is_single_writer() {

@@ -13,7 +13,7 @@ use shoal_types::{
 
 use crate::{mutants::Mutant, world::World};
 
-/// The number of copies that the cluster promises.
+/// The number of nodes that should have a copy of each cluster image.
 const COPIES: usize = 3;
 
 pub(crate) fn is_cluster_image(reference: &str) -> bool {
@@ -26,7 +26,8 @@ pub(super) fn rebuild(spec: &mut ServiceSpec, rng: &mut StdRng) {
 }
 
 impl World {
-    /// Builds the image of `spec` on the manager `host` if it is new, and sets its origin as the API does.
+    /// Simulates a deployment through the manager `host`: builds the image there if it is new, and
+    /// records the image's origin in `spec`.
     pub(crate) fn pin_image(&mut self, host: usize, state: &State, spec: &mut ServiceSpec) {
         let current = state.service_named(&spec.name).map(|old| &*old.spec.task);
         let reference = spec.task.container.image.clone();
@@ -84,7 +85,8 @@ impl World {
         }
     }
 
-    /// Prunes the images that the managers do not protect, and loses those that another manager has reported.
+    /// Deletes images from the node in two ways. A prune removes unprotected images. Simulated data
+    /// loss removes images of which another manager has reported a copy.
     fn remove_images(&mut self, host: usize) {
         if self.hosts[host].disk.images.is_empty() {
             return;
@@ -110,7 +112,7 @@ impl World {
         self.hosts[host].disk.images = kept;
     }
 
-    /// Describes an image of a current or previous spec that has too few copies.
+    /// Returns an error if a service's current or previous image has too few copies.
     pub(crate) fn missing_copies(&self, state: &State) -> Option<String> {
         let previous = state
             .services()

@@ -32,7 +32,8 @@ pub(crate) struct Disk {
     /// The volumes by name, and the host directories by path.
     volumes: BTreeMap<String, volumes::Replica>,
     images: BTreeSet<String>,
-    /// Images that were built here and that no assignment has named yet. Users do not prune these.
+    /// Images that were built on this node but are not in its assignments yet. Simulated prunes
+    /// skip them.
     just_built: BTreeSet<String>,
     /// The status of each cluster image in the node's assignments.
     image_statuses: BTreeMap<String, CopyStatus>,
@@ -55,13 +56,13 @@ impl Disk {
     }
 }
 
-/// The facts that the checks compare the disks and the state with.
+/// The simulation's own record of writes and job runs. The checks use it as the expected result.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// All writes to each volume whose policy never gives up data.
+    /// The IDs of all writes, by volume. Volumes whose policy allows data loss are not tracked.
     writes: BTreeMap<String, BTreeSet<u64>>,
     last_write: u64,
-    /// The number of each scheduled job's last run when the faults ended.
+    /// For each scheduled job, the latest run number at the time when fault injection stopped.
     pub(crate) runs_at_healing: BTreeMap<ServiceId, u64>,
 }
 
@@ -75,7 +76,8 @@ impl World {
     }
 }
 
-/// Turns a new service into a database, a scheduled job, a user of a built image or a single writer.
+/// Gives a new service a random workload type: a database, a scheduled job, a service with a
+/// locally built image, or a single writer.
 pub(crate) fn specialize(spec: &mut ServiceSpec, rng: &mut StdRng) {
     match rng.random_range(0..6) {
         0 => schedules::schedule(spec, rng),
@@ -103,7 +105,7 @@ pub(crate) fn specialize(spec: &mut ServiceSpec, rng: &mut StdRng) {
     restrict(spec, rng);
 }
 
-/// Adjusts a randomly edited spec, so that the service stays the kind of workload that it was.
+/// Adjusts a spec after a random edit, so that it is still valid for its workload type.
 pub(crate) fn restrict(spec: &mut ServiceSpec, rng: &mut StdRng) {
     if spec.task.extensions.image_origin.is_some() && rng.random() {
         images::rebuild(spec, rng);

@@ -1,4 +1,4 @@
-//! Scheduled jobs, and the check that no time runs twice.
+//! Scheduled jobs, and the check that a job runs at most once per scheduled time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ pub(super) fn schedule(spec: &mut ServiceSpec, rng: &mut StdRng) {
 /// Records the runs and their tasks, independently of the state's own bookkeeping.
 #[derive(Debug, Default)]
 pub(crate) struct RunWitness {
-    /// The number and the scheduled time of each job's newest scheduled run.
+    /// The latest scheduled run of each job: its number and its due time.
     newest: BTreeMap<ServiceId, (u64, Timestamp)>,
     /// The slots of each run that have been assigned a task.
     assigned: BTreeSet<(ServiceId, u64, TaskSlot)>,
@@ -69,7 +69,8 @@ impl RunWitness {
         (!is_in_order).then(|| format!("{run:?} of {name} follows {before:?}"))
     }
 
-    /// The jobs never restart a task, so each slot of a run gets at most one.
+    /// Checks that each slot of a run gets at most one task. The simulated jobs never restart
+    /// tasks, so a second one is a duplicate.
     fn check_task(&mut self, task: &Task) -> Option<String> {
         let run = task.extensions.run;
         let is_repeated = run != 0

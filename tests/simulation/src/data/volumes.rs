@@ -28,7 +28,7 @@ pub(super) struct Replica {
     writes: BTreeSet<u64>,
     /// The copy was sent or received, and no container has used it since.
     is_untouched: bool,
-    /// Like `is_untouched`, but only on the source of a move.
+    /// This node sent the copy to another node, and no container has used it since.
     was_sent: bool,
 }
 
@@ -44,7 +44,7 @@ impl Replica {
     }
 }
 
-/// Returns the volume names and host paths of the task's mounts that `select` accepts.
+/// Returns the source (volume name or host path) of each mount that matches `select`.
 pub(crate) fn sources(task: &Task, select: impl Fn(&&Mount) -> bool) -> Vec<String> {
     let source = |mount: &Mount| match &mount.kind {
         MountKind::Volume { name, .. } => {
@@ -57,7 +57,8 @@ pub(crate) fn sources(task: &Task, select: impl Fn(&&Mount) -> bool) -> Vec<Stri
     mounts.filter(select).filter_map(source).collect()
 }
 
-/// The next step of a transfer. A crash or a new leader can interrupt it between any two.
+/// A step of a volume transfer. A crash or a change of leader can interrupt the transfer between
+/// steps.
 pub(crate) enum TransferStep {
     Read,
     /// Delivers the contents of each volume. They arrive even if the transfer was cancelled meanwhile.
@@ -83,7 +84,8 @@ pub(super) fn mount(service: &str, is_per_slot: bool) -> Mount {
     }
 }
 
-/// Keeps a database claimable, and removes any reason for it to wait other than its volume.
+/// Limits a database to one replica per volume. Also removes its ports and CPU reservation, so that
+/// only its volume can prevent scheduling.
 pub(super) fn restrict(spec: &mut ServiceSpec) {
     let is_per_slot = spec.task.container.mounts == [mount(&spec.name, true)];
     if let ServiceMode::Replicated { replicas } = &mut spec.mode {
@@ -93,7 +95,8 @@ pub(super) fn restrict(spec: &mut ServiceSpec) {
     spec.task.reservations.nano_cpus = 0;
 }
 
-/// Returns whether a task of a database has no node, although the homes of all its volumes are in the cluster.
+/// Returns whether a database task is unscheduled even though the nodes that hold its volumes are
+/// still in the cluster.
 pub(crate) fn waits_at_home(state: &State, service: &Service) -> bool {
     let prefix = format!("{}-", service.spec.name);
     let mut volumes = state.volumes().filter(|v| v.name.starts_with(&prefix));
@@ -121,7 +124,8 @@ impl World {
         })
     }
 
-    /// Returns whether only a manager can let the task start, for example because a volume may have moved away.
+    /// Returns whether the task must wait for a manager's confirmation before it starts. For
+    /// example, its volume may have moved to another node.
     pub(crate) fn needs_confirmation(&self, host: usize, task: &Task) -> bool {
         let volumes = &self.hosts[host].disk.volumes;
         let mut claims = task.extensions.volumes.iter();
@@ -129,7 +133,8 @@ impl World {
         needs_manager(task) || claims.any(|claim| is_sent(&claim.name))
     }
 
-    /// Checks that a starting task has all earlier writes and is the only writer, unless its policy may give up data.
+    /// Checks that a starting task sees all earlier writes, and is its volume's only writer. Volume
+    /// policies that allow data loss are exempt.
     pub(crate) fn open_volumes(&mut self, host: usize, task: &Task) {
         if self.scenario == Scenario::Projects {
             return self.open_shared_volumes(host, task);
@@ -160,7 +165,8 @@ impl World {
         }
     }
 
-    /// Mounts the volumes of a project's task, which may have no claims, readers and other writers.
+    /// Mounts the volumes of a Compose project's task. Unlike a database's volumes, these may be
+    /// unclaimed, and other tasks may use them at the same time.
     fn open_shared_volumes(&mut self, host: usize, task: &Task) {
         for name in sources(task, |_| true) {
             self.ledger.writes.entry(name.clone()).or_default();
@@ -199,7 +205,7 @@ impl World {
             .count()
     }
 
-    /// Returns the machine of `node`, if `host` can exchange data with its daemon.
+    /// Returns the host index of `node`, or `None` if `host` cannot reach its daemon.
     pub(super) fn reach(&self, host: usize, node: NodeId) -> Option<usize> {
         let other = self.hosts.iter().position(|other| other.node == node)?;
         let machine = &self.hosts[other];
@@ -207,7 +213,7 @@ impl World {
         (answers && !self.is_cut(host, other) && !self.is_cut(other, host)).then_some(other)
     }
 
-    /// Starts the transfers that the state calls for, if `host` is the leader.
+    /// Starts all pending volume transfers, if `host` is the leader.
     pub(crate) fn start_transfers(&mut self, host: usize) {
         let Some(manager) = &mut self.hosts[host].manager else {
             return;
@@ -270,7 +276,8 @@ impl World {
         self.later(host, pause, What::Transfer(transfer, next));
     }
 
-    /// Returns the contents of the source's copies, unless the source is unreachable or refuses.
+    /// Reads the volumes on the source node. Returns `None` if that node is unreachable or refuses
+    /// the transfer.
     fn read_volumes(&mut self, host: usize, transfer: &Transfer) -> Option<Vec<BTreeSet<u64>>> {
         let source = self.reach(host, transfer.moving.from)?;
         let read = |volume: &TransferredVolume| {
@@ -292,7 +299,8 @@ impl World {
         transfer.volumes.iter().map(read).collect()
     }
 
-    /// Delivers `contents` to the target, which installs them in the final pass. Returns `None` if that fails.
+    /// Sends `contents` to the target node. The target installs the volumes only in the transfer's
+    /// final pass. Returns `None` on failure.
     fn write_volumes(
         &mut self,
         host: usize,

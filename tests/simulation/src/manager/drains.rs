@@ -1,4 +1,4 @@
-//! The leader's delay of stop orders, and the check that no task stops before its requests have ended.
+//! Connection draining: the leader delays stopping a task until its requests have finished.
 
 use shoal_manager::for_simulation::Confirmed;
 use shoal_types::{
@@ -13,7 +13,7 @@ use crate::{
     world::{What, World},
 };
 
-/// The generations that one session has examined, sent and had confirmed.
+/// Tracks how far one node has got in applying its assignments.
 #[derive(Default)]
 pub(super) struct Progress {
     examined: Generation,
@@ -75,7 +75,8 @@ impl World {
         Some(confirmed)
     }
 
-    /// Removes the stop orders that must wait from `next`, and checks the others.
+    /// Edits `next` so that tasks that are still draining keep running. Checks that the remaining
+    /// stops are safe.
     pub(super) fn hold_stops(
         &mut self,
         host: usize,

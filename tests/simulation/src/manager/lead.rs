@@ -47,7 +47,8 @@ impl World {
         Ok(id)
     }
 
-    /// Proposes changes that the caller repeats until the state shows them.
+    /// Proposes changes without waiting for the outcome. The caller retries until they appear in
+    /// the state.
     pub(crate) fn propose_and_forget(&mut self, host: usize, changes: Vec<Change>) {
         let at = self.wall(host);
         if let Err(outcome) = self.propose(host, Command { at, changes }, Waiting::Nobody) {

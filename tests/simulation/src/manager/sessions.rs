@@ -70,8 +70,8 @@ impl World {
         }
         let manager = self.manager(host);
         if manager.lead.is_none() {
-            // A follower sends no set, but a deposed leader does until it notices. This fault
-            // imitates one, so it applies the leader's condition for a session.
+            // Simulate a deposed leader, which keeps sending assignments until it notices. Like a
+            // real leader, it first checks `knows_sent_copies`.
             if self.rng.random_ratio(1, 6) && self.knows_sent_copies(host, node) {
                 let manager = self.manager(host);
                 if manager.state.node(&node).is_some() {
@@ -146,8 +146,9 @@ impl World {
         }
     }
 
-    /// Applies the leader's condition for a session. Only projects store a description before the
-    /// session opens, so the other scenarios omit it.
+    /// Returns whether the manager knows of every volume that the node has sent away. A leader
+    /// requires this before it opens a session. Only the `Projects` scenario stores descriptions
+    /// early enough, so the other scenarios skip the check.
     fn knows_sent_copies(&mut self, host: usize, node: NodeId) -> bool {
         let is_checked =
             self.scenario == Scenario::Projects && !self.is(Mutant::NoCopiesAfterRestore);
@@ -158,8 +159,8 @@ impl World {
         })
     }
 
-    /// Queues the description of a connecting node. Returns whether the state has its volumes, which
-    /// a new session waits for.
+    /// Queues a connecting node's description for storage, and returns whether it is already
+    /// stored. A new session waits for this, so that the leader knows the node's volumes.
     fn store_volumes(&mut self, host: usize, node: NodeId) -> bool {
         let Some(index) = self.hosts.iter().position(|other| other.node == node) else {
             return true;

@@ -15,7 +15,7 @@ use super::swarm::{Node, Raft, Record, Swarm};
 /// The pause between rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Short enough that a certificate that is never renewed expires during a run.
+/// The lifetime is short, so that a missed renewal causes an expiry during the run.
 const CERTIFICATE_LIFE: Duration = Duration::from_secs(150);
 
 /// A bug in the code around the decisions, which the invariants must detect.

@@ -15,7 +15,7 @@ pub(super) type Raft = u32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) role: Role,
-    /// Assignment sets name the node among the managers.
+    /// Whether the node appears in the list of managers that agents receive.
     pub(super) is_listed: bool,
 }
 

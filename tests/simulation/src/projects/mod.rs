@@ -1,4 +1,5 @@
-//! Compose projects with shared data, through deployments, drains, reboots and manager restores.
+//! Tests that Compose projects keep their shared data during deployments, drains, reboots and
+//! manager restores.
 //!
 //! An operator performs random operations without waiting for their results. `oracle` then judges
 //! the cluster from the application's point of view.
@@ -61,7 +62,8 @@ pub(crate) fn run(world: &mut World, rng: &mut StdRng) {
     world.drain_only(None);
     world.wait(Duration::from_secs(1));
     world.deploy(&project, usize::MAX);
-    // After a restore, only a user can choose between copies that have diverged.
+    // A restore can leave diverged copies of a volume, which only a user can resolve. In that case,
+    // it is enough that the problem is reported.
     world.expect_working_application(world.was_restored());
 }
 
@@ -160,7 +162,8 @@ impl World {
     }
 }
 
-/// Writes each group's node into its specs. Returns `None` if a group cannot run.
+/// Chooses a node for each group of services that share data, and records it in their specs.
+/// Returns `None` if a group cannot be placed.
 fn plan(state: &State, mut specs: Vec<ServiceSpec>) -> Option<Vec<ServiceSpec>> {
     let mut run = DryRun::new(state);
     for spec in &specs {

@@ -1,7 +1,8 @@
-//! The application's view: every task sees every acknowledged write, and every desired task really
-//! runs. Otherwise `shoal status` must name the volume or the service.
+//! Checks that the application works: every desired task is running, and sees every acknowledged
+//! write. If it does not, `shoal status` must name the affected volume or service.
 //!
-//! The checks read the kernels and disks, never the managers' records of tasks and homes.
+//! The checks inspect the simulated kernels and disks directly, because the managers' records could
+//! be wrong.
 
 use std::time::Duration;
 
@@ -12,19 +13,20 @@ use crate::{kernel::Phase, world::World};
 
 /// How long a cluster without faults may take to repair itself.
 const REPAIR: Duration = Duration::from_secs(90);
-/// For this many seconds in a row, the application must work.
+/// The number of consecutive seconds for which the application must work.
 const STABLE: u32 = 4;
 
 /// Something that a user of the application would notice.
 struct Symptom {
     invariant: &'static str,
-    /// The volume, service or node that a problem must name.
+    /// The affected volume, service or node. `shoal status` must name it.
     object: String,
     detail: String,
 }
 
 impl World {
-    /// Waits until the application works. With `may_report`, a listed problem is accepted instead.
+    /// Waits until the application works. If `may_report` is set, a failure is also acceptable,
+    /// provided that `shoal status` reports it.
     pub(super) fn expect_working_application(&mut self, may_report: bool) {
         let (deadline, mut stable) = (self.now.after(REPAIR), 0);
         while self.violation.is_none() && stable < STABLE && self.now < deadline {
@@ -33,14 +35,16 @@ impl World {
             stable = if works { stable + 1 } else { 0 };
         }
 
-        // All nodes are back, so the managers must know more than that a copy may be outdated.
+        // `VolumeUnconfirmed` is not an acceptable explanation here. All nodes are online, so the
+        // managers can check every copy.
         self.judge(self.symptoms(), |kind| {
             may_report && kind != ProblemKind::VolumeUnconfirmed
         });
     }
 
-    /// Runs whenever a program starts. Only a restored manager may use a wrong copy, because it has
-    /// yet to learn about the others. It must list the volume meanwhile.
+    /// Checks that tasks see all acknowledged writes. It is called whenever a container starts. A
+    /// restored manager may not know about a newer copy of a volume yet, so missing writes are
+    /// allowed after a restore if `shoal status` reports the volume.
     pub(crate) fn check_writes_are_visible(&mut self) {
         let was_restored = self.was_restored();
         self.judge(self.missing_writes(), |_| was_restored);

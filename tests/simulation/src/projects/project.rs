@@ -20,7 +20,7 @@ pub(super) struct Project(Vec<Service>);
 struct Service {
     replicas: u64,
     release: u32,
-    /// Whether each mount is read-only, by source.
+    /// Maps each mount's source to its read-only flag.
     mounts: BTreeMap<&'static str, bool>,
 }
 
@@ -45,7 +45,8 @@ impl Project {
         }
     }
 
-    /// Without `forms_groups`, the specs are those that release 0.3.0 submitted.
+    /// Returns the project's service specs. If `forms_groups` is false, services that share data
+    /// are not grouped, as in release 0.3.0.
     pub(super) fn specs(&self, forms_groups: bool) -> Vec<ServiceSpec> {
         let services = self.0.iter().enumerate();
         services

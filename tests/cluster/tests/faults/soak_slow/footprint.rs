@@ -42,7 +42,8 @@ impl Footprint {
     }
 }
 
-/// Compares the last third of the samples with the second. In the first, caches and bounded histories are still filling.
+/// Checks for growth by comparing the last third of the samples with the middle third. The first
+/// third is ignored, because caches are still filling.
 pub(super) fn assert_flat(node: &str, samples: &[Footprint]) {
     let third = samples.len() / 3;
     assert!(third > 0, "too few rounds: increase SHOAL_SOAK_SECONDS");

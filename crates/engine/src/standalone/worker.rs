@@ -241,9 +241,14 @@ impl Worker {
         let endpoints = self.endpoints(desired).await;
         let entry = self.entry.clone();
         let _files = entry.files.acquire(Priority::Lifecycle).await;
-        self.container
-            .create(&desired.blueprint, &image, context, Vec::new(), &endpoints)
-            .await?;
+        Box::pin(self.container.create(
+            &desired.blueprint,
+            &image,
+            context,
+            Vec::new(),
+            &endpoints,
+        ))
+        .await?;
         self.attach(desired).await?;
         self.open_streams(desired).await?;
         self.previous_run = None;

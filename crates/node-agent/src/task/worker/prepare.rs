@@ -126,9 +126,11 @@ impl Worker {
             variables: Vec::new(),
         };
         let endpoints = self.endpoints(task);
-        self.container
-            .create(&blueprint, image, context, files, &endpoints)
-            .await
+        Box::pin(
+            self.container
+                .create(&blueprint, image, context, files, &endpoints),
+        )
+        .await
     }
 
     /// Returns the task's image. The task's status reports the progress of a pull, and the reason for a delay.

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    iter::successors,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -193,10 +194,16 @@ struct Reference<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl<'a> Reference<'a> {
     fn of(page: &'a str) -> Self {
+        let sections: BTreeMap<&str, &str> = page
+            .split("\n## ")
+            .skip(1)
+            .map(|section| section.split_once('\n').unwrap_or((section, "")))
+            .collect();
+
         let mut commands = BTreeMap::new();
-        for section in page.split("\n## ").skip(1) {
-            let (command, text) = section.split_once('\n').unwrap_or((section, ""));
-            let words = text.split(|c: char| c.is_whitespace() || c == '`');
+        for (&command, &text) in &sections {
+            let texts = successors(Some(text), |text| sections.get(flag_source(text)?).copied());
+            let words = texts.flat_map(|text| text.split([' ', '\n', '`']));
             commands.insert(command, words.filter_map(flag).collect());
         }
         Self(commands)
@@ -225,6 +232,14 @@ impl<'a> Reference<'a> {
         let unknown = flags.find(|flag| *flag != "--help" && !known.contains(flag))?;
         Some(format!("{command} has no {unknown}"))
     }
+}
+
+/// Returns the command to which a section of the reference links instead of repeating its flags.
+fn flag_source(section: &str) -> Option<&str> {
+    let (_, rest) = section
+        .split_once("\nSame as [`")
+        .or_else(|| section.split_once("\nTakes all flags of [`"))?;
+    rest.split('`').next()
 }
 
 /// Extracts `--flag` from `--flag=value`, `--flag[=<bool>]` or `--flag,`.

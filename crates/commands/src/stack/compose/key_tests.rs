@@ -117,7 +117,8 @@ fn the_manual_has_the_table() {
 fn manual() -> String {
     let shown = |path: &str| path.replace('*', "NAME");
     let mut works: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let (mut ignored, mut refused) = (String::new(), String::new());
+    let mut ignored: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut refused = String::new();
     for (path, role) in KEYS {
         let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
         let mark = if super::project_keys::is_implemented(path) {
@@ -132,7 +133,8 @@ fn manual() -> String {
                 .push(format!("`{key}`")),
             Role::Ignored(why) => {
                 let why = why.trim_start_matches("has no effect: ");
-                writeln!(ignored, "| `{}`{mark} | {why} |", shown(path)).unwrap();
+                let entry = format!("`{}`{mark}", shown(path));
+                ignored.entry(why).or_default().push(entry);
             }
             Role::Refused(why) => writeln!(refused, "| `{}`{mark} | {why} |", shown(path)).unwrap(),
         }
@@ -146,10 +148,12 @@ fn manual() -> String {
         };
         writeln!(page, "| {parent} | {} |", keys.join(", ")).unwrap();
     }
-    page + "\n| ignored with a warning | reason or alternative |\n|---|---|\n"
-        + &ignored
-        + "\n| refused | reason or alternative |\n|---|---|\n"
-        + &refused
+
+    page.push_str("\n| ignored with a warning | reason or alternative |\n|---|---|\n");
+    for (why, keys) in ignored {
+        writeln!(page, "| {} | {why} |", keys.join(", ")).unwrap();
+    }
+    page + "\n| refused | reason or alternative |\n|---|---|\n" + &refused
 }
 
 impl Node {

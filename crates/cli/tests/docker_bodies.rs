@@ -173,7 +173,7 @@ fn the_same_words_are_refused_for_the_same_reason() {
     compare_refusals(&Recorder::start(service()), REFUSED);
 }
 
-/// What is printed is Docker's, but for the name of the program.
+/// The output matches Docker's, except for the program's name.
 const SAID: &[&str] = &[
     "swarm init",
     "swarm join --token t 10.0.0.1:2377",

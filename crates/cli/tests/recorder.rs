@@ -454,7 +454,7 @@ pub(crate) fn compare_refusals(recorder: &Recorder, lines: &[&str]) {
     );
 }
 
-/// Fails unless both clients print the same for each line, but for the name of the program.
+/// Fails unless both clients print the same for each line, except for the program's name.
 pub(crate) fn compare_output(recorder: &Recorder, lines: &[&str]) {
     let docker = docker();
     let shoal = PathBuf::from(env!("CARGO_BIN_EXE_shoal"));

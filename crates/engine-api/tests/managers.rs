@@ -486,7 +486,7 @@ async fn an_unsent_request_is_retried() {
     in_turn(
         &follower.node,
         vec![
-            // Closed before the first byte.
+            // The first connection closes before any byte of the request is sent.
             Box::new(|| Forward::To(by_hand().0)),
             Box::new(move || Forward::To(connect(&peer))),
         ],

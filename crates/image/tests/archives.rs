@@ -282,7 +282,7 @@ async fn a_saved_image_loads_into_another_store() {
         listing(&t.layer(&image, 1))
     );
 
-    // The same archive without Docker's file is an OCI layout.
+    // Without Docker's `manifest.json`, the same archive is an OCI layout.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.tar"), archive).unwrap();
     let script = "tar -xf a.tar && tar -cf b.tar oci-layout index.json blobs";
@@ -513,7 +513,7 @@ async fn the_layers_stack_in_an_overlay() {
         .file(".wh.gone", b"")
         .done();
     let image = load_layers(&t, &[bottom, top], "t:1").await.unwrap();
-    // In a mount namespace of its own, so that nothing stays mounted whatever happens.
+    // Use a private mount namespace, so that no mount outlives a failed test.
     let script = format!(
         "cd {} && mount -t overlay overlay -o lowerdir={} /mnt && cd /mnt && find . -type f | sort",
         t.store.layers_dir().display(),

@@ -14,7 +14,7 @@ use crate::{
     registry::{canned, layer},
 };
 
-/// `me:pw`
+/// The credentials `me:pw`, encoded for basic authentication.
 const LOGIN: &str = "Basic bWU6cHc=";
 
 async fn pull(t: &TestStore, name: &str) -> Result<Arc<Image>, String> {

@@ -311,7 +311,7 @@ async fn archive_bombs_are_stopped_by_the_limits() {
     let text = refuse(Tar::new().file("a", &zeros).file("b", &zeros).done()).await;
     assert!(text.contains("larger than"), "{text}");
 
-    // A few bytes that claim a file of a petabyte.
+    // A small archive declares a file size of one petabyte.
     let text = refuse(
         Tar::new()
             .pax(&[

@@ -67,7 +67,8 @@ async fn no_lease_is_granted_between_the_check_for_users_and_the_removal() {
 async fn a_lease_that_ends_during_the_check_for_users_still_counts() {
     let t = store_with_image().await;
     let lease = Mutex::new(t.store.lease("app:1", "c1").await.ok());
-    // The container is listed, and its lease dropped, just after the list was read.
+    // The race: just after the list of containers was read, a new container is added to it and
+    // drops its lease.
     let stale_list = |_: &ImageId| {
         drop(lease.lock().unwrap().take());
         Vec::new()

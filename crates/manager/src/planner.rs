@@ -1,8 +1,8 @@
 //! The leader's planning pass over the objects that changed.
 //!
-//! A pass orchestrates the affected services, allocates addresses, schedules tasks, and records why a task cannot be
-//! placed. Between passes the planner keeps indexes, which a new leader rebuilds from the state. Time and randomness are
-//! parameters.
+//! A pass orchestrates the affected services, allocates addresses, schedules tasks, and records why
+//! a task cannot be placed. Between passes the planner keeps indexes, which a new leader rebuilds
+//! from the state. Time and randomness are parameters.
 
 mod anonymous;
 mod assign;

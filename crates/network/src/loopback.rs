@@ -1,8 +1,9 @@
 //! Several nodes on one host, each at a loopback address.
 //!
-//! A loopback address can be neither a next hop nor a destination in another namespace. So each node replaces `127.a.b.c` by
-//! the alias `240.a.b.c` (reserved, RFC 1112) in its tunnels, and gives the host its own alias on the uplink of the
-//! [namespace for traffic between nodes](crate::shared_host). The alias disappears with that uplink.
+//! A loopback address can be neither a next hop nor a destination in another namespace. So each
+//! node replaces `127.a.b.c` by the alias `240.a.b.c` (reserved, RFC 1112) in its tunnels, and
+//! gives the host its own alias on the uplink of the [namespace for traffic between
+//! nodes](crate::shared_host). The alias disappears with that uplink.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -207,7 +207,8 @@ fn a_full_bridge_names_its_limit() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[docker0(Bridge::default())]).await;
-        // Both ends of each pair are ports. Deleting them as a group is quick.
+        // Fill the bridge's ports with both ends of veth pairs. The interface group lets one
+        // command delete them all.
         sh(
             "for n in $(seq 512); do echo link add a$n group 7 master docker0 type veth peer name b$n; \
             [ $n = 512 ] || echo link set b$n master docker0; done | ip -batch -",

@@ -118,7 +118,7 @@ fn upstream_at(addr: Ipv4Addr, port: u16, answer: Ipv4Addr) -> SocketAddr {
         }
         message.to_vec().unwrap()
     };
-    // These end with the test's process.
+    // The server's threads run until the test process exits.
     std::thread::spawn(move || {
         let mut buffer = [0; 4096];
         while let Ok((length, from)) = udp.recv_from(&mut buffer) {
@@ -276,7 +276,7 @@ fn a_new_datapath_serves_a_container_of_release_0_2_0_with_its_group() {
         assert_eq!(ask(), [ip("10.0.1.30")]);
         datapath.close().await;
 
-        // That release routed queries to the gateway.
+        // An earlier release routed DNS queries to the gateway.
         container.run(|| sh("ip route add 127.0.0.11 via 10.0.1.1 dev eth0 onlink table local"));
         let datapath = world.open().await;
         apply(&datapath, &[state]).await;

@@ -635,7 +635,8 @@ fn throughput_between_nodes() {
         ];
         let mut rates = vec![Vec::new(); ways.len()];
         for _ in 0..60 {
-            // Short turns spread changes in the machine's speed evenly over the paths.
+            // Alternate between the paths often, so that changes in the machine's speed affect them
+            // equally.
             for ((_, from, addr), rates) in ways.iter().zip(&mut rates) {
                 rates.push(from.run(|| stream(*addr, 99, Duration::from_millis(250))));
             }

@@ -53,7 +53,8 @@ fn refused<T>(result: std::io::Result<T>) -> bool {
 fn a_port_is_published_for_ipv4_if_the_link_to_the_ipv6_proxy_fails() {
     in_world(|mut world| async move {
         world.config.userland_proxy = true;
-        // The link's name belongs to an interface that cannot be deleted.
+        // Give the proxy link's name to `lo`, which cannot be deleted, so that creating the link
+        // fails.
         let name = format!("s{}up", world.config.instance);
         sh(&format!("ip link property add dev lo altname {name}"));
         let datapath = world.open().await;
@@ -113,7 +114,7 @@ fn one_port_can_map_to_a_different_container_on_each_address() {
             world.attached(&datapath, &[("other", "172.18.0.2")]).await,
             world.attached(&datapath, &[("swarm", "10.0.1.2")]).await,
         ];
-        // From the host itself.
+        // Connect from the host itself.
         for (addr, port, name) in [
             (Ipv4Addr::LOCALHOST, 8080, "first"),
             (HOST, 8080, "second"),
@@ -125,7 +126,7 @@ fn one_port_can_map_to_a_different_container_on_each_address() {
             assert_eq!(udp(addr, port).unwrap().0, name);
         }
         assert!(refused(Connection::open(HOST, 9090)));
-        // From the external client, whose address is preserved, and from all containers.
+        // Connect from the external client, whose address is preserved, and from all containers.
         for (addr, port, name) in [
             (HOST, 8080, "second"),
             (SECOND, 8080, "third"),

@@ -1,4 +1,5 @@
-//! The kernel against the desired set: idempotence, repair, restart, removal, refusal.
+//! Reconciliation of the kernel with the desired networks: idempotence, repair, restarts, removal
+//! and invalid input.
 
 #![allow(
     clippy::unwrap_used,
@@ -343,7 +344,7 @@ fn a_network_that_fails_for_a_while_keeps_its_ports() {
             pin.display()
         ));
         assert_ne!(datapath.diff().await, []);
-        // Seen by this test's mount namespace alone.
+        // The mount is visible only in this test's mount namespace.
         sh("mount -t tmpfs none /proc/sys");
         let text = texts(&datapath.apply(desired.to_vec()).await);
         sh("umount /proc/sys");

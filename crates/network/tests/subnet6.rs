@@ -100,7 +100,7 @@ fn containers_reach_each_other_the_host_and_external_hosts_over_ipv6() {
         let by_host = asked_by_tcp(&one, v6(host.addr), 90);
         assert_eq!(by_host, seen("host", ip6("fd00:1::5")));
         assert_seen(asked(&one, v6(OUTSIDE), 80), "outside", v6(host.addr));
-        // Published ports lead to the same address.
+        // A published port forwards to the container's IPv6 address.
         let by_port = |from: &Container, addr| asked_by_tcp(from, addr, 8080);
         let by_client = || by_port(&cluster.client, v6(host.addr));
         assert_eq!(by_client(), seen("two", v6(OUTSIDE)));
@@ -288,7 +288,7 @@ fn an_ipv6_vip_follows_its_backends_across_nodes() {
         let vip6 = ip6("fd00:1::64");
         assert_seen(asked(&one, vip6, 80), "two", ip6("fd00:1::5"));
 
-        // A backend that reaches itself sees the gateway.
+        // A backend that connects to itself sees the gateway as the client's address.
         net[0].vips = vec![vip("10.0.1.100", &["10.0.1.5"])];
         apply(&here, &net[..1]).await;
         assert_seen(asked(&one, vip6, 80), "one", ip6("fd00:1::1"));

@@ -1,4 +1,4 @@
-//! Packets: between containers, through vips and published ports, and out.
+//! Traffic between containers, through VIPs and published ports, and to external hosts.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -286,11 +286,12 @@ fn published_ports_preserve_the_client_address() {
             ErrorKind::ConnectionRefused
         );
 
-        // From the host itself, by its own address and by loopback.
+        // Connect from the host itself, to its own address and to loopback.
         assert!(Connection::open(HOST, 8080).is_ok());
         assert!(Connection::open(ip("127.0.0.1"), 8080).is_ok());
         assert!(udp(ip("127.0.0.1"), 8080).is_ok());
-        // From a container of the network, of another network, and from the backend itself.
+        // Connect from a container in the same network, from one in another network, and from the
+        // backend itself.
         assert!(third.tcp(HOST, 8080).is_ok());
         for _ in 0..8 {
             assert!(one.tcp(HOST, 8080).is_ok());
@@ -395,7 +396,7 @@ fn a_container_cannot_spoof_its_source_address() {
                 socket.send_to(b"x", "10.0.1.6:9").unwrap();
             }
         });
-        // Both took the same path, so the first would have arrived before the second.
+        // Both packets take the same path, so the first would have arrived before the second.
         let (_, source) = socket.recv_from(&mut [0; 8]).unwrap();
         assert_eq!(source.ip(), ip("10.0.1.5"));
     });

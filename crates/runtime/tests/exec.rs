@@ -160,7 +160,7 @@ async fn exec_has_the_same_confinement_as_the_container() {
     let theirs = std::fs::read_to_string(format!("/proc/{first}/limits")).expect("limits");
     let (_, ours) = exec(&node, &id, command(&["cat", "/proc/self/limits"])).await;
     assert_eq!(limits(&ours), limits(&theirs));
-    // Refused by the filter, and by the missing capability.
+    // Mounting fails, because the seccomp filter denies it and the process lacks the capability.
     assert_ne!(
         exec(&node, &id, shell("mount -t tmpfs x /tmp 2>&1"))
             .await

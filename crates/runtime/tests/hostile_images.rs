@@ -49,7 +49,7 @@ async fn nothing_is_mounted_over_proc() {
             symlink(to, layer.join(link)).unwrap();
         })
     };
-    // The second round finds sandboxes, which have `/proc` mounted and masked ahead.
+    // The second round uses prepared sandboxes, in which `/proc` is already mounted and masked.
     for _ in 0..2 {
         for (target, expected) in [("/proc", "not of type proc"), ("/proc/sys", "inside /proc")] {
             assert_refused(&node, bind(node.shell("true"), &volume, target), expected).await;

@@ -61,7 +61,7 @@ async fn a_container_sees_only_its_own_resources() {
     assert_eq!(parts[1], devices);
     let processes: u32 = parts[2][0].parse().expect("a number");
     assert!(processes <= 4, "{processes} processes");
-    // 3 is ls reading the directory.
+    // Descriptor 3 is the directory that `ls` is reading.
     assert_eq!(parts[3], ["0", "1", "2", "3"]);
     assert_eq!(parts[4][1], "1");
     let targets: Vec<&str> = parts[5]

@@ -1,4 +1,4 @@
-//! Writable layers that are kept.
+//! Writable layers that persist between the runs of a container.
 
 use crate::support;
 

@@ -107,7 +107,7 @@ async fn a_container_can_share_the_mounts_of_another() {
         }
         request
     };
-    // The image's file has two lines, the host's has more.
+    // A count of two lines identifies the image's file, because the host's file is longer.
     assert_eq!(node.output(request()).await.1, "first\n2\n");
     let in_sandbox = node.run_in_sandbox(request).await;
     within(node.runtime.wait(&in_sandbox)).await.expect("ends");

@@ -279,7 +279,7 @@ async fn a_new_supervisor_keeps_the_container_and_removes_the_sandboxes() {
     let data = node.config.state_root.join("containers");
     let data_of = |bundle: &PathBuf| data.join(bundle.file_name().expect("a name"));
     left.extend(left.iter().map(data_of).collect::<Vec<_>>());
-    // As after a reboot, which leaves no bundle.
+    // Simulate a reboot, which removes the bundle.
     left.push(data.join("warm-left"));
     fs::create_dir_all(data.join("warm-left/upper")).expect("a directory");
     let old = node.kill_supervisor().await;

@@ -149,7 +149,7 @@ async fn a_session_terminal_accepts_input_and_resizes() {
     let running = node.runtime.start_exec(&id, spec).await.expect("runs");
     let (pid, ended) = (running.pid, running.wait());
     drop(running);
-    // The terminal has hung up: SIGHUP.
+    // Closing the terminal ends the process with SIGHUP.
     assert_eq!(within(ended).await.expect("ends"), 129);
     assert!(!alive(pid));
     node.finish().await;

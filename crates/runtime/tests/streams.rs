@@ -99,7 +99,8 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
     let node = Node::start().await;
     let expected: Vec<String> = (1..=LINES).map(|number| format!("{number}\n")).collect();
     for discard in [false, true] {
-        // Before the start: the container is gone before the client reads.
+        // Kill the supervisor before the container starts. The container exits before the client
+        // reads its output.
         let mut request = node.shell("printf short");
         request.log.discard = discard;
         let id = create(&node, request).await;
@@ -114,7 +115,7 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
         let short = [(1, "short".to_owned())];
         assert_eq!(frames(output.expect("attaches")).await, short);
 
-        // While output is queued for a slow client.
+        // Repeat while output is queued for a slow client.
         let mut request = node.shell(&format!("seq 1 {LINES}"));
         request.log.discard = discard;
         let id = create(&node, request).await;

@@ -166,7 +166,7 @@ mod tests {
     fn golden_task() -> Vec<u8> {
         let mut golden = vec![1, b'i'];
         golden.extend([0; 13]);
-        // The stop signal is the last of these; the grace period is ten seconds.
+        // The last zero above is the stop signal. A grace period of ten seconds follows.
         golden.extend([10, 0]);
         golden.extend([0; 18]);
         // No limits, a restart delay of five seconds, no placement, no networks, and update counter

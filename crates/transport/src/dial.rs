@@ -294,7 +294,7 @@ mod tests {
         tokio::spawn(async move {
             while let Some((_, mut stream)) = listener.accept().await {
                 stream.write_all(&[0]).await.expect("written");
-                // Kept until the other end has read.
+                // Keep the stream open until the client has read the response.
                 tokio::spawn(async move { stream.read(&mut [0]).await });
             }
         });

@@ -144,7 +144,8 @@ mod tests {
             zero.to_string(),
             format!("SWMTKN-1-{}-{}", "0".repeat(50), "0".repeat(25))
         );
-        // 2^256 - 1 and 2^128 - 1, by another implementation of base 36.
+        // The values are 2^256 - 1 and 2^128 - 1. An independent implementation encoded them in
+        // base 36.
         let all = JoinToken {
             digest: [255; 32],
             secret: [255; 16],

@@ -506,7 +506,8 @@ impl Cluster {
         }
     }
 
-    /// Adds the default bridges to the inventory that the hosts must return to. Call it before the swarm is formed.
+    /// Creates each host's default bridge, and exempts it from the leak check. Call it before the
+    /// swarm is formed.
     #[track_caller]
     pub fn keep_default_bridges(&mut self) {
         self.create_default_bridges();

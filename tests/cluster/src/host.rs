@@ -35,7 +35,7 @@ pub struct Host {
     args: Vec<String>,
     /// Overrides the test machine's host name.
     pub(crate) hostname: Option<String>,
-    /// The switch it is plugged into, and the port's number.
+    /// The switch that the host is connected to, and the number of its port.
     pub(crate) plug: Option<(Arc<Switch>, usize)>,
     binary: PathBuf,
     /// The daemon's environment variables.

@@ -258,7 +258,8 @@ impl Drop for Server {
                 eprintln!("the daemon log of {}: {}", self.name, kept.display());
             }
         }
-        // Only cgroups outlive the namespaces, and `purge` removes them. Without sshd, the root may not have been switched.
+        // Only cgroups outlive the namespaces, and `purge` removes them. Skip it if sshd never
+        // started, because the server may then still have the test machine's root directory.
         let purge = "[ -e /var/lib/shoal ] && [ -x /usr/local/bin/shoal ] || exit 0
             pid=$(cat /run/shoal.pid) && kill -9 $pid && while [ -e /proc/$pid ]; do sleep 0.02; done
             shoal purge";

@@ -57,7 +57,7 @@ pub(crate) struct Agent {
     flushed: (Timestamp, Records),
     /// Whether the records were written since the last boot.
     is_of_this_boot: bool,
-    // In memory.
+    // The remaining fields are in memory.
     pub(crate) assignments: Option<Arc<Assignments>>,
     /// The assignments came from a manager, not from the saved records.
     is_confirmed: bool,
@@ -126,7 +126,7 @@ impl Agent {
     }
 
     pub(crate) fn crash(&mut self) {
-        // A set that was received but not saved has had no effect.
+        // Forget assignments that were received but not saved. The agent has not acted on them.
         let saved = self.saved.set.as_ref();
         *self = Self {
             newest: saved.map_or(Generation(0), |set| set.generation),
@@ -203,7 +203,7 @@ impl World {
         self.schedule_agent_pass(host);
     }
 
-    // Networks, then tasks.
+    // The agent's pass, which updates networks before tasks.
 
     pub(crate) fn schedule_agent_pass(&mut self, host: usize) {
         if !std::mem::replace(&mut self.agent(host).pass_scheduled, true) {

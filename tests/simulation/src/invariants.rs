@@ -25,7 +25,7 @@ type Entry = (u64, Option<u64>, bool);
 pub(crate) struct Witness {
     log: BTreeMap<u64, Entry>,
     last: u64,
-    /// Versions that changed something.
+    /// The versions whose log entries changed the state.
     changed: BTreeSet<u64>,
     state: State,
     /// Tasks that may or may not be running, because their node is down or removed, or a manager

@@ -16,9 +16,10 @@ pub(crate) type Member = usize;
 const HEARTBEAT: Duration = Duration::from_millis(150);
 /// The minimum election timeout; see [`Replica::rest`].
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// Entries in one message.
+/// The maximum number of entries in one message.
 const BATCH: usize = 64;
-/// Entries kept behind a snapshot, for followers that lag a little.
+/// The number of entries that are kept after compaction, so that a slightly lagging follower needs
+/// no snapshot.
 const TAIL: usize = 24;
 
 #[derive(Debug, Clone)]

@@ -35,7 +35,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORTS_RETRY: Duration = Duration::from_millis(100);
 const COALESCE: Duration = Duration::from_millis(2);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Entries between two snapshots.
+/// The number of log entries between two snapshots.
 const SNAPSHOT_AFTER: u64 = 64;
 
 pub(crate) struct Manager {

@@ -24,7 +24,7 @@ const RECOVERY: u32 = 200;
 const MAX_FAULT: u32 = 40;
 const MANAGERS: usize = 3;
 const MAX_HOSTS: usize = 7;
-/// Few roots, so that rotations often return to an earlier one.
+/// The number of distinct roots. It is small, so that rotations often return to an earlier root.
 const ROOTS: u8 = 3;
 
 /// A bug in the code around the decisions, which the invariants must detect.
@@ -268,7 +268,7 @@ impl World {
         if !self.fault(3) {
             self.report(index, &reported);
         }
-        // Certificates also become due regardless of a rotation.
+        // Certificates also become due for renewal without a rotation.
         if is_idle && (is_outdated || self.fault(20)) && !self.fault(4) {
             let is_stale = self.mutant == Some(Mutant::StaleLeader) && self.fault(4);
             let stale = self.stale.clone().filter(|_| is_stale);

@@ -84,7 +84,7 @@ pub(crate) enum Event {
         start: u64,
         code: i32,
     },
-    /// The first message of a stream's lane arrives.
+    /// The next message in one direction of a stream arrives.
     Deliver {
         stream: u64,
         to_agent: bool,
@@ -150,7 +150,7 @@ pub(crate) enum What {
     Heartbeat {
         stream: u64,
     },
-    /// Enough time has passed since a reboot.
+    /// A rebooted agent stops waiting for a manager.
     Alone,
     AgentPass,
     NetworkRetry,

@@ -1,7 +1,7 @@
 //! Go's text templates over JSON values, for `--format`.
 //!
-//! No input makes a template panic or run forever: nesting is bounded by [`parse::MAX_DEPTH`], and loops and text by
-//! [`Limits`].
+//! No input makes a template panic or run forever: nesting is bounded by [`parse::MAX_DEPTH`], and
+//! loops and text by [`Limits`].
 
 mod eval;
 mod functions;

@@ -144,7 +144,8 @@ mod tests {
         };
         let (busy, second, third) = (come().await, come().await, come().await);
         let request = busy.request();
-        // The second connection was idle longest, until it sent a request.
+        // A request resets the second connection's idle time, so the third connection is closed
+        // instead.
         advance(Duration::from_secs(1)).await;
         drop(second.request());
         let fourth = come().await;

@@ -178,7 +178,7 @@ pub(crate) fn docker_archive(config: &[u8], layers: &[Vec<u8>], tags: &[&str]) -
     for (name, layer) in names.iter().zip(layers) {
         tar = tar.file(name, layer);
     }
-    // The name of a configuration is longer than the short form of a path allows with `file`.
+
     tar.file(&config_name, config)
         .file("manifest.json", manifest.to_string().as_bytes())
         .done()

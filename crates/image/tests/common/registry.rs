@@ -268,7 +268,7 @@ pub(crate) fn certificate(dir: &Path) -> (std::path::PathBuf, std::path::PathBuf
 }
 
 pub(crate) fn client() -> Client {
-    // Only the tests' own client looks for a process-wide provider.
+    // This client needs a process-wide TLS provider. The image store's client does not.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     Client::builder().no_proxy().build().unwrap()
 }

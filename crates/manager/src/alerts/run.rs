@@ -50,7 +50,8 @@ pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) 
     }
 }
 
-/// Waits until the state has changed, and for [`DEBOUNCE`] longer. Returns `false` if the store is closed.
+/// Waits until the state has changed, and for [`DEBOUNCE`] longer. Returns `false` if the store is
+/// closed.
 async fn next_change(states: &mut watch::Receiver<Arc<State>>) -> bool {
     let is_open = states.changed().await.is_ok();
     sleep(DEBOUNCE).await;

@@ -187,7 +187,7 @@ mod tests {
         stops.hold_back(Some(&sent), &mut next, now, others(1));
         assert_eq!((next.generation, &next.tasks), (Generation(2), &sent.tasks));
         assert_eq!(stops.end(), Some(now.after(MAX_DELAY)));
-        // A later state does not begin the wait anew.
+        // A later state does not restart the wait.
         let mut next = stopped(3);
         stops.hold_back(Some(&sent), &mut next, now, others(2));
         assert_eq!(next, stopped(3));

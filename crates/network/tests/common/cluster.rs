@@ -34,7 +34,7 @@ pub(crate) struct Host {
     pub(crate) addr: Ipv4Addr,
     pub(crate) inside: Container,
     pub(crate) config: NetworkConfig,
-    /// Its threads are in the host's namespace.
+    /// The runtime's threads are in the host's network namespace.
     runtime: Option<Runtime>,
 }
 
@@ -172,12 +172,12 @@ impl Host {
         assert!(errors.is_empty(), "{}", texts(&errors));
     }
 
-    /// A shell line in the host's namespace.
+    /// Runs a shell command in the host's network namespace.
     pub(crate) fn sh(&self, line: &str) -> String {
         self.inside.run(|| sh(line))
     }
 
-    /// A shell line in the namespace of a network.
+    /// Runs a shell command in the namespace of a network.
     pub(crate) fn within(&self, network: &str, line: &str) -> String {
         let pin = self.config.exec_root.join("netns").join(network);
         self.sh(&format!("nsenter --net={} {line}", pin.display()))

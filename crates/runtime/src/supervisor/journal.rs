@@ -416,7 +416,7 @@ mod tests {
         let container = paths.container("c");
         fs::create_dir_all(&container.bundle).expect("bundle");
         fs::create_dir_all(paths.dropped()).expect("counters");
-        // A directory where the log belongs: it cannot be opened.
+        // A directory at the log's path makes opening the log fail.
         fs::create_dir_all(container.log()).expect("state");
         let (mut journal, _) = Journal::open(&paths).expect("opens");
         let mut output = Output::adopt("c", &container, &crate::LogConfig::default());
@@ -470,7 +470,7 @@ mod tests {
         );
         let before = fs::read(container.log()).expect("a log");
 
-        // As if killed after the splice and in the middle of the log write.
+        // Simulate a supervisor that was killed after the splice, while it was writing the log.
         writer.write_all(b"ee\nfour\n").expect("writes");
         journal
             .begin(Stream::Stdout, &output, false)

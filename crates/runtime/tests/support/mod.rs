@@ -1,4 +1,5 @@
-//! A node of its own for each test: directories, cgroup parent, supervisor, and a busybox image.
+//! Gives each test its own node, with directories, a parent cgroup, a supervisor and a busybox
+//! image.
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 

@@ -79,7 +79,7 @@ impl Manager {
 }
 
 fn client(credentials: Credentials) -> ClusterTls {
-    // A receiver keeps its last value when the sender is gone.
+    // The sender can be dropped, because a watch receiver keeps the last value.
     ClusterTls::new(watch::channel(credentials).1)
 }
 
@@ -424,7 +424,7 @@ async fn a_renewed_certificate_is_used_by_the_next_handshake_on_both_ends() {
     let error = refused(&manager, &tls, RAFT).await;
     assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
 
-    // Promoted.
+    // After a promotion, the same node may open a Raft connection.
     own.send_replace(swarm.credentials(2, Role::Manager));
     echoes(manager.connect(&tls, RAFT).await.expect("let in")).await;
     manager.incoming.recv().await.expect("the session");
@@ -575,7 +575,7 @@ async fn ports_without_a_manager_give_distinct_errors() {
     let error = connect(&answer_with(b"").await).await;
     assert!(matches!(error, ConnectError::Closed { .. }), "{error:?}");
 
-    // Accepts and stays silent.
+    // This server accepts connections, but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let addr = silent.local_addr().expect("a local address").to_string();
     let started = Instant::now();

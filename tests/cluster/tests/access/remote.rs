@@ -138,7 +138,8 @@ fn a_tcp_socket_with_tlsverify_admits_only_clients_of_its_ca() {
         );
         expect(shell(&host, &script), 3, &["300000\n"]);
     }
-    // More stalled handshakes than the limit: the oldest is closed, and a client still gets through.
+    // With more stalled handshakes than the limit, the server closes the oldest and still accepts a
+    // new client.
     let script = "bash -ec 'exec 3<>/dev/tcp/127.0.0.1/2376; for i in {1..300}; do exec {fd}<>/dev/tcp/127.0.0.1/2376; done
         $SHOAL --context tls volume ls; cat <&3'";
     expect(shell(&host, script), 0, &["VOLUME NAME"]);

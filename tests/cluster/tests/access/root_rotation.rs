@@ -52,7 +52,8 @@ fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
         assert_eq!(cli(host, "swarm ca"), root);
         assert_eq!(saved_roots(cluster.host(1)), root);
     }
-    // Neither the same root nor another setting starts a rotation.
+    // Submitting the current root again starts no rotation, and neither does changing an unrelated
+    // setting.
     let token = cluster.token(0, Role::Worker);
     shoal(host, &rotate("rsa", "rsa"));
     docker(host, "swarm update --task-history-limit 3");

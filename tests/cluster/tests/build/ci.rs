@@ -232,7 +232,7 @@ fn an_imported_step_with_a_future_time_does_not_defeat_no_cache() {
         shoal(&host, &format!("build -q {flags} {app}"));
         docker(&host, "run --rm app cat /id")
     };
-    // The image records this time for its steps.
+    // The image's steps get a creation time in the future.
     let first = id_after("-t app -t future --build-arg SOURCE_DATE_EPOCH=4000000000");
     docker(&host, "builder prune --all --force");
     assert_eq!(id_after("-t app --cache-from future"), first);

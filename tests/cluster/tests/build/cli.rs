@@ -141,7 +141,7 @@ fn a_second_build_uploads_only_changed_files() {
         said.success("build")[6..].trim().parse().unwrap()
     };
     assert!(read_by_client() > 20 << 20);
-    // Files that have just been written are sent each time.
+    // Repeat the build, because the client uploads recently modified files every time.
     wait_for("a build with a small upload", read_by_client, |read| {
         *read < 5 << 20
     });

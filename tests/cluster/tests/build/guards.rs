@@ -36,7 +36,7 @@ fn steps_reach_the_host_only_with_consent() {
         assert_eq!(Path::new(seen.trim()), of_host);
     }
     build(&host, &format!("--network host {app}"));
-    // A cached step needs the consent, too.
+    // A step needs the client's permission even if its result is cached.
     let denied = "network.host is not allowed";
     refused(&try_shoal(&host, &format!("build {app}")), denied);
     refused(&try_build(&host, &app), denied);
@@ -63,7 +63,8 @@ fn git_uses_the_client_ssh_agent_and_not_the_node_configuration() {
     let mut host = Host::new().unwrap();
     let (_agent, socket, key) = agent(&host);
     let (log, repository) = (host.path("ssh.log"), host.path("node/repository"));
-    // Records what it can reach, and serves the repository if it has an agent.
+    // This fake `ssh` logs its arguments, home directory and keys. It serves the repository only if
+    // it can reach an SSH agent.
     let ssh = format!(
         "#!/bin/sh\n[ \"$1\" = -F ] || exit 9\necho \"$* $HOME\" >{log}\nssh-add -l >>{log} || exit 255\nexec git upload-pack {repository}\n"
     );

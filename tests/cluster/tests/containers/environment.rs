@@ -97,7 +97,7 @@ fn symlinks_in_a_volume_subpath_cannot_escape_the_volume() {
     let mut words = vec!["run", "--rm", "--pull", "never", "--mount", mount];
     words.extend(["busybox:1", "ls", "/part"]);
     let refused = host.try_docker(&words);
-    // The volume has no /etc of its own.
+    // The link to `/etc` is resolved inside the volume, where that path does not exist.
     assert!(!refused.status.success(), "{refused:?}");
     assert!(refused.stdout.is_empty(), "{refused:?}");
 }

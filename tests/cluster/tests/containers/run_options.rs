@@ -220,7 +220,7 @@ fn a_port_conflict_names_the_owner_of_the_port() {
         .args(["nc", "-l", "-p", "8081"])
         .spawn()
         .unwrap();
-    // A container that started first would take the port from the program.
+    // Wait until the host program listens, or the container could bind the port first.
     let sockets = || crate::build::run(host.in_network("ss").arg("-ltn")).stdout;
     wait_for("the program to listen", sockets, |text| {
         text.contains(":8081 ")

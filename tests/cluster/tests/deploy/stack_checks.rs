@@ -1,4 +1,4 @@
-//! What a stack deployment checks before it changes anything, and what stays reachable while a stack is removed.
+//! Validation before a stack is deployed, and connectivity while a stack is removed.
 
 use std::fs;
 

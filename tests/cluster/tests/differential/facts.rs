@@ -73,7 +73,7 @@ pub(super) fn differences(
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     pub cgroup_version: u8,
-    /// By the text of the case.
+    /// The key is the text of the case.
     pub outcomes: BTreeMap<String, Outcome>,
 }
 

@@ -71,7 +71,8 @@ impl Machine {
         }
     }
 
-    /// Evaluates the condition of a case: `cli>=VERSION`, a path that must exist, or `!` and a path that must not.
+    /// Evaluates the condition of a case. `cli>=VERSION` requires that CLI version, `PATH` requires
+    /// the path to exist, and `!PATH` requires it to be absent.
     pub(super) fn meets(&self, condition: &str) -> bool {
         if let Some(version) = condition.strip_prefix("cli>=") {
             self.cli_version >= numbers(version)

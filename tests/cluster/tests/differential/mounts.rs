@@ -60,7 +60,7 @@ impl<'a> Mount<'a> {
     fn describe(&self, disk: &Self) -> String {
         let mut words = Vec::new();
         if self.device == disk.device {
-            // The type and the other flags are the host's.
+            // Omit the file system type and the other flags, because they depend on the host.
             words.extend(["disk", self.flags[0]]);
         } else {
             words.push(self.kind);

@@ -167,7 +167,7 @@ impl<'a> Runner<'a> {
     fn step(&self, step: &[String], name: &str) -> Output {
         let mut words = step.to_vec();
         if cases::creates_container(step) {
-            // A flag of the case comes later, and overrides these.
+            // The case's own flags come later on the command line, so they override these defaults.
             words.splice(1..1, ["--name=$C", "--pull=never"].map(str::to_owned));
         }
         let expand = |word: &String| {

@@ -99,7 +99,7 @@ fn a_volume_is_populated_completely_or_not_at_all() {
         String::is_empty,
     );
 
-    // Two containers at once, with a plain volume and with one that has a file system of its own.
+    // Start two containers at once. Test both a plain volume and a volume with its own file system.
     shoal(
         &host,
         "volume create --opt type=tmpfs --opt device=tmpfs memory",

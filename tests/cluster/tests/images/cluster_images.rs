@@ -158,7 +158,7 @@ fn a_deployment_warns_if_no_other_node_can_store_the_image() {
         _ => host.with_disk(160),
     });
     cluster.form(1);
-    // Images leave 128 MiB free.
+    // A node refuses an image that would leave less than 128 MiB of its disk free.
     fs::write(cluster.host(1).path("disk/filler"), vec![0; 40 << 20]).unwrap();
     let manager = cluster.host(0);
     build(manager, "app:1", 1);
@@ -193,7 +193,7 @@ mod lost_node_slow {
         let (manager, worker) = (cluster.host(leader), cluster.host(3));
         wait_for("the worker's copy", || has_both(worker), |has| *has);
         shoal(manager, "service rollback --detach web");
-        // This manager has no such tag, and resolves the name as the service does.
+        // This manager lacks the tag, so it uses the image ID that the service has pinned.
         shoal(manager, "service update -d --replicas 3 --image app:1 web");
         assert_eq!(image_of_web(manager), format!("app:1@{first}"));
         wait_version(manager, 3, 1);

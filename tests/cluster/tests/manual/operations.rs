@@ -235,7 +235,7 @@ mod repairs_slow {
             tokens.contains(&for_worker) && tokens.contains(&for_manager) && old != for_manager
         );
 
-        // A third manager: node4.
+        // Add node4 as the third manager.
         let place = "on each other node, with the token for its role";
         let variables = [
             ("TOKEN", for_manager.as_str()),
@@ -283,7 +283,7 @@ mod repairs_slow {
         run(&mut cluster, 3, heading, "on one manager", &[]);
         cluster.wait_ready(0, 4);
 
-        // node2 dies, and comes back as its own replacement.
+        // node2 fails, and the same host then joins as its replacement.
         let heading = "Replace a dead manager";
         cluster.host_mut(1).cut_power();
         cluster.wait_status(0, 1, "Down");

@@ -424,20 +424,20 @@ fn commands_flags_and_links_in_the_manual_exist() {
         "docs/monitoring.md",
         "docs/networks.md",
         "docs/offline.md",
-        // By `operations`, which has the cluster for it.
+        // `operations` runs these blocks, because they need its cluster.
         "docs/operations.md",
         "docs/production.md",
         "docs/routing.md",
         "docs/schedules.md",
         "docs/secrets.md",
         "docs/services.md",
-        // By `volumes::databases`.
+        // `volumes::databases` runs these blocks.
         "docs/state.md",
         "docs/tour.md",
         "docs/troubleshooting.md",
-        // By `tutorial`.
+        // `tutorial` runs these blocks.
         "docs/tutorial.md",
-        // By `operations`, too.
+        // `operations` also runs these blocks.
         "docs/upgrade.md",
     ];
     assert_eq!(manual.with_commands(), run, "pages whose blocks are run");

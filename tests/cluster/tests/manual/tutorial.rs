@@ -100,7 +100,7 @@ impl Laptop {
         printed
     }
 
-    /// Replaces Let's Encrypt and Docker Hub.
+    /// Sets up local replacements for Let's Encrypt and Docker Hub.
     fn provide_ca_and_images(&self) {
         let flags = self.pebble.flags();
         let mut update = vec!["router", "update"];

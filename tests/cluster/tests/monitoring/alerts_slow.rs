@@ -54,7 +54,7 @@ fn a_manager_without_a_leader_reports_that_and_sends_no_heartbeat() {
     cluster.host_mut(other).kill_daemon();
     hook.wait("/ops", r#""status":"firing","kind":"no_leader""#);
     let beats = hook.requests("/pulse").len();
-    // An absence has no condition to wait for. This is three heartbeat intervals.
+    // Sleep for three heartbeat intervals, because the test checks that nothing arrives.
     std::thread::sleep(std::time::Duration::from_secs(3));
     assert_eq!(hook.requests("/pulse").len(), beats);
 

@@ -68,7 +68,7 @@ fn the_leader_cleans_up_after_a_killed_client() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.form(1);
     let host = cluster.host_mut(0);
-    // The failing probe keeps the client busy.
+    // Make a probe fail, so that `doctor` runs long enough to be interrupted.
     add_fault(host, "output", "ct status dnat reject");
     let socket = host.socket();
     let mut client = host

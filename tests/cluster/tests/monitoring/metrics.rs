@@ -110,7 +110,7 @@ fn prometheus_discovers_all_nodes_and_every_dashboard_query_has_data() {
     documented.sort_unstable();
     assert_eq!(exported, documented);
 
-    // One of two managers is no quorum.
+    // With only one of its two managers, the cluster has no quorum.
     cluster.host_mut(leader).kill_daemon();
     for i in [1 - leader, 2] {
         let health = || get(cluster.host(i), "/health").err().unwrap_or_default();

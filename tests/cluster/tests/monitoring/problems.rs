@@ -17,7 +17,8 @@ const CREATE: &str = "service create -d --stop-grace-period 0s";
 const IN_SHOP: &str = "--label com.docker.stack.namespace=shop";
 const KEYS: &str = "status --format {{.Kind}}/{{.Object}}";
 
-/// Each host has its own disk, because a nearly full disk of the test machine would be a problem.
+/// Each host has its own disk, or a nearly full disk on the test machine would be listed as a
+/// problem.
 const DISK_MIB: u32 = 200;
 
 fn host_with_busybox() -> Host {

@@ -106,7 +106,7 @@ fn events_resume_on_any_manager_and_logs_continue_when_the_leader_is_killed() {
     let on = |node| stored(host, &format!("--filter node={}", Cluster::hostname(node)));
     assert!(on(node).contains(&failed) && !on(via).contains(&failed));
 
-    // A cursor of the former leader continues with the next event on another manager.
+    // Another manager accepts a cursor from the former leader, and resumes at the next event.
     let cursor = before[0]["cursor"].as_str().unwrap();
     let resumed = || stored(cluster.host(node), &format!("--after {cursor}"));
     let resumed = wait_for("the failure", resumed, |events| events.contains(&failed));

@@ -124,7 +124,7 @@ fn a_published_address_opens_exactly_its_own_family() {
 
 #[test]
 fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
-    // The cluster needs the program until it is dropped.
+    // Create this directory first, so that the binary in it outlives the cluster.
     let programs = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);
     let addr = cluster.addr6(0);

@@ -240,7 +240,7 @@ fn with_wireguard_a_swarm_at_public_addresses_encrypts_every_network() {
         manager,
         "service create --mode global --name bridged shoal/hello",
     );
-    // Docker's client does not know the setting.
+    // An update from Docker's client, which omits the encryption setting, must preserve it.
     manager.docker(&["swarm", "update", "--task-history-limit", "3"]);
     reach_both_tasks(&cluster);
     shoal(manager, "doctor --containers");

@@ -512,7 +512,8 @@ fn connections_survive_scaling_and_a_full_subnet_is_reported_until_it_has_room()
         let answer = slow.join().unwrap();
         assert!(answer.status.success(), "{answer:?}");
     });
-    // Six addresses: the gateway's, a virtual one for each service, and three for tasks.
+    // The network needs six addresses: one for the gateway, a VIP for each service, and three for
+    // tasks.
     host.shoal(&[
         "network",
         "create",

@@ -159,7 +159,8 @@ fn join_token_warns_about_an_address_that_the_manager_has_lost() {
     let new = format!("{}:2377", cluster.renumber(0, 101));
     wait_for(&new, join_token, |output| output.stdout.contains(&new));
 
-    // With a data path address, the advertised one may be behind NAT.
+    // With `--data-path-addr`, the advertised address need not be local, because the node may be
+    // behind NAT.
     let init =
         format!("swarm init --force-new-cluster --advertise-addr {old} --data-path-addr eth0");
     cluster_tests::line::shoal(host, &init);

@@ -277,7 +277,7 @@ fn other_users_reach_only_the_socket() {
 #[test]
 fn running_containers_leave_an_uplink_pool_that_the_firewall_drops() {
     let mut host = configured_host();
-    // The range of earlier releases, which Tailscale's rule covers.
+    // Use the default pool of earlier releases, whose packets Tailscale's firewall rule drops.
     configure(&host, &json!({"uplink-pool": "100.77.0.0/16"}));
     host.start();
     load_busybox(&host);

@@ -17,7 +17,7 @@ use nix::{
     sys::signal::Signal,
 };
 
-/// Below the resolver's timeout of 30 s, which the test sets.
+/// This limit is shorter than the DNS timeout of 30 s that the test sets.
 const AT_ONCE: Duration = Duration::from_secs(25);
 
 fn serve(host: &Host) -> Vec<u32> {

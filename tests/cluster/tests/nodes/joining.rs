@@ -242,7 +242,7 @@ fn a_refused_join_reports_the_cause_and_changes_nothing() {
     }
     assert_eq!(cluster.nodes(0).len(), 1, "a node was added");
 
-    // Of the two tokens only the one that was rotated changes.
+    // Rotating one join token leaves the other unchanged.
     let manager = cluster.token(0, Role::Manager);
     let rotated = cluster
         .host(0)

@@ -169,8 +169,8 @@ fn clock_skew_or_an_unreachable_address_blocks_a_join_until_it_is_fixed() {
     let words =
         format!("this machine has no address 10.200.7.77 (--advertise-addr); it has {own} on");
     assert!(said.contains(&words), "{said}");
-    // With a data path address, the advertised one could be behind NAT, but the leader cannot reach
-    // it.
+    // `--data-path-addr` permits an advertised address that is not local. The join still fails,
+    // because the leader cannot reach that address.
     let join = [&join[..], &["--data-path-addr", &own]].concat();
     let said = cluster.host(1).try_shoal(&join).refusal("a wrong address");
     assert!(

@@ -26,7 +26,8 @@ fn one_order_survives_the_leaders_death_in_each_phase() {
     let phases = [
         ("/sign-me-up", true, 1),
         ("/order-plz", false, 1),
-        // The order's URL dies with the leader. Unlike Let's Encrypt, pebble does not return the same order again.
+        // The order's URL is lost when the leader is killed. Unlike Let's Encrypt, pebble does not
+        // return the same order again.
         ("/order-plz", true, 2),
         ("/my-order/", false, 1),
         ("/chalZ/", false, 1),
@@ -74,7 +75,7 @@ fn a_certificate_is_renewed_and_follows_a_change_of_the_ca() {
 
     drop(ca);
     ca = start();
-    // The proxy gives the new CA another directory.
+    // Behind the proxy, the new CA has a different directory URL than the old one.
     ca.add_gate();
     use_ca(host, &ca, "");
     wait_https(&cluster, &ca, NAME);

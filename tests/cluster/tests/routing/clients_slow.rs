@@ -114,7 +114,7 @@ fn chromium_trusts_the_local_ca_and_uses_http_2_and_a_websocket() {
         certutil.arg("-d").arg(format!("sql:{database}"));
         assert!(certutil.args(arguments).status().unwrap().success());
     }
-    // The tests run as root, and Chromium's sandbox does not.
+    // Chromium's sandbox does not work as root, and the tests run as root.
     let flags = "--headless --no-sandbox --disable-gpu --no-first-run --no-proxy-server --disable-background-networking \
                  --disable-component-update --disable-sync --dump-dom http://app.test/page";
     let mut chromium = host.in_network("chromium");

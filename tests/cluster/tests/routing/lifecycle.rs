@@ -17,7 +17,8 @@ const WEB: &[&str] = &["http://web.test/"];
 
 #[test]
 fn a_download_finishes_before_its_task_is_scaled_down_or_removed() {
-    // More than all socket buffers hold, so the task is needed until the client reads.
+    // This size exceeds all socket buffers, so the task cannot finish its response until the client
+    // reads.
     const BYTES: u64 = 64 << 20;
     let cluster = Cluster::formed(1, 1);
     let (manager, client) = (cluster.host(0), cluster.client());

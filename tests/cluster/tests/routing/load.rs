@@ -198,7 +198,7 @@ fn a_task_on_the_wrong_port_stays_starting_and_names_the_right_one() {
         &host,
         &format!("service create -d --name web {options} busybox:1 busybox httpd -f -p 0.0.0.0:80"),
     );
-    // Neither a passed health check nor a new daemon ends the probe.
+    // The readiness probe continues even after a passed health check and a daemon restart.
     let containers = || shoal(&host, "ps --format {{.Status}}");
     wait_for("the health check", containers, |status| {
         status.contains("(healthy)")

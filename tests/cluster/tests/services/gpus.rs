@@ -1,4 +1,5 @@
-//! Services get GPUs through CDI. A file that describes `/dev/null` stands in for a driver's.
+//! Services get GPUs through CDI. Instead of a GPU driver's CDI file, the tests use one that
+//! describes `/dev/null`.
 
 use std::fs;
 

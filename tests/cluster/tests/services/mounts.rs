@@ -150,7 +150,7 @@ fn secrets_and_configs_are_visible_only_in_their_container() {
     host.start();
     assert_eq!(host.wait_running("files", 1), [pid]);
 
-    // Rotation.
+    // Rotate the secret.
     make(&host, "secret", "key2", "marked-two");
     host.docker(&[
         "service",

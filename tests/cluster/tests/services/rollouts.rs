@@ -203,7 +203,7 @@ mod services_slow {
                 1,
                 "1 of 1 tasks failed and will not be restarted: task: non-zero exit (4)",
             ),
-            // Nothing to do.
+            // A service without replicas has no task to wait for.
             (
                 format!("{create} --name none --replicas 0 busybox:1 true"),
                 0,

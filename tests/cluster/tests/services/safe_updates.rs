@@ -99,7 +99,8 @@ fn the_restart_delay_grows_while_tasks_fail() {
     );
     let mut created: Vec<u64> = tasks.iter().map(created_millis).collect();
     created.sort_unstable();
-    // A lower bound, which a slow machine cannot break: the fourth task waited for 800 ms before it could fail.
+    // The fourth task waits for 800 ms before it can fail. This is a lower bound, so it also holds
+    // on a slow machine.
     assert!(created[4] - created[3] >= 800, "{created:?}");
 
     shoal(&host, "service update --detach --restart-max-delay 0 crash");

@@ -141,7 +141,7 @@ fn a_borrowed_volume_outlives_its_task() {
         "--detach --name once --restart-condition none --mount dst=/data --stop-grace-period 60s";
     create(&host, options, &format!("echo kept >/data/file; {SCRIPT}"));
     let id = running(&host, "once");
-    // Nothing would replace this task.
+    // The restart is refused, because the service's restart policy would not replace the task.
     let restart = try_docker(&host, &format!("restart {id}"));
     refused(&restart, "restart condition");
     assert_eq!(inspect(&host, &id)["State"]["Status"], "running");

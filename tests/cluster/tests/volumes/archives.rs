@@ -117,7 +117,7 @@ fn a_compressed_archive_is_imported_on_another_node() {
     };
 
     refused(&import(&manager.data_root()), "is a directory");
-    // Only the checksum and the length are missing.
+    // Cut off only the gzip trailer, which holds the checksum and the length.
     let bytes = fs::read(&whole).unwrap();
     fs::write(&cut, &bytes[..bytes.len() - 8]).unwrap();
     refused(&import(&cut), "Error processing tar file");

@@ -65,12 +65,12 @@ enum Victim {
 fn postgresql_survives_a_kill_of_source_target_and_leader_in_every_phase_of_a_move() {
     let mut database = Database::start();
     let host = database.cluster.host(0);
-    // The ballast and the delay make each phase long enough to be observed.
+    // A large file and a stop delay make each phase of a move long enough to observe.
     let ballast = "head -c 64M /dev/urandom >$PGDATA/ballast && chown postgres $PGDATA/ballast";
     host.shoal(&["exec", "db.1", "sh", "-c", ballast]);
     let update = "service update --detach --env-add STOP_DELAY=1 db";
     database.restarted_by("an update", || drop(shoal(host, update)));
-    // A move of this service's volume occupies two nodes, because its task ignores the stop signal.
+    // This service's task ignores the stop signal, so moving its volume keeps two nodes busy.
     shoal(
         host,
         "service create --detach --name blocker --volume-policy follow --stop-grace-period 3s \

@@ -91,7 +91,7 @@ fn a_task_keeps_running_until_the_target_has_its_image() {
     let cluster = Cluster::formed(1, 2);
     create_service(&cluster);
     let (manager, target) = (cluster.host(0), cluster.host(2));
-    // Only the source has this name, and nothing listens on the registry's port.
+    // Only the source node has this image tag, and nothing listens on the registry's port.
     let image = "localhost:1/private";
     cluster.host(1).shoal(&["tag", "busybox", image]);
     manager.shoal(&[

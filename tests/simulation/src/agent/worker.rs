@@ -47,7 +47,7 @@ impl World {
                 self.step_again(host, id);
                 return;
             }
-            // A new desired state ends a pause.
+            // A new desired state ends the worker's current delay.
             Some(Work::Pause) => worker.busy = None,
             Some(_) => return,
             None => {}

@@ -42,7 +42,8 @@ impl World {
         }
     }
 
-    /// Returns the nodes' progress. All nodes are routers.
+    /// Returns the assignment generations that the nodes have confirmed. In the simulation, every
+    /// node runs a router.
     fn confirmed(&self, host: usize, node: NodeId) -> Option<Confirmed> {
         let manager = self.hosts[host].manager.as_ref()?;
         let sessions = &manager.lead.as_ref()?.sessions;

@@ -224,7 +224,7 @@ impl Host {
                 is_listed: false,
             };
             let record = context.swarm.record(node).unwrap_or(removed);
-            // Unrelated changes in the swarm also produce new sets.
+            // Unrelated changes in the swarm also produce new assignment sets.
             let has_changed = self.daemon.received.is_none_or(|(old, _)| old != record);
             if has_changed || context.rng.random_ratio(1, 20) {
                 self.daemon.received = Some((record, false));

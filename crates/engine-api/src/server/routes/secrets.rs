@@ -147,7 +147,7 @@ mod tests {
             data: data.into(),
             ..wire::SecretSpec::default()
         };
-        // `None` is a refusal.
+        // In the last column, `None` means that the update is refused.
         for (before, after, data, replace, is_replaced) in [
             ("a", "a", "new", false, Some(true)),
             ("a", "a", "old", true, Some(false)),

@@ -78,6 +78,6 @@ fn compare_node(host: &Host, tasks: &[&TaskLine]) -> Result<(), String> {
     require(running == expected, || {
         format!("processes {processes:?}, tasks {expected:?}")
     })?;
-    // It fails if the kernel's network configuration differs from the desired one.
+    // `doctor` fails if the kernel's network configuration differs from the desired one.
     Client::Shoal.run(host, "doctor").map(drop)
 }

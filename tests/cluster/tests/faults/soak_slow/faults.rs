@@ -49,7 +49,7 @@ impl Fault {
     pub(super) fn end(self, cluster: &mut Cluster) {
         match self.kind {
             Kind::KillDaemon => cluster.host_mut(self.node).start(),
-            // The daemon replaces it.
+            // The daemon starts a new supervisor by itself.
             Kind::KillSupervisor => {}
             Kind::CutPower => cluster.host_mut(self.node).boot(),
             Kind::Partition => cluster.heal(),

@@ -132,7 +132,7 @@ fn on_cluster(cli: Client, services: &str, rng: &mut StdRng) -> (Client, String)
         ),
         9 if has("shop_page") => (cli, "service rm shop_page shop_cache".to_owned()),
         10 | 11 => {
-            // The first node is never drained, so every task has a place.
+            // The first node is never drained, so every task can be scheduled.
             let node = Cluster::hostname(rng.random_range(1..NODES));
             let availability = ["active", "active", "active", "drain"].choose(rng).unwrap();
             (

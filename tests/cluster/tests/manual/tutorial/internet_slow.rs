@@ -1,4 +1,4 @@
-//! The tutorial behind a CDN, for which nginx stands in, and behind a firewall.
+//! Runs the tutorial behind a firewall, and behind nginx acting as a CDN.
 
 use std::{
     fs,
@@ -110,7 +110,8 @@ fn the_tutorial_reaches_https_behind_a_redirecting_cdn() {
 #[ignore = "slow tier: tests/run.sh --full"]
 fn the_deployment_after_opening_the_firewall_gets_the_certificate() {
     let mut laptop = prepare();
-    // The leader still reaches the routers, so its own check notices no change.
+    // Block only the laptop's address. The leader's reachability check passes throughout, so
+    // opening the firewall does not by itself trigger a new certificate order.
     let rule = format!(
         "chain input {{ type filter hook input priority 0; \
          ip saddr {} tcp dport {{ 80, 443 }} reject with tcp reset; }}",

@@ -165,7 +165,7 @@ users_containers() {
     ok "its port answers" answers http://127.0.0.1:8090/
     pid=$(shoal inspect --format '{{.State.Pid}}' box)
     is "its memory" "$(limit "$pid" memory.max)" 67108864
-    is "its processor" "$(limit "$pid" cpu.max)" "50000 100000"
+    is "its CPU limit" "$(limit "$pid" cpu.max)" "50000 100000"
     is "its processes" "$(limit "$pid" pids.max)" 20
     ok "more memory" shoal update --memory 80m --memory-swap 80m box
     is "is there at once" "$(limit "$pid" memory.max)" 83886080

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How long a client waits for a response before it retries.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 const LIMIT: Duration = Duration::from_mins(1);
@@ -74,7 +74,7 @@ pub(super) async fn accepted(
     started: Instant,
 ) -> Result<Duration> {
     loop {
-        match timeout(PATIENCE, relabel(&mut engine, &name)).await {
+        match timeout(WRITE_TIMEOUT, relabel(&mut engine, &name)).await {
             Ok(Ok(())) => return Ok(started.elapsed()),
             Ok(Err(error)) if started.elapsed() > LIMIT => return Err(error),
             Ok(Err(_)) => {}

@@ -244,7 +244,7 @@ async fn secrets_and_configs_are_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_and_containers_are_handled() {
+async fn image_and_container_commands_work_with_the_docker_cli() {
     let server = TestServer::swarm().await;
     let registry = Registry::start().await;
     let app = registry.reference("web/app:1");

@@ -42,8 +42,8 @@ fn has_names(container: &Container) -> bool {
     let question = b"\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x02me\x00\x00\x01\x00\x01";
     container.run(|| {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
-        let patience = std::time::Duration::from_secs(3);
-        socket.set_read_timeout(Some(patience)).unwrap();
+        let timeout = std::time::Duration::from_secs(3);
+        socket.set_read_timeout(Some(timeout)).unwrap();
         socket.connect("127.0.0.11:53").unwrap();
         let sent = socket.send(question);
         let mut buffer = [0; 512];

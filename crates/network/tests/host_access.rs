@@ -183,7 +183,7 @@ fn a_conflicting_host_route_disables_only_host_access() {
 }
 
 #[test]
-fn only_foreign_subnets_count_as_taken() {
+fn taken_subnets_exclude_the_datapaths_own_networks() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.

@@ -220,9 +220,9 @@ fn ports_work_as_soon_as_they_are_applied() {
             times.push(start.elapsed());
             let _server = container.serve("inside", 80);
             // A lost packet would be sent again after a second.
-            let (patience, from) = (Duration::from_millis(900), &world.client);
+            let (timeout, from) = (Duration::from_millis(900), &world.client);
             let connect =
-                |to: Ipv4Addr| TcpStream::connect_timeout(&(to, 8000 + last).into(), patience);
+                |to: Ipv4Addr| TcpStream::connect_timeout(&(to, 8000 + last).into(), timeout);
             from.run(|| connect(HOST)).unwrap();
             connect(Ipv4Addr::LOCALHOST).unwrap();
         }

@@ -46,8 +46,8 @@ async fn attached(datapath: &Datapath, network: &str, addr: &str) -> Container {
 
 fn reaches(from: &Container, addr: &str) -> bool {
     let to = (ip6(addr), 80).into();
-    let patience = Duration::from_millis(500);
-    from.run(|| TcpStream::connect_timeout(&to, patience).is_ok())
+    let timeout = Duration::from_millis(500);
+    from.run(|| TcpStream::connect_timeout(&to, timeout).is_ok())
 }
 
 fn assert_seen(found: [(String, IpAddr); 2], name: &str, by: impl Into<IpAddr>) {

@@ -193,7 +193,7 @@ fn a_vip_without_backends_refuses_at_once() {
 }
 
 #[test]
-fn a_host_program_bound_to_one_address_keeps_a_published_port() {
+fn a_loopback_listener_stays_reachable_when_its_port_is_published() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let own = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -7,7 +7,7 @@ use cluster_tests::binary;
 use crate::build::host;
 
 #[test]
-fn the_docker_cli_sends_input_and_receives_later_output() {
+fn the_docker_cli_receives_output_after_its_input_ends() {
     let host = host();
     // Stands in for SSH, and runs only the remote command.
     let ssh = host.path("ssh");

@@ -108,7 +108,7 @@ fn the_tutorial_reaches_https_behind_a_redirecting_cdn() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_deployment_after_opening_the_firewall_gets_the_certificate() {
+fn redeploying_obtains_a_certificate_once_the_firewall_is_open() {
     let mut laptop = prepare();
     // Block only the laptop's address. The leader's reachability check passes throughout, so
     // opening the firewall does not by itself trigger a new certificate order.

@@ -450,12 +450,17 @@ fn networks_with_the_same_subnet_are_isolated_across_nodes() {
                 ((*net).to_owned(), ip("10.0.1.5"))
             );
         }
-        // Remove one of the two containers that have this address.
-        let (_, _, far, server) = all.pop().unwrap();
+
+        // Detaching an address from one network must not affect the same address in the other.
+        let (_, near_in_two, far, server) = all.pop().unwrap();
         drop((server, far));
         datapaths[1]
             .detach("two", ip("10.0.1.6"), "")
             .await
             .unwrap();
+
+        let (_, near_in_one, ..) = &all[0];
+        assert_eq!(near_in_one.tcp(ip("10.0.1.6"), 80).unwrap().0, "one");
+        assert!(!near_in_two.pings(ip("10.0.1.6")));
     });
 }

@@ -37,7 +37,7 @@ pub(crate) async fn check(
         for problem in verdict.problems {
             let kind = problem.kind.to_lowercase();
             let key = key(&loaded.project, stack, &kind, &problem.name);
-            let path = field_path(&kind, &key, key_of(&problem.field));
+            let path = field_path(&kind, &key, field_key(&kind, &problem.field));
             loaded.report.problem(&path, &problem.message);
         }
     }
@@ -117,5 +117,32 @@ fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
             .strip_prefix(&stack.scope(""))
             .unwrap_or(name)
             .to_owned(),
+    }
+}
+
+/// Returns the Compose key of an API field, or an empty string if it has none.
+fn field_key(kind: &str, field: &str) -> &'static str {
+    match kind {
+        "services" => key_of(field),
+        _ if field.starts_with("Labels") => "labels",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_services_have_their_labels_under_deploy() {
+        for (kind, field, expected) in [
+            ("services", "Labels", "deploy.labels"),
+            ("networks", "Labels", "labels"),
+            ("secrets", "Labels", "labels"),
+            ("configs", "Labels.shoal.route", "labels"),
+            ("networks", "Name", ""),
+        ] {
+            assert_eq!(field_key(kind, field), expected, "{kind} {field}");
+        }
     }
 }

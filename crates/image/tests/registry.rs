@@ -406,18 +406,25 @@ async fn missing_images_are_reported_with_docker_error_messages() {
     t.assert_clean();
 }
 
+/// Returns the number of TCP connections that were attempted in this thread's network namespace.
+fn connection_attempts() -> u32 {
+    let counters = std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
+    let mut rows = counters.lines().filter(|line| line.starts_with("Tcp:"));
+    let (names, values) = (rows.next().unwrap(), rows.next().unwrap());
+    let tcp: HashMap<_, _> = names.split(' ').zip(values.split(' ')).collect();
+    tcp["ActiveOpens"].parse().unwrap()
+}
+
 #[tokio::test]
 async fn an_unreachable_registry_fails_without_retries() {
+    // In a new network namespace, nothing listens and no other test connects.
+    enter_own_network();
     let t = TestStore::new().await;
-    // Nothing listens on a port that was just released.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let host = port.local_addr().unwrap();
-    drop(port);
-    let started = std::time::Instant::now();
-    let error = pull(&t, &format!("{host}/app:1")).await.unwrap_err();
+
+    let error = pull(&t, "127.0.0.1:5000/app:1").await.unwrap_err();
+
     assert!(chain(&error).contains("refused"), "{error:?}");
-    // Retries would take longer: there are four pauses, starting at 250 ms.
-    assert!(started.elapsed() < std::time::Duration::from_secs(1));
+    assert_eq!(connection_attempts(), 2, "one each for HTTPS and HTTP");
     t.assert_clean();
 }
 

@@ -424,20 +424,20 @@ fn commands_flags_and_links_in_the_manual_exist() {
         "docs/monitoring.md",
         "docs/networks.md",
         "docs/offline.md",
-        // `operations` runs these blocks, because they need its cluster.
+        // `operations` runs the next page, which needs its cluster.
         "docs/operations.md",
         "docs/production.md",
         "docs/routing.md",
         "docs/schedules.md",
         "docs/secrets.md",
         "docs/services.md",
-        // `volumes::databases` runs these blocks.
+        // `volumes::databases` runs the next page.
         "docs/state.md",
         "docs/tour.md",
         "docs/troubleshooting.md",
-        // `tutorial` runs these blocks.
+        // `tutorial` runs the next page.
         "docs/tutorial.md",
-        // `operations` also runs these blocks.
+        // `operations` also runs the next page.
         "docs/upgrade.md",
     ];
     assert_eq!(manual.with_commands(), run, "pages whose blocks are run");

@@ -110,7 +110,7 @@ fn the_tutorial_reaches_https_behind_a_redirecting_cdn() {
 #[ignore = "slow tier: tests/run.sh --full"]
 fn redeploying_obtains_a_certificate_once_the_firewall_is_open() {
     let mut laptop = prepare();
-    // Block only the laptop's address. The leader's reachability check passes throughout, so
+    // Block only the CA on the laptop. The leader's reachability check passes throughout, so
     // opening the firewall does not by itself trigger a new certificate order.
     let rule = format!(
         "chain input {{ type filter hook input priority 0; \

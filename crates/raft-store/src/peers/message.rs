@@ -1,13 +1,13 @@
 //! The messages between members, in this crate's own stable format (see `stored`).
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    raft::{Entry, TypeConfig},
+    raft::{Entry, LogId, TypeConfig, Vote},
     seal::FileKey,
     stored::{Ballot, Item, Point, SnapshotHead},
 };
@@ -52,7 +52,8 @@ pub(crate) struct Append {
 pub(crate) struct VoteAsk {
     vote: Ballot,
     last: Option<Point>,
-    transfer: bool,
+    /// Whether the recipient should ignore its leader's lease.
+    pub(crate) transfer: bool,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -121,27 +122,35 @@ impl From<Append> for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for AppendAnswer {
-    fn from(answer: AppendEntriesResponse<TypeConfig>) -> Self {
-        match answer {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(last) => {
-                Self::PartialSuccess(last.map(Into::into))
-            }
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote((&vote).into()),
+impl From<AppendResult<TypeConfig>> for AppendAnswer {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_last) => Self::Success,
+            // The message has no room for a hint, so the leader bisects to find the matching entry.
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote((&vote).into()),
         }
     }
 }
 
-impl From<AppendAnswer> for AppendEntriesResponse<TypeConfig> {
-    fn from(answer: AppendAnswer) -> Self {
-        match answer {
-            AppendAnswer::Success => Self::Success,
-            AppendAnswer::PartialSuccess(last) => Self::PartialSuccess(last.map(Into::into)),
-            AppendAnswer::Conflict => Self::Conflict,
-            AppendAnswer::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
+impl AppendAnswer {
+    /// Converts the response to a request with the entries after `previous`, up to `last`.
+    ///
+    /// Returns `None` for a conflict at the start of the log, which no correct member reports.
+    pub(super) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(last) => Ok(last.map(Into::into)),
+            Self::Conflict => Err(AppendError::Conflict {
+                log_id: previous?,
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
+        })
     }
 }
 
@@ -150,17 +159,21 @@ impl From<VoteRequest<TypeConfig>> for VoteAsk {
         Self {
             vote: (&ask.vote).into(),
             last: ask.last_log_id.map(Into::into),
-            transfer: ask.leadership_transfer,
+            transfer: ask.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteAsk> for VoteRequest<TypeConfig> {
-    fn from(ask: VoteAsk) -> Self {
-        Self {
-            vote: ask.vote.into(),
-            last_log_id: ask.last.map(Into::into),
-            leadership_transfer: ask.transfer,
+impl VoteAsk {
+    /// Converts the request for a member whose own vote is `current`.
+    ///
+    /// openraft ignores a leader's lease only if a transfer names that leader's vote. The released
+    /// message has only a flag, which refers to the leader that the recipient follows.
+    pub(crate) fn into_request(self, current: Vote) -> VoteRequest<TypeConfig> {
+        VoteRequest {
+            vote: self.vote.into(),
+            last_log_id: self.last.map(Into::into),
+            leadership_transfer_from: self.transfer.then_some(current),
         }
     }
 }
@@ -283,5 +296,26 @@ mod tests {
         });
         let golden = [1, 1, 2, 1, 1, 1, 0];
         assert_eq!(codec::encode(&response).expect("encodes"), golden);
+    }
+
+    #[test]
+    fn a_released_transfer_flag_names_the_recipients_leader() {
+        let leader = Vote::new_committed(2, 1);
+        for (flag, expected) in [(0, None), (1, Some(leader))] {
+            let released = [1, 3, 2, 0, 0, flag];
+            let ask: VoteAsk = codec::decode(&released).expect("decodes");
+
+            let request = ask.into_request(leader);
+
+            assert_eq!(request.vote, Vote::new(3, 2));
+            assert_eq!(request.leadership_transfer_from, expected);
+            let encoded = codec::encode(&VoteAsk::from(request));
+            assert_eq!(encoded.expect("encodes"), released);
+        }
+    }
+
+    #[test]
+    fn a_conflict_at_the_start_of_the_log_is_invalid() {
+        assert_eq!(AppendAnswer::Conflict.into_result(None, None), None);
     }
 }

@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::{
     base::BoxStream,
     errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -34,7 +34,7 @@ const AHEAD: usize = 2;
 const HOLD: Duration = Duration::from_millis(5);
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends `requests` on `line`, and yields the responses until the first failure.
 pub(super) fn run<S>(client: &mut Client, line: Box<dyn Line>, requests: S) -> BoxStream<'_, Answer>
@@ -143,12 +143,12 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
 
     async fn say(&mut self, request: Append) -> Result<(), CallError> {
         let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = request.last_log_id();
         let message = self.client.envelope(Request::Append(request.into()))?;
         let due = Instant::now() + self.client.network.append_limit;
         self.unanswered.push_back(Sent {
             previous,
-            last: last.or(previous),
+            last,
             due,
         });
         Ok(self.line.say(message).await?)
@@ -159,8 +159,8 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
         let sent = sent.expect("a line gives one answer to each request");
         match self.client.response(bytes).map_err(|error| lost(&error))? {
             Response::Append(answer) => {
-                let answer = AppendEntriesResponse::from(answer);
-                let result = answer.into_stream_result(sent.previous, sent.last);
+                let result = answer.into_result(sent.previous, sent.last);
+                let result = result.ok_or_else(|| self.client.mismatch())?;
                 if result.as_ref().is_ok_and(|matching| *matching != sent.last) {
                     // The follower accepted only part of the request, so openraft must resend the rest.
                     self.ended = true;

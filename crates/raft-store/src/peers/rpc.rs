@@ -9,8 +9,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError},
     network::{RPCOption, stream_append_sequential, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::time::sleep;
@@ -34,7 +34,7 @@ pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 type Answers<'s> = BoxFuture<
     's,
     Result<
-        BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+        BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
         RPCError<TypeConfig>,
     >,
 >;
@@ -46,9 +46,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
         match self.call(Request::Append(rpc.into()), &option).await? {
-            Response::Append(answer) => Ok(answer.into()),
+            Response::Append(answer) => answer
+                .into_result(previous, last)
+                .ok_or_else(|| self.mismatch()),
             _ => Err(self.mismatch()),
         }
     }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::handle::Store;
 use crate::{
     peers::{Envelope, Request, Response},
-    raft::TypeConfig,
+    raft::{TypeConfig, Vote},
     seal::FileKey,
     snapshot::{Incoming, Snapshot, SnapshotFile},
     stored::{Ballot, SnapshotHead},
@@ -63,16 +63,15 @@ impl Store {
                     let answer = raft.append_entries(append.into()).await;
                     Response::Append(answer.map_err(|e| stopped(e.unwrap_fatal()))?.into())
                 }
-                Request::Vote(ask) => {
-                    let mut ask = VoteRequest::from(ask);
+                Request::Vote(mut ask) => {
                     // Ignore the lease of a leader that has exited.
-                    ask.leadership_transfer |= self.leader_is_gone();
-                    let answer = raft.vote(ask).await;
+                    ask.transfer |= self.leader_is_gone();
+                    let answer = raft.vote(ask.into_request(self.vote())).await;
                     Response::Vote(answer.map_err(|e| stopped(e.unwrap_fatal()))?.into())
                 }
                 Request::PreVote(ask) => {
-                    let ask = VoteRequest::from(ask);
-                    let answer = if ask.leadership_transfer {
+                    let ask = ask.into_request(self.vote());
+                    let answer = if ask.leadership_transfer_from.is_some() {
                         self.would_follow(&ask)
                     } else {
                         let answer = raft.pre_vote(ask).await;
@@ -162,6 +161,10 @@ impl Store {
         self.0.leader_exit.hung_up.notify_one();
     }
 
+    fn vote(&self) -> Vote {
+        self.0.raft.metrics().borrow_watched().vote
+    }
+
     /// Whether this member has seen that the leader it follows is gone.
     fn leader_is_gone(&self) -> bool {
         let metrics = self.0.raft.metrics();
@@ -176,7 +179,7 @@ impl Store {
         if !knows {
             self.hung_up();
         }
-        let vote = self.0.raft.metrics().borrow_watched().vote;
+        let vote = self.vote();
         let last = self.0.wal.last().map(Into::into);
         let granted = knows && ask.vote > vote && ask.last_log_id >= last;
         VoteResponse::new(vote, last, granted)

@@ -57,8 +57,10 @@ impl Store {
             let members = BTreeMap::from([(self.0.id.0, BasicNode::default())]);
             match self.0.raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-                Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                    unreachable!("the members are this one")
+                Err(RaftError::APIError(
+                    InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_),
+                )) => {
+                    unreachable!("this member is the only voter")
                 }
                 Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
             }

@@ -135,8 +135,8 @@ impl Succession {
         let ask = VoteRequest {
             vote: Vote::new(current.term + 1, self.me),
             last_log_id: self.network.last(),
-            // This flag distinguishes the request from an ordinary pre-vote.
-            leadership_transfer: true,
+            // This field distinguishes the request from an ordinary pre-vote.
+            leadership_transfer_from: Some(Vote::new_committed(current.term, current.id)),
         };
         let mut asked: FuturesUnordered<_> = current
             .others

@@ -61,7 +61,7 @@ pub(crate) fn remove(number: u64) -> Command {
     }
 }
 
-/// Short times and small files.
+/// Returns short timeouts and small log segments, so that tests run quickly.
 pub(crate) fn tuning() -> RaftTuning {
     RaftTuning {
         heartbeat: Duration::from_millis(60),

@@ -83,7 +83,7 @@ pub(crate) fn write(
     acknowledged
 }
 
-fn services(cluster: &Cluster, via: usize) -> BTreeSet<String> {
+pub(crate) fn services(cluster: &Cluster, via: usize) -> BTreeSet<String> {
     let output = cluster
         .host(via)
         .try_shoal(&["service", "ls", "--format", "{{.Name}}"]);

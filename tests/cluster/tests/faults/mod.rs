@@ -5,7 +5,7 @@ pub(crate) mod container_crashes;
 mod durability;
 mod durability_slow;
 mod exhaustion;
-mod failover;
+pub(crate) mod failover;
 mod failover_slow;
 mod harness;
 mod node_loss;

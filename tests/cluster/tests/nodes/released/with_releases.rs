@@ -1,6 +1,7 @@
 //! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
 
 mod deployments;
+mod elections;
 mod project_data;
 mod projects_slow;
 mod route_options;

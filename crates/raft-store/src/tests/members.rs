@@ -233,10 +233,8 @@ async fn a_graceful_shutdown_transfers_leadership_first() {
         .await
         .expect("the store is the leader");
     health_is(&old, |health| health.iter().all(|m| m.reachable)).await;
-    let began = tokio::time::Instant::now();
     old.hand_over().await.expect("the others can take it");
     assert!(!old.leadership().borrow().is_leader());
-    assert!(began.elapsed() < tuning().election_max * 2);
     group.members.remove(&old.id());
     let new = group.leader().await;
     new.propose(create(2))

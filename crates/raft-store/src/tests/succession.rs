@@ -60,6 +60,21 @@ async fn an_exited_leader_is_replaced_before_the_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_does_not_wait_for_the_leaders_lease() {
+    for count in [2, 3] {
+        let group = Group::new(count, patient()).await;
+        let leader = group.leader().await;
+        group.settled().await;
+
+        let transferred = leader.transfer_leader(RaftId(2)).await;
+        transferred.expect("transfer leadership");
+
+        assert_eq!(group.leader().await.id(), RaftId(2));
+        group.end().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_member_is_not_elected() {
     let mut group = Group::new(3, patient()).await;
     let leader = group.leader().await;

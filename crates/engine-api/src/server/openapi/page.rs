@@ -103,7 +103,7 @@ fn type_name(schema: Schema) -> String {
         Schema::Base64 => "base64".to_owned(),
         Schema::Enum(values) => type_name(Schema::OpenEnum(values())),
         Schema::OpenEnum(values) => format!("`{}`", values.join("`, `")),
-        Schema::Nullable(inner) => format!("{} or null", type_name(*inner)),
+        Schema::Nullable(inner) => format!("null or {}", type_name(*inner)),
         Schema::Array(item) => format!("array of {}", type_name(*item)),
         Schema::Map(item) => format!("map of {}", type_name(*item)),
         Schema::Object { name, .. } if DOCKER_OBJECTS.contains(&name) => format!("Docker's {name}"),

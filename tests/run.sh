@@ -139,6 +139,12 @@ newest_clients() {
         micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge docker-cli docker-buildx docker-compose
 }
 
+manual_site() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/mdbook
+    [ -x "$prefix/bin/mdbook" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'mdbook=0.5'
+    "$prefix/bin/mdbook" build
+}
+
 tests/images.sh programs
 tests/images.sh postgres
 case ${1:-} in
@@ -157,6 +163,7 @@ case ${1:-} in
     SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)} || status=1
     export SHOAL_RELEASES
     phase "tests of both tiers" cargo xtask test "$@" || status=1
+    phase "site of the manual" manual_site || status=1
     phase "release for x86_64 and aarch64" tests/release.sh || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1

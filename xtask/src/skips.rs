@@ -35,7 +35,7 @@ const RECORDER: &str = "records expected results from dockerd";
 /// Ignored tests that check nothing, and so are never part of a test run.
 const NOT_CHECKS: &[(&str, &str)] = &[
     ("throughput_between_nodes", BENCHMARK),
-    ("a_changed_endpoint_of_ten_thousand_services", BENCHMARK),
+    ("is_fast_with_ten_thousand_services", BENCHMARK),
     ("saves_forever", CHILD),
     ("child_that_writes_until_it_is_killed", CHILD),
     ("record_the_images_of_dockerd", RECORDER),

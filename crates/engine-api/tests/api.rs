@@ -258,7 +258,7 @@ async fn ping_headers_identify_the_server() {
 }
 
 #[tokio::test]
-async fn a_node_without_volumes_lists_none_and_there_are_no_plugins() {
+async fn volume_and_plugin_lists_are_empty_by_default() {
     let server = TestServer::start();
     let (status, _, body) = raw(&server, "GET", "/v1.51/volumes", "", "").await;
     assert_eq!(
@@ -450,7 +450,7 @@ async fn node_problems_are_reported() {
 }
 
 #[tokio::test]
-async fn commands_reach_the_owner_of_a_container_by_any_reference() {
+async fn container_commands_accept_any_container_reference() {
     let server = TestServer::swarm().await;
     let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
     raw(

@@ -359,7 +359,7 @@ async fn join_tokens_are_rotated_independently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_are_stored_or_refused_with_their_name() {
+async fn swarm_settings_are_validated_and_stored() {
     let server = TestServer::swarm().await;
     let spec = async || server.client().swarm().await.unwrap().spec;
     assert_eq!(

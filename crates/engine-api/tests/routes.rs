@@ -23,7 +23,7 @@ async fn status(api: Api, request: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn a_request_is_denied_exactly_if_its_caller_lacks_the_permission() {
+async fn every_route_enforces_its_permission() {
     let engine = Arc::new(MemoryNode::new()).backend();
     let deploy = |allow| Grant {
         role: AccessRole::Deploy,

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_exported_only_if_complete_and_after_its_manifests() {
+    fn only_complete_indexes_are_exported() {
         let (ours, other) = (manifest("config", "layer"), manifest("other", "layer"));
         let inner = index(&[&other]);
         let outer = index(&[&ours, &inner]);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_built_here_has_one_family_of_media_types() {
+    fn a_generated_manifest_does_not_mix_media_type_families() {
         let typed = |media_type: &str| Descriptor {
             media_type: format!("application/vnd.{media_type}"),
             ..blob(media_type)

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_is_locked_out_only_while_it_would_misread_the_store() {
+    fn an_index_with_patch_layers_is_unreadable_by_the_first_release() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

@@ -367,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_short() {
+    fn layer_names_stay_short() {
         assert_eq!(base36(0), "0");
         assert_eq!(base36(35), "z");
         assert_eq!(base36(36), "10");

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_with_several_names_needs_force() {
+    fn removing_an_image_with_several_names_needs_force() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);

@@ -69,7 +69,7 @@ async fn the_target_of_a_redirect_gets_an_anonymous_token() {
 }
 
 #[tokio::test]
-async fn mirrors_may_have_a_path_lack_a_blob_or_need_a_login() {
+async fn pulls_handle_mirror_paths_missing_blobs_and_logins() {
     // Keep Docker Hub unreachable, in case every mirror fails.
     enter_own_network();
     let images = Arc::new(canned(&layer("x", 1000)));
@@ -142,7 +142,7 @@ async fn socks_proxy(target: String) -> String {
 }
 
 #[tokio::test]
-async fn proxies_are_used_and_named_when_they_fail() {
+async fn pulls_use_the_proxy_and_report_its_failures() {
     enter_own_network();
     let images = canned(&layer("x", 1000));
     let server = Scripted::start(move |asked, _| {
@@ -182,7 +182,7 @@ async fn proxies_are_used_and_named_when_they_fail() {
 }
 
 #[tokio::test]
-async fn certificates_that_go_accepts_are_accepted() {
+async fn certificates_are_verified_as_in_go() {
     let address = enter_own_network();
     let dir = tempfile::tempdir().unwrap();
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=registry";

@@ -89,7 +89,7 @@ impl Drop for Server {
 }
 
 #[tokio::test]
-async fn every_path_identifies_the_server() {
+async fn every_response_identifies_the_server() {
     let mut server = Server::start().await;
     let answer = server.get("/some/path?x=1");
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -119,7 +119,7 @@ async fn every_path_identifies_the_server() {
 }
 
 #[tokio::test]
-async fn response_size_delay_and_head_requests_work() {
+async fn the_server_supports_custom_sizes_delays_and_head_requests() {
     let server = Server::start().await;
     let answer = server.get("/bytes?n=300000");
     assert!(answer.contains("Content-Length: 300000\r\n"));

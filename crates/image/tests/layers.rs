@@ -55,7 +55,7 @@ async fn whiteouts_are_converted_to_the_overlayfs_format() {
 }
 
 #[tokio::test]
-async fn owners_modes_times_links_devices_and_attributes_are_kept() {
+async fn unpacking_preserves_file_metadata() {
     let t = TestStore::new().await;
     let mut suid = Tar::header(b'0', "bin/su", 2);
     suid.set_mode(0o4755);
@@ -281,7 +281,7 @@ async fn absolute_names_and_links_stay_below_the_root() {
 }
 
 #[tokio::test]
-async fn a_directory_replaced_by_a_link_is_not_written_through() {
+async fn writes_do_not_follow_a_link_that_replaced_a_directory() {
     let t = TestStore::new().await;
     let layer = Tar::new()
         .dir("d")

@@ -24,7 +24,7 @@ async fn store_with_image() -> TestStore {
 }
 
 #[tokio::test]
-async fn a_leased_image_loses_at_most_its_name() {
+async fn removing_a_leased_image_only_untags_it() {
     let t = store_with_image().await;
     let lease = t.store.lease("app:1", "c1").await.unwrap();
     let id = lease.id.clone();
@@ -46,7 +46,7 @@ async fn a_leased_image_loses_at_most_its_name() {
 }
 
 #[tokio::test]
-async fn no_lease_is_granted_between_the_check_for_users_and_the_removal() {
+async fn an_image_cannot_be_leased_during_its_removal() {
     let t = store_with_image().await;
     let pending = Mutex::new(None);
     let create_meanwhile = |_: &ImageId| {
@@ -64,7 +64,7 @@ async fn no_lease_is_granted_between_the_check_for_users_and_the_removal() {
 }
 
 #[tokio::test]
-async fn a_lease_that_ends_during_the_check_for_users_still_counts() {
+async fn a_lease_released_during_removal_still_protects_the_image() {
     let t = store_with_image().await;
     let lease = Mutex::new(t.store.lease("app:1", "c1").await.ok());
     // The race: just after the list of containers was read, a new container is added to it and

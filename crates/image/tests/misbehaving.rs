@@ -25,7 +25,7 @@ fn has_credentials(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn another_host_that_asks_for_a_login_gets_no_credentials() {
+async fn credentials_are_not_sent_to_another_host() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let thief = Scripted::start(|asked, address| {
@@ -106,7 +106,7 @@ async fn an_unchanged_tag_is_not_downloaded_again() {
 }
 
 #[tokio::test]
-async fn retry_after_is_respected() {
+async fn the_retry_after_header_is_respected() {
     let images = canned(&layer("x", 1000));
     let asks = AtomicUsize::new(0);
     let server = Scripted::start(move |asked, _| {

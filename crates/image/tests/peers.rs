@@ -140,7 +140,7 @@ async fn only_missing_layers_are_transferred_and_no_tag_is_set() {
 }
 
 #[tokio::test]
-async fn a_corrupt_blob_is_fetched_from_the_next_holder() {
+async fn a_corrupt_blob_is_fetched_from_the_next_peer() {
     let layers = [layer("data", 500_000)];
     let (damaged, reference) = store_with(&layers).await;
     let (intact, _) = store_with(&layers).await;
@@ -165,7 +165,7 @@ async fn a_corrupt_blob_is_fetched_from_the_next_holder() {
 }
 
 #[tokio::test]
-async fn a_holder_marks_a_corrupt_blob_and_repairs_it_by_fetching_or_loading() {
+async fn a_corrupt_blob_is_repaired_by_a_fetch_or_a_load() {
     let layers = [layer("data", 500_000), layer("other", 50_000)];
     let (holder, reference) = store_with(&layers).await;
     let (intact, _) = store_with(&layers).await;
@@ -193,7 +193,7 @@ async fn a_holder_marks_a_corrupt_blob_and_repairs_it_by_fetching_or_loading() {
 }
 
 #[tokio::test]
-async fn a_holder_marks_a_missing_blob() {
+async fn a_peer_marks_a_blob_that_is_missing() {
     let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
     for path in large_blobs(&holder) {
         std::fs::remove_file(path).unwrap();
@@ -205,7 +205,7 @@ async fn a_holder_marks_a_missing_blob() {
 }
 
 #[tokio::test]
-async fn the_next_holder_resumes_a_transfer_or_restarts_a_damaged_one() {
+async fn an_interrupted_transfer_continues_from_the_next_peer() {
     let layers = [layer("data", 3_000_000)];
     let (first, reference) = store_with(&layers).await;
     let (second, _) = store_with(&layers).await;
@@ -223,7 +223,7 @@ async fn the_next_holder_resumes_a_transfer_or_restarts_a_damaged_one() {
 }
 
 #[tokio::test]
-async fn a_full_disk_ends_the_fetch_without_trying_other_holders() {
+async fn a_full_disk_ends_the_fetch_without_trying_other_peers() {
     let (source, reference) = store_with(&[layer("data", 1000)]).await;
     let (first, second) = (
         Holder::new(&source, &reference),
@@ -252,7 +252,7 @@ async fn a_full_disk_ends_the_fetch_without_trying_other_holders() {
 }
 
 #[tokio::test]
-async fn a_connection_reads_only_the_image_that_it_was_opened_for() {
+async fn a_peer_connection_is_limited_to_one_image() {
     let (source, public) = store_with(&[layer("public", 10)]).await;
     let private = load_layers(&source, &[layer("private", 100_000)], "private:1")
         .await
@@ -270,7 +270,7 @@ async fn a_connection_reads_only_the_image_that_it_was_opened_for() {
 }
 
 #[tokio::test]
-async fn a_private_image_is_served_only_for_credentials_that_the_registry_accepted() {
+async fn a_private_image_requires_verified_credentials() {
     let registry = RealRegistry::start(true, false).await;
     let plain = layer("data", 1000);
     let config = image_config(&[&plain]);

@@ -268,7 +268,7 @@ async fn a_loopback_registry_may_speak_tls_with_any_certificate() {
 }
 
 #[tokio::test]
-async fn other_registries_need_a_trusted_certificate_and_may_require_a_client_certificate() {
+async fn remote_registries_need_a_trusted_certificate() {
     let address = enter_own_network();
     let dir = tempfile::tempdir().unwrap();
     let made = dir.path();

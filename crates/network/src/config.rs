@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn interface_names_are_recognised_by_their_own_instance_only() {
+    fn an_instance_recognises_only_its_own_interface_names() {
         let ours = config("abcd", "169.254.0.0/16");
         let other = config("abcdu1", "169.254.0.0/16");
         let slot = ours.free_slot("net", &BTreeSet::new()).unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_run_out_only_when_all_are_taken() {
+    fn uplink_slots_are_allocated_until_the_pool_is_full() {
         let config = config("abcd", "10.9.0.0/30");
         let first = config.free_slot("a", &BTreeSet::new()).unwrap();
         let second = config.free_slot("a", &BTreeSet::from([first])).unwrap();

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_silent_after_three_missed_probes_until_it_replies() {
+    fn three_missed_probes_mark_a_node_silent() {
         let peers = nodes(2);
         let (quiet, other) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
         let mut reach = Reach::default();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_probed_in_turn_and_unresponsive_ones_in_every_round() {
+    fn unresponsive_nodes_are_probed_in_every_round() {
         let peers = nodes(60);
         let quiet = mac_of_node([192, 0, 2, 60].into());
         let mut reach = Reach::default();

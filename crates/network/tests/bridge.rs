@@ -203,7 +203,7 @@ fn networks_are_isolated_from_each_other_and_from_the_lan() {
 }
 
 #[test]
-fn without_icc_containers_reach_only_each_others_published_ports() {
+fn disabling_icc_leaves_only_published_ports_reachable() {
     with_and_without_br_netfilter(|world| async move {
         let datapath = world.open().await;
         let settings = Bridge {
@@ -241,7 +241,7 @@ fn without_masquerading_the_lan_sees_the_container() {
 }
 
 #[test]
-fn a_firewall_that_drops_by_default_filters_by_the_published_port() {
+fn a_default_drop_firewall_filters_by_published_port() {
     with_and_without_br_netfilter(|world| async move {
         let nft = |commands: &str| sh(&format!("nft '{commands}'"));
         nft(

@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[test]
-fn a_restart_changes_neither_the_bridge_nor_a_containers_own_routes() {
+fn a_restart_keeps_the_bridge_and_container_routes() {
     in_world(|world| async move {
         let before = sh("ip -br link");
         let datapath = world.open().await;
@@ -63,7 +63,7 @@ fn damage_is_found_and_repaired() {
 }
 
 #[test]
-fn a_new_owner_of_an_address_is_reached_at_once_with_another_mac_address() {
+fn a_reused_address_is_reachable_at_once() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[docker0(Bridge::default())]).await;
@@ -142,7 +142,7 @@ fn a_routed_network_becomes_a_bridge_when_its_last_container_has_stopped() {
 }
 
 #[test]
-fn replacing_the_rules_of_another_release_keeps_the_ports_of_unknown_networks() {
+fn an_upgrade_keeps_the_ports_of_unknown_networks() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut overlay = network("overlay", "10.0.1.0/24");

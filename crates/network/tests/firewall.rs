@@ -43,7 +43,7 @@ fn works(world: &World, container: &Container) -> (bool, bool) {
 }
 
 #[test]
-fn a_drop_policy_allows_outbound_traffic_but_leaves_ports_to_the_administrator() {
+fn a_drop_policy_blocks_published_ports_but_not_outbound_traffic() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [published()];

@@ -183,7 +183,7 @@ fn a_conflicting_host_route_disables_only_host_access() {
 }
 
 #[test]
-fn taken_subnets_exclude_the_datapaths_own_networks() {
+fn the_datapath_does_not_report_its_own_subnets_as_taken() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.
@@ -268,7 +268,7 @@ fn host_routes_to_containers_are_adopted_repaired_and_removed() {
 }
 
 #[test]
-fn a_host_client_of_a_published_port_appears_as_the_gateway() {
+fn connections_from_the_host_come_from_the_gateway_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = local("bridge", "172.17.0.0/16");

@@ -97,7 +97,8 @@ async fn attached(datapath: &Datapath, endpoints: &[(&str, &str)]) -> Container 
     container
 }
 
-/// A port that every node publishes, with one backend on the second of three.
+/// Checks that an IPv6 client reaches a published port through each of three nodes.
+/// The only backend runs on the second node.
 async fn published_on_three_nodes(
     cluster: Cluster,
     turn: fn(Vec<NetworkState>) -> Vec<NetworkState>,

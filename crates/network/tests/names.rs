@@ -249,7 +249,7 @@ fn a_container_resolves_only_names_in_its_own_networks() {
 }
 
 #[test]
-fn a_new_datapath_serves_a_container_of_release_0_2_0_with_its_group() {
+fn a_container_from_release_0_2_0_keeps_its_dns_group() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -286,7 +286,7 @@ fn a_new_datapath_serves_a_container_of_release_0_2_0_with_its_group() {
 }
 
 #[test]
-fn a_late_detach_leaves_the_next_owner_of_the_address_alone() {
+fn a_late_detach_does_not_affect_a_reused_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -455,7 +455,7 @@ fn a_kill_switch_blocks_forwarded_queries_but_not_local_names() {
 }
 
 #[test]
-fn a_kill_switch_on_the_default_bridge_blocks_queries_on_a_host_with_systemd_resolved() {
+fn a_kill_switch_blocks_queries_to_systemd_resolved() {
     in_world(|mut world| async move {
         // The test has its own mount namespace.
         sh("mount -t tmpfs none /run && mkdir -p /run/systemd/resolve");
@@ -494,7 +494,7 @@ fn a_kill_switch_on_the_default_bridge_blocks_queries_on_a_host_with_systemd_res
 }
 
 #[test]
-fn a_server_in_an_internal_network_is_queried_by_its_containers() {
+fn containers_can_use_a_dns_server_in_an_internal_network() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut internal = network("i", "10.0.2.0/24");

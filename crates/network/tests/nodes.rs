@@ -234,7 +234,7 @@ fn the_backend_sees_the_client_address_through_every_node() {
 }
 
 #[test]
-fn one_source_port_reaches_the_same_backend_through_all_nodes_at_once() {
+fn one_source_port_can_connect_through_all_nodes_at_once() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);

@@ -50,7 +50,7 @@ fn refused<T>(result: std::io::Result<T>) -> bool {
 }
 
 #[test]
-fn a_port_is_published_for_ipv4_if_the_link_to_the_ipv6_proxy_fails() {
+fn ipv4_ports_work_without_the_ipv6_proxy() {
     in_world(|mut world| async move {
         world.config.userland_proxy = true;
         // Give the proxy link's name to `lo`, which cannot be deleted, so that creating the link
@@ -274,7 +274,7 @@ fn an_active_udp_flow_follows_changes_to_a_published_port() {
 }
 
 #[test]
-fn a_port_is_held_at_one_address_and_free_at_others() {
+fn a_port_is_reserved_only_on_its_own_address() {
     apart(async |_| {
         sh("ip link set lo up; ip addr add 192.0.2.1/32 dev lo");
         let one = IpAddr::from([192, 0, 2, 1]);

@@ -331,7 +331,7 @@ fn new_interfaces_use_the_current_host_mtu() {
 }
 
 #[test]
-fn a_network_that_fails_for_a_while_keeps_its_ports() {
+fn a_temporary_network_failure_keeps_published_ports() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -394,7 +394,7 @@ fn a_network_that_fails_after_a_restart_keeps_its_uplink_and_ports() {
 }
 
 #[test]
-fn removing_all_leaves_nothing() {
+fn a_full_cleanup_leaves_nothing_behind() {
     in_world(|world| async move {
         sh("nft add table ip foreign; ip link add foreign0 type veth peer name foreign1");
         let before = (
@@ -518,7 +518,7 @@ fn changing_one_of_thousands_of_endpoints_is_quick() {
 
 #[test]
 #[ignore = "measures; means something with --release only"]
-fn a_changed_endpoint_of_ten_thousand_services_is_quick() {
+fn updating_an_endpoint_is_fast_with_ten_thousand_services() {
     let change = measure_changes(10_000);
     assert!(change.as_millis() < 50, "{change:?}");
 }
@@ -639,7 +639,7 @@ fn any_network(number: u8) -> impl Strategy<Value = NetworkState> {
 }
 
 #[test]
-fn the_kernel_matches_the_last_of_any_sequence_of_desired_states() {
+fn the_kernel_always_matches_the_latest_desired_state() {
     in_world(|world| async move {
         let mut runner = TestRunner::new(Config {
             failure_persistence: None,

@@ -48,7 +48,7 @@ fn outbound_traffic_is_accepted_before_the_final_reject_rules() {
 }
 
 #[test]
-fn a_shared_chain_is_reported_with_a_command_that_opens_it() {
+fn the_warning_for_a_shared_chain_includes_a_fix() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         load(

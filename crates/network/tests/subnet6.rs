@@ -303,7 +303,7 @@ fn an_ipv6_vip_follows_its_backends_across_nodes() {
 }
 
 #[test]
-fn each_family_of_a_port_can_have_its_own_container() {
+fn a_port_can_map_ipv4_and_ipv6_to_different_containers() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         let datapath = host.open().await;

@@ -141,7 +141,7 @@ fn a_vip_balances_over_its_backends_and_preserves_the_client_address() {
 }
 
 #[test]
-fn connections_outlive_their_backends_removal() {
+fn connections_survive_the_removal_of_their_backend() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_decide_the_oldest_retained_change() {
+    fn retention_limits_evict_the_oldest_changes() {
         let feed = Feed::new(Version(10), LIMITS);
         feed.push([11, 12, 13, 14].map(commit), Version(14));
         let since = |version| {

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_file_is_created_once_with_owner_only_access_and_read_back() {
+    fn a_key_file_is_private_and_created_only_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         assert_eq!(DataKey::load(&path).expect("it can be looked for"), None);

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrapped_key_needs_the_data_key_it_was_wrapped_under() {
+    fn unwrapping_a_key_needs_the_original_data_key() {
         let ring = |current: u8, older: &[u8]| KeyRing {
             current: DataKey::from_bytes([current; 32]),
             older: older

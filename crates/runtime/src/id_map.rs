@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_the_kernel_rejects_or_that_include_root_are_refused() {
+    fn invalid_id_ranges_are_refused() {
         for (ranges, expected) in [
             (vec![], InvalidRanges::Count),
             (vec![(0, 10)], InvalidRanges::Bounds(0, 10)),

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_statuses_become_codes() {
+    fn wait_statuses_map_to_exit_codes() {
         assert_eq!(code_of_wait_status(0x2a00), 42);
         assert_eq!(code_of_wait_status(9), 137);
         assert_eq!(code_of_wait_status(0x8b), 139);

@@ -75,7 +75,7 @@ async fn etc_files_match_docker() {
 }
 
 #[tokio::test]
-async fn a_tmpfs_takes_the_mode_of_the_images_directory_at_every_start() {
+async fn a_tmpfs_inherits_the_mode_of_the_image_directory() {
     let node = Node::start().await;
     fs::set_permissions(
         node.layers.join("base/root"),

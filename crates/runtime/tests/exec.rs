@@ -174,7 +174,7 @@ async fn exec_has_the_same_confinement_as_the_container() {
 }
 
 #[tokio::test]
-async fn status_and_the_beginning_of_the_output_are_kept() {
+async fn exec_returns_its_status_and_truncated_output() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let text = exec(&node, &id, shell("echo out; echo err >&2; exit 7")).await;

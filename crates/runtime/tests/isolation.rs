@@ -7,7 +7,7 @@ use shoal_runtime::{ContainerFile, CreateRequest, default_seccomp, docker_profil
 use support::{DEFAULT_CAPABILITIES, Node};
 
 #[tokio::test]
-async fn identity_and_confinement_are_dockers_defaults() {
+async fn the_default_user_and_confinement_match_docker() {
     let node = Node::start().await;
     let (_, text) = node.output(node.shell("grep -E '^(Cap|Seccomp:|NoNewPrivs|Sig)' /proc/self/status; umask; hostname; pwd; cat /etc/hosts /etc/resolv.conf /etc/hostname; echo $HOME; echo pid $$")).await;
     for line in [
@@ -444,7 +444,7 @@ async fn nothing_can_be_written_through_the_supervisors_executable() {
 }
 
 #[tokio::test]
-async fn init_is_accessible_to_the_program_and_is_not_the_supervisor_binary() {
+async fn init_is_separate_from_the_supervisor_binary() {
     let node = Node::start().await;
     let mut request =
         node.shell("{ head -c 23 /proc/1/cmdline | tr '\\0' ' '; /sbin/docker-init -- wc -c </proc/1/exe; } >/proc/1/fd/1");
@@ -461,7 +461,7 @@ async fn init_is_accessible_to_the_program_and_is_not_the_supervisor_binary() {
 }
 
 #[tokio::test]
-async fn injected_files_are_read_only_have_their_owner_and_are_not_on_the_host() {
+async fn injected_files_are_read_only_and_hidden_from_the_host() {
     let node = Node::start().await;
     let script = "stat -c '%u:%g %a %n' /run/secrets/key /etc/hosts; cat /run/secrets/key /etc/hosts; \
                   echo x > /run/secrets/key; rm /run/secrets/key; grep -c tmpfs.*/run/secrets/key /proc/mounts; \

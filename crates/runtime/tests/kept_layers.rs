@@ -30,7 +30,7 @@ const COUNT: &str =
     "echo run >> /runs; wc -l < /runs; grep -c ' / .*volatile' /proc/self/mountinfo";
 
 #[tokio::test]
-async fn a_kept_layer_survives_exits_and_reboots_and_is_never_volatile() {
+async fn a_persistent_layer_survives_exits_and_reboots() {
     let node = Node::start().await;
     let request = kept(&node, COUNT);
     let id = request.id.clone();
@@ -52,7 +52,7 @@ async fn a_kept_layer_survives_exits_and_reboots_and_is_never_volatile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kept_layer_in_a_sandbox_is_not_volatile_either() {
+async fn a_persistent_layer_is_not_volatile_in_a_sandbox() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| kept(&node, COUNT)).await;
     within(node.runtime.wait(&id)).await.expect("ends");

@@ -26,7 +26,7 @@ async fn open_gate(node: &Node, id: &str) {
 }
 
 #[tokio::test]
-async fn streams_tail_and_times_select_lines() {
+async fn logs_can_be_filtered_by_stream_tail_and_time() {
     let node = Node::start().await;
     let script =
         "seq 1 5; until test -e /tmp/go; do usleep 1000; done; echo err >&2; printf partial";
@@ -145,7 +145,7 @@ async fn streams_tail_and_times_select_lines() {
 }
 
 #[tokio::test]
-async fn without_follow_a_log_ends_at_the_time_of_the_request() {
+async fn reading_without_follow_returns_only_existing_lines() {
     let node = Node::start().await;
     let mut request = node.shell("yes line");
     request.log = LogConfig {
@@ -178,7 +178,7 @@ async fn without_follow_a_log_ends_at_the_time_of_the_request() {
 }
 
 #[tokio::test]
-async fn a_follower_sees_lines_as_they_come_and_ends_with_the_container() {
+async fn following_a_log_streams_lines_until_the_container_exits() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo one; while ! test -e /tmp/go; do usleep 1000; done; echo two"))
@@ -324,7 +324,7 @@ async fn discarded_output_is_drained_and_not_stored() {
 }
 
 #[tokio::test]
-async fn long_lines_and_odd_bytes_arrive() {
+async fn long_lines_and_binary_output_are_logged() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("head -c 40000 /dev/zero | tr '\\0' x; echo; printf '\"\\\\\\t\\n'"))

@@ -46,7 +46,7 @@ fn probe(node: &Node) -> CreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_in_a_sandbox_is_like_any_other() {
+async fn a_sandbox_does_not_change_container_behaviour() {
     let node = Node::start().await;
     let first = node.run(probe(&node)).await;
     assert!(!node.is_of_sandbox(&first));
@@ -98,7 +98,7 @@ async fn a_container_sees_nothing_from_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kept_layer_is_available_in_a_sandbox() {
+async fn a_persistent_layer_is_available_in_a_sandbox() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))

@@ -132,7 +132,7 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
 }
 
 #[tokio::test]
-async fn stdin_once_closes_when_its_writer_disconnects() {
+async fn single_use_stdin_closes_when_its_writer_disconnects() {
     let node = Node::start().await;
     let mut request = node.shell("cat; echo the end; exec sleep 1000");
     request.input = Input::Once;
@@ -154,7 +154,7 @@ async fn stdin_once_closes_when_its_writer_disconnects() {
 }
 
 #[tokio::test]
-async fn input_written_before_the_start_is_delivered_after_its_writer_disconnects() {
+async fn input_written_before_the_start_is_delivered() {
     let node = Node::start().await;
     for init in [false, true] {
         let mut request = node.request(&["cat", "/dev/stdin"]);
@@ -342,7 +342,7 @@ async fn a_stalled_reader_blocks_its_container_until_it_disconnects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_terminal_in_a_sandbox_is_like_any_other() {
+async fn a_terminal_works_in_a_sandbox() {
     let node = Node::start().await;
     let script = "busybox tty; ls -l /dev/console | cut -c1; read word; echo \"<$word>\"";
     let at_once = node.run(with_terminal(node.shell(script))).await;

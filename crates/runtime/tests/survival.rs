@@ -111,7 +111,7 @@ async fn a_killed_supervisor_is_replaced_and_adopts_its_containers() {
 }
 
 #[tokio::test]
-async fn a_terminal_outlives_supervisors_and_loses_nothing() {
+async fn a_terminal_survives_supervisor_restarts() {
     let node = Node::start().await;
     let mut request = node.shell(
         "busybox tty; test -t 0 -a -t 2 && echo a terminal >&2; \
@@ -320,7 +320,7 @@ async fn two_supervisors_cannot_share_a_root() {
 }
 
 #[tokio::test]
-async fn the_supervisor_is_in_a_session_of_its_own_and_is_small() {
+async fn the_supervisor_is_detached_and_uses_little_memory() {
     let node = Node::start().await;
     let pid = node.runtime.supervisor_pid().await.expect("a supervisor");
     let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("a stat");
@@ -348,7 +348,7 @@ async fn the_supervisor_is_in_a_session_of_its_own_and_is_small() {
 }
 
 #[tokio::test]
-async fn an_upgraded_supervisor_stays_the_parent_and_loses_no_line() {
+async fn a_supervisor_upgrade_keeps_containers_and_their_output() {
     const LINES: usize = 20_000;
     let node = Node::start().await;
     let waiting = node
@@ -448,7 +448,7 @@ fn executed_as(pid: u32) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_daemon_of_another_build_upgrades_the_supervisor_it_finds() {
+async fn a_new_daemon_build_upgrades_the_running_supervisor() {
     use std::os::unix::fs::PermissionsExt;
     let node = Node::start().await;
     let id = node

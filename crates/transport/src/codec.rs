@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_field_needs_format_six_and_its_feature_level() {
+    fn extension_fields_require_format_six() {
         let mut cluster = cluster(Duration::from_secs(5));
         cluster.extensions.feature_level = FeatureLevel(7);
         let fields = vec![5, 0, 0, 0, 0, 0, 1, 1, 1, b'7'];
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_description_is_readable_by_release_0_2_0_with_all_its_extension_fields() {
+    fn release_0_2_0_can_read_an_extended_node_description() {
         for key in [None, Some(TunnelKey([0xa5; 32]))] {
             let mut description = NodeDescription {
                 plugins: vec![("Volume".to_owned(), "local".to_owned())],
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_older_formats_store_elsewhere_are_extension_fields_in_format_six() {
+    fn format_six_stores_legacy_fields_as_extension_fields() {
         let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
         spec.extensions.client_diff = Some("{}".to_owned());
         let mut description = NodeDescription::default();
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_beyond_the_limit_is_an_error_not_an_allocation() {
+    fn an_oversized_length_is_refused_before_allocation() {
         // A string of 2^60 bytes: format, varint marker for u64, length.
         let mut bytes = vec![ONE, 253];
         bytes.extend((1u64 << 60).to_le_bytes());

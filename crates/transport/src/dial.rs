@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_local_listener_gets_the_purpose_too() {
+    async fn the_local_listener_receives_the_connection_purpose() {
         let (dialer, mut listener) = local();
         assert!(dialer.managers().is_none());
         let reply = dialer.dial_for(Purpose::Reply { ticket: 3 }).await;
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_goes_to_the_leader_and_replies_follow_it() {
+    async fn replies_go_to_the_manager_that_holds_the_session() {
         let swarm = Swarm::new(1);
         let (mut one, mut two) = (Peer::start(&swarm, 1).await, Peer::start(&swarm, 2).await);
         let (dialer, managers) = remote(tls(&swarm, 9, Role::Worker));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn when_the_leader_is_gone_another_manager_is_found_in_the_same_call() {
+    async fn dialing_falls_back_to_another_manager_if_the_leader_is_gone() {
         let swarm = Swarm::new(1);
         let one = Peer::start(&swarm, 1).await;
         let (leader, _held) = gone(2);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_agent_of_a_node_that_stops_being_a_manager_finds_another() {
+    async fn the_agent_of_a_demoted_node_finds_another_manager() {
         let swarm = Swarm::new(1);
         let other = Peer::start(&swarm, 2).await;
         let (here, listener) = local();

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_not_in_the_list_is_tried_first_and_at_its_new_address() {
+    fn an_unlisted_leader_is_tried_first() {
         let managers = Managers::default();
         managers.set(vec![peer(1)]);
         managers.prefer(Some(peer(2)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_list_keeps_the_weights_and_an_empty_one_is_ignored() {
+    fn updating_the_manager_list_keeps_the_weights() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_arrive_in_order_and_the_end_is_seen() {
+    async fn messages_arrive_in_order_until_the_session_closes() {
         let (agent, manager) = local_stream();
         let (mut to_manager, from_manager) = open::<AgentMessage, ManagerMessage, _>(agent);
         let (_to_agent, mut from_agent) = open::<ManagerMessage, AgentMessage, _>(manager);

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_and_a_session_speak_the_same_framing() {
+    async fn streams_and_sessions_use_the_same_framing() {
         let (mut near, far) = session::local_stream();
         write_frame(&mut near, &Purpose::Session)
             .await
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_oversized_or_broken_frame_is_an_error_but_an_empty_stream_is_not() {
+    async fn oversized_and_broken_frames_are_errors() {
         let (mut near, mut far) = session::local_stream();
         near.write_all(&65u32.to_be_bytes()).await.expect("written");
         assert!(matches!(

@@ -226,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_token_parses_back(digest: [u8; 32], secret: [u8; 16]) {
+        fn every_token_round_trips(digest: [u8; 32], secret: [u8; 16]) {
             let token = JoinToken { digest, secret };
             let text = token.to_string();
             prop_assert_eq!(text.len(), 9 + 50 + 1 + 25);
@@ -240,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn secret_comparison_matches_equality(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
+        fn secrets_match_only_if_they_are_equal(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
             prop_assert!(same_secret(&a, &a));
             let mut b = a;
             b[at] ^= 1 << bit;

@@ -10,7 +10,7 @@ use simulation::{
 const SEEDS: u64 = 500;
 
 #[test]
-fn nodes_reach_their_roles_and_voters_keep_their_state() {
+fn membership_changes_converge_without_losing_state() {
     let mut executed = BTreeSet::new();
     for seed in 0..SEEDS {
         executed.extend(run(seed, None).expect("the invariants hold"));
@@ -22,7 +22,7 @@ fn nodes_reach_their_roles_and_voters_keep_their_state() {
 }
 
 #[test]
-fn membership_mutants_are_noticed() {
+fn injected_membership_bugs_are_detected() {
     for mutant in Mutant::ALL {
         let is_noticed = (0..SEEDS).any(|seed| run(seed, Some(mutant)).is_err());
         assert!(is_noticed, "{mutant:?}");
@@ -37,7 +37,7 @@ fn root_rotations_finish_and_lock_no_node_out() {
 }
 
 #[test]
-fn root_rotation_mutants_are_noticed() {
+fn injected_root_rotation_bugs_are_detected() {
     for mutant in rotation::Mutant::ALL {
         let is_noticed = (0..SEEDS).any(|seed| rotation::run(seed, Some(mutant)).is_err());
         assert!(is_noticed, "{mutant:?}");

@@ -42,7 +42,7 @@ clusters_hold_their_promises! {
 }
 
 #[test]
-fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
+fn routing_invariants_hold_under_faults() {
     lower_priority();
     let options = Options {
         scenario: Some(Scenario::Routed),
@@ -54,7 +54,7 @@ fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
 }
 
 #[test]
-fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
+fn projects_keep_their_data_under_faults() {
     lower_priority();
     let options = Options {
         scenario: Some(Scenario::Projects),
@@ -87,7 +87,7 @@ fn regression_seeds_pass() {
 }
 
 #[test]
-fn a_power_failure_neither_repeats_a_run_nor_doubles_a_task() {
+fn a_power_failure_duplicates_no_job_run_or_task() {
     lower_priority();
     for seed in [1399, 10_924, 16_447, 17_995] {
         if let Err(failure) = run(seed, Options::default()) {
@@ -131,7 +131,7 @@ mod mutants_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn mutants_are_noticed() {
+    fn injected_bugs_are_detected() {
         lower_priority();
         let mut missed = Vec::new();
         for mutant in Mutant::ALL {

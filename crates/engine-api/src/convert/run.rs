@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_and_zero_values_are_not_absent() {
+    fn empty_and_zero_values_override_defaults() {
         for (sent, expected) in [
             (json!(null), Entrypoint::Inherited),
             (json!([]), Entrypoint::Empty),

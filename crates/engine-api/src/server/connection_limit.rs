@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn at_the_limit_the_longest_idle_connection_is_closed_and_busy_ones_are_kept() {
+    async fn the_connection_limit_evicts_the_longest_idle_connection() {
         let mut connections = Connections {
             limit: 3,
             all: Vec::new(),

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn all_label_filters_must_match_but_other_filters_match_any_value() {
+    fn label_filters_need_all_values_and_other_filters_need_one() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

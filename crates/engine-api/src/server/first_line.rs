@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_400_is_replaced_only_if_it_is_the_first_response() {
+    async fn only_the_first_response_gets_an_explanation_for_status_400() {
         let empty = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         for (before, is_replaced) in [("", true), ("HTTP/1.1 200 OK\r\n\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(4096);

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unread_byte_counts_are_replaced_and_everything_else_is_kept() {
+    async fn only_byte_count_updates_are_coalesced() {
         let (sink, mut lines) = channel();
         sink(line("a", "Downloading", Some(1)));
         sink(line("b", "Downloading", Some(1)));

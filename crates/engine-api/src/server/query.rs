@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_seconds_with_a_fraction_or_rfc_3339() {
+    fn times_parse_as_unix_seconds_or_rfc_3339() {
         let time = |text: &str| Query::parse(&format!("since={text}")).time("since");
         assert_eq!(
             time("12.5"),

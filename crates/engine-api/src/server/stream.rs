@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn lines_precede_the_error_and_an_error_without_lines_is_returned() {
+    async fn an_error_is_streamed_only_if_output_has_started() {
         let run = |count: usize| {
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
             let work = async move {

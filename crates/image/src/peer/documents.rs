@@ -79,7 +79,7 @@ mod tests {
     };
 
     #[test]
-    fn every_link_of_the_chain_is_verified() {
+    fn the_digest_chain_is_verified() {
         let config = br#"{"rootfs":{"type":"layers","diff_ids":[]}}"#.to_vec();
         let other = br#"{"author":"x","rootfs":{"type":"layers","diff_ids":[]}}"#.to_vec();
         let manifest = build(&Descriptor::of(OCI_CONFIG, &config), &[]);

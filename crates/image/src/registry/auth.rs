@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn challenges_are_read() {
+    fn authentication_challenges_are_parsed() {
         let text = r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io",scope="repository:a:pull,push""#;
         assert_eq!(
             Challenge::parse(text),

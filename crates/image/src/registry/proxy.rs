@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_accepts_the_same_patterns_as_go() {
+    fn proxy_exclusions_match_as_in_go() {
         for (no_proxy, url, is_direct) in [
             ("", "https://a.test", false),
             ("", "https://localhost:5000", true),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scheme_chooses_the_proxy_and_passwords_are_not_shown() {
+    fn the_url_scheme_selects_the_proxy() {
         let of = |url: &str| proxies("").for_url(&url.parse().unwrap()).unwrap();
         assert_eq!(of("http://a.test").as_str(), "http://me:secret@plain:3128/");
         assert_eq!(of("https://a.test").as_str(), "socks5h://socks:1080");

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_accepts_seconds_and_dates() {
+    fn the_retry_after_header_accepts_seconds_and_dates() {
         let now = "2026-02-03T04:05:06Z".parse().unwrap();
         let read = |text: &str| {
             let value = text.parse().unwrap();

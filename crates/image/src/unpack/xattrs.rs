@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_read_as_star_and_libarchive_write_them() {
+    fn star_and_libarchive_xattrs_are_parsed() {
         let pax = PaxRecords::from([
             (b"SCHILY.xattr.user.a".to_vec(), b"1".to_vec()),
             (b"LIBARCHIVE.xattr.user.a".to_vec(), b"Mg".to_vec()),

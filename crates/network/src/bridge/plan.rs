@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_uses_a_fallback_name_until_its_name_is_free_and_it_is_unused() {
+    fn a_bridge_uses_a_fallback_name_until_it_can_be_renamed() {
         let wanted = BTreeMap::from([state("a", Some("docker0"))]);
         let plan = |links: &[Link]| layout(GROUP, &wanted, &|_| false, links);
         assert_eq!(plan(&[]).create["a"], "docker0");

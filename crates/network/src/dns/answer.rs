@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn case_does_not_matter_and_the_first_network_answers() {
+    fn a_name_resolves_in_the_first_matching_network() {
         let zones = [
             zone(false, &[("web", &[[10, 0, 1, 2]])]),
             zone(false, &[("web", &[[10, 0, 2, 2]])]),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_internal_networks_do_not_forward_queries() {
+    fn queries_are_forwarded_unless_all_networks_are_internal() {
         let message = ask("example.com.", RecordType::A, &[zone(true, &[])]).unwrap();
         assert_eq!(message.metadata.response_code, ResponseCode::NXDomain);
         assert!(
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn junk_gets_no_answer_or_a_format_error() {
+    fn malformed_queries_are_dropped_or_get_a_format_error() {
         let client = Client::default();
         assert_eq!(answer(&[1, 2, 3], &client, &[], true), Answer::Nothing);
         let Answer::Message(bytes) = answer(

@@ -192,7 +192,7 @@ mod tests {
     use crate::subnet6::{Addresses6, Subnet6};
 
     #[test]
-    fn only_inherited_servers_that_no_container_can_reach_are_queried_from_the_host() {
+    fn the_host_queries_inherited_servers_that_containers_cannot_reach() {
         let [lan, stub, v6, embedded]: [SocketAddr; 4] = [
             "192.0.2.1:53",
             "127.0.0.53:53",

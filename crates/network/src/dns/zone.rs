@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_resolves_to_the_group_of_the_client_in_any_network() {
+    fn names_resolve_within_the_group_of_the_client() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -429,7 +429,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changes_are_complete_and_minimal(old in map(), new in map()) {
+        fn zone_diffs_are_complete_and_minimal(old in map(), new in map()) {
             let found = changes(Some(&old), &new);
             prop_assert!(found.iter().all(|(name, value)| old.get(name) != value.as_ref()));
             let mut changed = old;

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn our_rules_are_appended_unless_other_rules_name_our_interfaces() {
+    fn rules_are_added_unless_the_firewall_already_covers_shoal_interfaces() {
         let (forward, user) = (chain("filter", "FORWARD"), chain("filter", "user"));
         let other = chain("other", "forward");
         let (sent, published) = (Some(Accepted::Sent), Some(Accepted::SentAndPublished));

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn public_keys_are_those_of_rfc_7748() {
+    fn public_keys_match_the_rfc_7748_vectors() {
         let alice = "77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a";
         let public = "8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a";
         assert_eq!(SecretKey::of(bytes(alice)).public().to_string(), public);

@@ -389,7 +389,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changed_vips_are_those_missing_from_the_other_set(old in any_backends(), new in any_backends()) {
+        fn the_vip_diff_lists_additions_and_removals(old in any_backends(), new in any_backends()) {
             let (old, new) = (vips(&old), vips(&new));
             let (gone, come) = changed_vips(&old, &new);
             prop_assert_eq!(gone, old.iter().filter(|vip| !new.contains(vip)).collect::<Vec<_>>());

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_transfer_flag_names_the_recipients_leader() {
+    fn the_old_leadership_transfer_flag_is_still_decoded() {
         let leader = Vote::new_committed(2, 1);
         for (flag, expected) in [(0, None), (1, Some(leader))] {
             let released = [1, 3, 2, 0, 0, flag];

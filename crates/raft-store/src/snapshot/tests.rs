@@ -32,7 +32,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_newest_two_are_kept_and_the_newest_is_read_back() {
+fn the_two_newest_snapshots_are_kept() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, found) =
         Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
@@ -56,7 +56,7 @@ fn the_newest_two_are_kept_and_the_newest_is_read_back() {
 }
 
 #[test]
-fn a_damaged_snapshot_falls_back_to_the_previous_one_if_the_log_continues_it() {
+fn a_damaged_snapshot_falls_back_to_the_previous_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
         Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");

@@ -79,7 +79,7 @@ async fn a_forced_single_member_keeps_its_state_and_accepts_new_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_old_group_cannot_take_over_even_with_a_majority_and_a_higher_term() {
+async fn the_old_group_cannot_take_over_a_forced_new_group() {
     let quick = RaftTuning {
         propose_timeout: Duration::from_secs(2),
         ..tuning()

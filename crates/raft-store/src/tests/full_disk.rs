@@ -38,7 +38,7 @@ impl Drop for Tmpfs {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_full_disk_refuses_writes_with_the_reason_and_recovers_when_there_is_room() {
+async fn writes_fail_on_a_full_disk_until_space_is_freed() {
     let disk = Tmpfs::new(640);
     let config = StoreConfig {
         dir: disk.path().join("store"),

@@ -202,7 +202,7 @@ async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_reports_it_and_acknowledges_nothing() {
+async fn a_leader_without_a_quorum_acknowledges_no_writes() {
     let group = Group::new(
         3,
         RaftTuning {
@@ -442,14 +442,14 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_acknowledged_is_lost_by_three_members_under_faults() {
+async fn three_members_keep_acknowledged_writes_under_faults() {
     for seed in seeds() {
         chaos(3, seed, Duration::from_secs(8)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_acknowledged_is_lost_by_five_members_under_faults() {
+async fn five_members_keep_acknowledged_writes_under_faults() {
     for seed in seeds() {
         chaos(5, seed, Duration::from_secs(6)).await;
     }

@@ -39,7 +39,7 @@ fn another(group: &Group, than: &[RaftId]) -> RaftId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_an_unresponsive_member_is_undone_and_the_error_names_it() {
+async fn adding_an_unresponsive_member_is_rolled_back() {
     let group = Group::new(1, quick()).await;
     let leader = group.leader().await;
     let before = leader.members();

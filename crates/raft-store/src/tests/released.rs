@@ -225,7 +225,7 @@ pub(super) fn old_node() -> Node {
 }
 
 #[test]
-fn the_released_plugin_and_label_are_read_as_extension_fields() {
+fn old_plugin_and_label_data_is_read_as_extension_fields() {
     let description = old_node().description;
     assert_eq!(description.plugins, [("Volume".into(), "local".into())]);
     let extensions = description.extensions;

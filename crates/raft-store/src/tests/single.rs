@@ -143,7 +143,7 @@ async fn calls_after_shutdown_return_an_error() {
 }
 
 #[tokio::test]
-async fn a_command_over_the_limit_is_refused_and_one_under_it_is_not() {
+async fn the_command_size_limit_is_enforced() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let limit = tuning().max_command_bytes;
@@ -349,7 +349,7 @@ async fn the_first_command_in_a_new_format_raises_the_feature_level() {
 }
 
 #[tokio::test]
-async fn a_command_that_an_older_node_cannot_read_never_reaches_the_log() {
+async fn commands_unreadable_by_older_nodes_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let command = |change| Command {

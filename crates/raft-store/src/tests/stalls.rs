@@ -178,7 +178,7 @@ async fn a_member_that_was_cut_off_comes_back_without_an_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_full_disk_stops_only_that_follower_which_catches_up_later() {
+async fn a_follower_with_a_full_disk_does_not_stop_the_group() {
     let disk = Tmpfs::new(4096);
     let mut group = Group::new(2, tuning()).await;
     let dir = group.dir.path().join("3");
@@ -267,7 +267,7 @@ impl Peers for BreaksOff {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later() {
+async fn an_interrupted_snapshot_transfer_is_retried() {
     let mut group = Group::new(
         0,
         RaftTuning {
@@ -324,7 +324,7 @@ async fn a_member_that_dies_while_it_receives_a_snapshot_gets_a_whole_one_later(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_dies_is_replaced_within_two_seconds_at_default_tuning() {
+async fn a_dead_leader_is_replaced_within_two_seconds_by_default() {
     const ROUNDS: u64 = 7;
     let mut group = Group::new(3, RaftTuning::default()).await;
     let mut took = Vec::new();

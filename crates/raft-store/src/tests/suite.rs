@@ -53,7 +53,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_and_state_machine_conform_to_what_openraft_expects() {
+async fn the_store_passes_the_openraft_test_suite() {
     let result = Suite::test_all(Builder).await;
     result.expect("the whole suite passes");
 }

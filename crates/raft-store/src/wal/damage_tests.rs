@@ -241,7 +241,7 @@ fn cut(dir: &Path, sequence: u64, end: u64) {
 }
 
 #[test]
-fn a_log_from_a_crash_of_the_first_release_opens_intact() {
+fn a_log_from_the_first_release_opens_after_a_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let end = first_release(dir.path(), 1, None, &[0, 1]);
     let expected = [0, 1].map(|index| item(1, index, 10));

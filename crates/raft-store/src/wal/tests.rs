@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn purged_segments_are_removed_and_their_marks_are_not_lost() {
+fn purging_segments_keeps_the_vote_and_purge_position() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let vote = Ballot {
@@ -407,7 +407,7 @@ fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
 }
 
 #[test]
-fn another_members_log_and_foreign_files_are_refused() {
+fn foreign_logs_and_files_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(open(dir.path()));
     let other = Wal::open(WalConfig {

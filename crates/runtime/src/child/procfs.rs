@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_root_of_a_procfs_is_trusted_and_no_path_leaves_it() {
+    fn procfs_access_is_confined_to_a_real_procfs_root() {
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("proc");
         std::os::unix::fs::symlink("/proc", &link).unwrap();

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_target_leads_into_proc_or_out_of_the_root() {
+    fn mount_targets_cannot_enter_proc_or_escape_the_root() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path();
         std::fs::create_dir_all(top.join("proc")).unwrap();

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn watchers_get_their_own_events_and_the_last_one_closes_inotify() {
+    async fn watchers_share_inotify_and_get_only_their_own_events() {
         let directory = tempfile::tempdir().expect("a directory");
         let (a, b) = (directory.path().join("a"), directory.path().join("b"));
         fs::create_dir(&a).expect("made");

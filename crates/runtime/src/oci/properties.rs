@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_become_the_properties_of_their_cgroup_version() {
+    fn limits_map_to_systemd_properties_for_each_cgroup_version() {
         assert_eq!(properties(&Limits::default(), true), []);
         let limits = Limits {
             memory: Some(1000),

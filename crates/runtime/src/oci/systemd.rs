@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_aligned_to_their_size() {
+    fn limits_are_encoded_with_dbus_alignment() {
         let mut body = Body::default();
         body.limits(&[("A", Value::Number(7)), ("B", Value::Mask(vec![5]))]);
         let expected: &[u8] = &[

@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_settings_are_refused_with_their_name() {
+    fn errors_name_the_unsupported_setting() {
         assert!(refusal("/ociVersion", json!("2.0.0")).starts_with("ociVersion: "));
         assert_eq!(refusal("/root", json!(null)), "root: is missing");
         assert_eq!(refusal("/process", json!(null)), "process: is missing");

@@ -138,7 +138,7 @@ mod tests {
     use crate::plan::{MountKind, mounts::mount_plan};
 
     #[test]
-    fn an_external_runtime_gets_its_own_paths_and_no_shoal_specific_options() {
+    fn an_external_runtime_gets_no_shoal_specific_options() {
         let mut spec = crate::default_spec();
         let mut mounts = spec.mounts().clone().unwrap_or_default();
         mounts.push(bind(

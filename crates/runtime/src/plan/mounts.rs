@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_option_wins_and_recursive_ones_override() {
+    fn later_and_recursive_mount_options_take_precedence() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn other_filesystems_and_bad_binds_are_refused_by_name() {
+    fn unsupported_file_systems_and_invalid_binds_are_refused() {
         let text = |typ, source, options| {
             plan(&mount(typ, source, options))
                 .expect_err("refused")

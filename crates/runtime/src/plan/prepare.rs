@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_in_the_host_network_cannot_configure_it() {
+    fn a_container_cannot_configure_the_host_network() {
         let mut request = request();
         if let Some(linux) = request.spec.linux_mut() {
             let mut namespaces = linux.namespaces().clone().unwrap_or_default();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_names_limits_and_volumes_do_not_change_the_shape() {
+    fn the_sandbox_shape_ignores_per_container_settings() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_that_a_sandbox_cannot_serve_have_no_shape() {
+    fn incompatible_plans_get_no_sandbox_shape() {
         let changes: [fn(&mut Plan); 12] = [
             |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_paths_and_device_rules_change_the_shape() {
+    fn the_sandbox_shape_depends_on_masked_paths_and_device_rules() {
         let usual = Shape::of(&plan());
         let changes: [fn(&mut Plan); 3] = [
             |plan| plan.masked_paths.clear(),

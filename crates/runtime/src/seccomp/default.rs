@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn arm_programs_get_their_own_calls_and_the_same_refusals() {
+    fn the_default_profile_covers_arm_syscalls() {
         let program = compile(&rules(DEFAULT, Programs::Arm), Action::errno(1));
         for (name, number, expected) in [
             ("read", 3, ALLOW),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn default_profile_answers_as_docker_documents() {
+    fn the_default_profile_matches_the_docker_documentation() {
         for (name, first, expected) in [
             ("read", 0, ALLOW),
             ("ptrace", 0, ALLOW),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_newer_than_the_profile_and_x32_calls_get_enosys() {
+    fn unknown_and_x32_syscalls_get_enosys() {
         let program = compile(&rules(DEFAULT, Programs::OLDER), Action::errno(1));
         for number in [5000, 0x4000_0000, u32::MAX] {
             let own = Programs::Own.audit_arch();

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_profiles_say_what_is_broken() {
+    fn invalid_profiles_are_refused_with_the_cause() {
         let message = |json| rules(json, 0).expect_err(json).to_string();
         assert!(message("{").starts_with("decoding seccomp profile failed: "));
         assert!(message("{}").contains("defaultAction"));

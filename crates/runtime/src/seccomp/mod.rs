@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_records_whether_it_allows_the_read_that_waits_for_start() {
+    fn a_filter_records_whether_read_is_always_allowed() {
         let allowing = |calls: &str| {
             let profile =
                 format!(r#"{{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{calls}]}}"#);

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn clones_have_the_content_and_cannot_be_written() {
+    fn protected_clones_are_identical_and_read_only() {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(b"#!/bin/sh\n").expect("writes");
         let original = fs::File::open(file.path()).expect("opens");

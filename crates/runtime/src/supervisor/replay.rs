@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_frames_are_freed_and_a_successor_continues_at_the_end() {
+    fn the_replay_file_frees_old_frames_and_keeps_its_position() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("replay");
         assert!(Replay::adopt(&path).is_none());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_with_wrong_dates_can_only_be_replaced() {
+    fn a_certificate_outside_its_validity_is_limited_to_join_or_renewal() {
         let cluster = ClusterId::from_random([1; 17]);
         let certificate = Certificate {
             identity: Identity {

@@ -132,7 +132,7 @@ async fn members_are_admitted_and_identified_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn adjacent_phases_of_a_root_rotation_accept_each_other() {
+async fn nodes_in_adjacent_root_rotation_phases_can_connect() {
     // Both roots have the same subject.
     let (old, new) = (Swarm::new(1), Swarm::new(1));
     let phases = [
@@ -315,7 +315,7 @@ async fn a_wrong_ca_and_a_wrong_swarm_give_different_errors() {
 
 /// A client that trusts the manager, and shows a certificate that another root signed.
 #[tokio::test]
-async fn a_client_certificate_of_another_ca_is_refused_and_the_client_is_told() {
+async fn a_client_certificate_from_another_ca_is_refused() {
     let (swarm, other) = (Swarm::new(1), Swarm::new(1));
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let foreign = other.credentials(2, Role::Manager);
@@ -685,7 +685,7 @@ impl io::Write for Lines {
 }
 
 #[tokio::test]
-async fn the_manager_logs_who_was_refused_and_why() {
+async fn the_manager_logs_refused_clients_with_the_reason() {
     let lines = Lines::default();
     let writer = lines.clone();
     let subscriber = tracing_subscriber::fmt()

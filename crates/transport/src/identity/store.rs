@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_has_owner_only_access_and_old_sets_are_removed() {
+    fn saving_keeps_the_key_private_and_removes_old_credentials() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("certificates");
         let swarm = Swarm::new(1);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_or_mixed_files_are_named() {
+    fn errors_name_damaged_or_mismatched_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let (one, other) = (Swarm::new(1), Swarm::new(2));
         let saved = one.credentials(1, Role::Worker);
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_sees_the_old_set_or_the_new_one_while_they_change() {
+    fn credentials_are_replaced_atomically_for_readers() {
         let dir = tempfile::tempdir().expect("a directory");
         let sets = [Swarm::new(1), Swarm::new(2)].map(|swarm| swarm.credentials(1, Role::Worker));
         sets[0].save(dir.path()).expect("saved");
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_process_leaves_the_old_set_or_the_new_one() {
+    fn saving_credentials_is_atomic_across_a_kill() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut found = 0;
         for _ in 0..12 {

@@ -27,7 +27,7 @@ fn an_exec_in_a_task_is_recorded_with_the_name_of_the_task() {
 }
 
 #[test]
-fn changes_and_denials_are_recorded_without_bodies_and_tokens_need_the_log() {
+fn the_audit_log_records_changes_and_denials() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let env = json!({"TaskTemplate": {"ContainerSpec": {"Env": ["KEY=hunter2"]}}});
@@ -100,7 +100,7 @@ fn changes_and_denials_are_recorded_without_bodies_and_tokens_need_the_log() {
 }
 
 #[test]
-fn a_daemon_that_stops_writes_its_queued_outcomes() {
+fn queued_audit_entries_are_written_at_shutdown() {
     let mut host = manager();
     shoal(&host, "network create --driver overlay last");
     host.stop_daemon();
@@ -109,7 +109,7 @@ fn a_daemon_that_stops_writes_its_queued_outcomes() {
 }
 
 #[test]
-fn the_logs_of_all_managers_are_merged_and_a_missing_one_is_named() {
+fn the_audit_logs_of_all_managers_are_merged() {
     let mut cluster = Cluster::formed(3, 0);
     for i in 0..3 {
         shoal(

@@ -286,7 +286,7 @@ fn a_token_cannot_start_a_job_whose_spec_is_forbidden() {
 }
 
 #[test]
-fn objects_stay_within_the_stack() {
+fn a_token_is_limited_to_the_objects_of_its_stack() {
     let host = manager();
     let [secret, _] = create_blog(&host);
     let ci = Holder::new(&host, "ci", &[]);
@@ -356,7 +356,7 @@ fn objects_stay_within_the_stack() {
 }
 
 #[test]
-fn a_recorded_deployment_contains_only_what_the_token_may_store() {
+fn deployment_records_obey_token_restrictions() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
@@ -388,7 +388,7 @@ fn a_recorded_deployment_contains_only_what_the_token_may_store() {
 }
 
 #[test]
-fn the_deployment_of_an_administrator_does_not_keep_the_image_of_a_token() {
+fn an_administrator_deployment_replaces_an_image_set_by_a_token() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -425,7 +425,7 @@ fn wait_rejected(host: &Host, service: &str, text: &str) {
 const CREATE: &str = "service create -d --restart-condition none --stop-grace-period 0s --label com.docker.stack.namespace=shop";
 
 #[test]
-fn the_node_checks_existing_volumes_and_exec_stays_out_of_privileged_tasks() {
+fn a_token_cannot_use_forbidden_volumes_or_privileged_tasks() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &["exec"]);
     let options = format!("-o type=none -o o=bind -o device={}", host.dir().display());
@@ -482,7 +482,7 @@ fn the_node_checks_existing_volumes_and_exec_stays_out_of_privileged_tasks() {
 }
 
 #[test]
-fn the_node_checks_the_volumes_of_a_record_that_an_administrator_restores() {
+fn a_restored_deployment_keeps_its_volume_restrictions() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     shoal(
@@ -509,7 +509,7 @@ fn the_node_checks_the_volumes_of_a_record_that_an_administrator_restores() {
 }
 
 #[test]
-fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their_repository() {
+fn a_token_needs_registry_access_to_use_a_cached_private_image() {
     let host = manager();
     let registry = Registry::start(&host, true);
     registry.push("private", "1");

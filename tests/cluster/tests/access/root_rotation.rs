@@ -73,7 +73,7 @@ mod absent_node_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_rotation_keeps_tasks_running_and_waits_for_an_absent_node() {
+    fn a_root_rotation_waits_for_an_absent_node() {
         let mut cluster = Cluster::new(4);
         cluster.init(0, &[]);
         cluster.join(1, Role::Manager, 0);

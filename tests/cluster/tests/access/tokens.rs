@@ -213,7 +213,7 @@ fn create_stack(cluster: &Cluster, stack: &str, node: usize) {
 }
 
 #[test]
-fn every_route_admits_exactly_its_roles() {
+fn every_route_enforces_token_roles() {
     let cluster = cluster(2, 0);
     load_busybox(cluster.host(0));
     create_stack(&cluster, "blog", 0);
@@ -282,7 +282,7 @@ fn every_route_admits_exactly_its_roles() {
 }
 
 #[test]
-fn a_token_limits_visible_data_and_its_streams_close_when_it_becomes_invalid() {
+fn a_token_sees_only_permitted_data_and_only_while_valid() {
     let cluster = cluster(2, 1);
     let manager = cluster.host(0);
     load_busybox(cluster.host(2));
@@ -401,7 +401,7 @@ fn a_token_limits_visible_data_and_its_streams_close_when_it_becomes_invalid() {
 }
 
 #[test]
-fn a_partitioned_manager_keeps_its_tokens_and_a_restarted_one_waits_for_a_leader() {
+fn tokens_work_during_a_partition_but_need_a_leader_after_a_restart() {
     let mut cluster = cluster(3, 0);
     let leader = cluster.leader(0);
     let node = (leader + 1) % 3;

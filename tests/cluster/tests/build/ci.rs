@@ -127,7 +127,7 @@ fn several_platforms_are_built_pushed_and_exported_as_one_image() {
 }
 
 #[test]
-fn a_cache_in_a_registry_or_a_directory_has_the_steps_of_all_stages() {
+fn an_exported_cache_covers_all_build_stages() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let (folder, out) = (host.path("cache"), host.path("out"));
@@ -224,7 +224,7 @@ fn compose_builds_several_platforms_with_a_cache_directory() {
 }
 
 #[test]
-fn an_imported_step_with_a_future_time_does_not_defeat_no_cache() {
+fn disabling_the_cache_also_skips_steps_with_future_timestamps() {
     let host = host();
     let file = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid >/id\n";
     let app = directory(&host, "app", &[("Dockerfile", file)]);

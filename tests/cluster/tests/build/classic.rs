@@ -53,7 +53,7 @@ fn volumes_triggers_and_image_ids_follow_the_classic_builder() {
 }
 
 #[test]
-fn a_labelled_stage_and_a_failed_step_can_be_examined() {
+fn intermediate_build_results_can_be_inspected() {
     let host = host();
     let dockerfile = "FROM busybox:1 AS test\nLABEL stage=test\nRUN echo report >/out\n\
                       FROM test\nRUN echo failure >/out; false";

@@ -42,7 +42,7 @@ fn a_build_exits_silently_when_its_output_pipe_closes() {
 }
 
 #[test]
-fn stages_run_in_parallel_and_a_failure_shows_its_output_and_source_lines() {
+fn build_output_shows_parallel_stages_and_failure_details() {
     let host = host();
     // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
@@ -107,7 +107,7 @@ fn invalid_builds_are_refused_before_any_step_runs() {
 }
 
 #[test]
-fn prune_counts_only_removed_layers_and_counts_each_once() {
+fn prune_counts_each_removed_layer_once() {
     let host = host();
     let file = "FROM busybox:1\nCOPY a /\nARG N\nLABEL n=$N\n";
     let files = [("Dockerfile", file), ("a", "12345")];

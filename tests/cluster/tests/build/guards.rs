@@ -25,7 +25,7 @@ pub(super) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
 }
 
 #[test]
-fn steps_reach_the_host_only_with_consent() {
+fn build_steps_need_permission_to_access_the_host() {
     let host = host();
     let step = "RUN --network=host busybox readlink /proc/self/ns/net >/seen";
     let app = context(&host, &format!("FROM busybox:1\n{step}\n"));
@@ -115,7 +115,7 @@ fn git_uses_the_client_ssh_agent_and_not_the_node_configuration() {
 }
 
 #[test]
-fn no_dockerfile_exhausts_the_daemon() {
+fn a_dockerfile_cannot_exhaust_daemon_resources() {
     let host = host();
     let chain = |count| lines(count, |n| format!("FROM s{} AS s{n}", n - 1));
     let doubled =

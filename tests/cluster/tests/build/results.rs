@@ -89,7 +89,7 @@ fn the_classic_builder_caches_and_reports_as_docker_does() {
 }
 
 #[test]
-fn buildkit_clients_get_the_results_of_buildkit() {
+fn build_results_match_buildkit() {
     let host = host();
     let built = |flags: &str, text: &str| {
         shoal(
@@ -145,7 +145,7 @@ fn buildkit_clients_get_the_results_of_buildkit() {
 }
 
 #[test]
-fn pull_moves_a_tag_only_if_a_build_has_created_it() {
+fn building_with_pull_keeps_locally_built_tags() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let base = format!("{REGISTRY}/base:1");

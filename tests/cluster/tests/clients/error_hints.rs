@@ -71,7 +71,7 @@ fn an_existing_program_that_fails_to_start_reports_the_cause() {
 }
 
 #[test]
-fn init_refuses_a_busy_port_and_containers_can_disconnect_after_leave() {
+fn swarm_init_and_leave_handle_ports_and_networks_in_use() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";
@@ -96,7 +96,7 @@ fn init_refuses_a_busy_port_and_containers_can_disconnect_after_leave() {
 }
 
 #[test]
-fn errors_name_the_user_of_a_port_or_volume_and_suggest_similar_names() {
+fn errors_identify_conflicts_and_suggest_similar_names() {
     let host = Host::local();
     load_busybox(&host);
     shoal(

@@ -211,7 +211,7 @@ fn commit_turns_changes_into_an_image() {
 }
 
 #[test]
-fn usage_is_shown() {
+fn container_resource_usage_is_shown() {
     let host = Host::local();
     load_busybox(&host);
     run(

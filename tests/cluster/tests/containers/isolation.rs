@@ -113,7 +113,7 @@ fn privileges_are_dockers_defaults() {
 }
 
 #[test]
-fn mounting_loading_modules_and_tracing_the_host_are_refused() {
+fn privileged_kernel_operations_are_refused() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -209,7 +209,7 @@ fn resource_limits_are_enforced() {
 }
 
 #[test]
-fn user_read_only_and_host_options_apply() {
+fn isolation_options_are_applied() {
     let host = host_with_busybox();
     let log = inside(
         &host,

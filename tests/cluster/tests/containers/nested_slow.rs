@@ -19,7 +19,7 @@ fn cgroups(host: &Host, name: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn systemd_boots_in_cgroups_of_its_own_and_halts_on_its_stop_signal() {
+fn systemd_boots_and_halts_in_a_container() {
     let host = host_with_image("systems");
     // The container is privileged: these units would change the settings of the host's kernel.
     let masked = [

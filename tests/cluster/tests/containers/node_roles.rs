@@ -78,7 +78,7 @@ fn local_commands_work_on_the_leader_a_follower_and_a_worker() {
 }
 
 #[test]
-fn managers_forward_exec_to_a_worker_and_a_removed_node_learns_of_its_removal() {
+fn managers_forward_exec_to_a_worker() {
     let cluster = Cluster::formed(2, 1);
     cluster.import("busybox:1", busybox_tar);
     let first = cluster.host(0);

@@ -628,7 +628,7 @@ fn the_binary_acts_as_runc_when_invoked_by_that_name() {
 }
 
 #[test]
-fn specs_that_runc_accepts_are_accepted() {
+fn runc_compatible_specs_are_accepted() {
     let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
                   cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
     let bundle = Bundle::new(script);
@@ -672,7 +672,7 @@ fn specs_that_runc_accepts_are_accepted() {
 }
 
 #[test]
-fn a_read_only_dev_gets_its_devices_and_an_overlay_may_have_long_options() {
+fn read_only_dev_and_long_overlay_options_are_supported() {
     let bundle = Bundle::new("head -c 3 /dev/zero | wc -c; touch /dev/x 2>&1; ls /merged/passwd");
     let long = |name: &str| {
         format!(

@@ -112,7 +112,7 @@ services:
 "#;
 
 #[test]
-fn services_wait_for_their_dependencies_and_keep_their_version_if_one_fails() {
+fn services_wait_for_their_dependencies() {
     let host = host();
     let deploy = |text: &str| -> Output {
         try_shoal(&host, &format!("{} --detach=false", write(&host, text)))
@@ -164,7 +164,7 @@ services:
 ";
 
 #[test]
-fn pre_start_runs_once_per_version_and_resumes_after_an_interruption_or_a_failure() {
+fn a_pre_start_hook_runs_once_per_version() {
     let host = host();
     let deploy = write(&host, &STEPS.replace("VERSION", "1"));
     shoal(&host, &deploy);
@@ -214,7 +214,7 @@ volumes: {data: {}}
 ";
 
 #[test]
-fn pre_start_runs_on_the_data_of_its_service_even_if_that_then_moves() {
+fn a_pre_start_hook_uses_the_service_volume_across_a_move() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let manager = cluster.host(0);

@@ -18,7 +18,7 @@ const MANAGER: usize = 0;
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn django_loses_no_row_or_file_through_deployments_drains_reboots_and_restores() {
+fn django_keeps_its_data_through_cluster_maintenance() {
     let mut shop = Shop::new();
     for version in 1..=8 {
         shop.deploy(version);

@@ -37,7 +37,7 @@ fn spawn(project: &Project, socket: &str) -> Child {
 }
 
 #[test]
-fn a_cancelled_deployment_is_a_problem_until_it_is_rolled_back() {
+fn a_cancelled_deployment_is_reported_until_it_is_rolled_back() {
     let first = format!("services:\n  web: {{{IDLE}, {FAST}}}\n");
     let project = Project::new(&first);
     let host = &project.0;
@@ -157,7 +157,7 @@ fn a_deployment_survives_broken_connections() {
 }
 
 #[test]
-fn undo_and_rollback_keep_a_token_service_confined() {
+fn rollbacks_keep_the_restrictions_of_a_deploy_token() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -230,7 +230,7 @@ fn a_rollback_restores_the_content_of_an_older_config() {
 }
 
 #[test]
-fn a_constraint_that_replaces_no_task_is_deployed_and_a_one_shot_runs_again() {
+fn changing_only_a_constraint_creates_a_deployment() {
     let seed =
         "seed: {image: 'busybox:1', command: sh -c 'echo run >>/out/log', volumes: ['.:/out']}";
     let project = Project::new("");
@@ -257,7 +257,7 @@ fn a_constraint_that_replaces_no_task_is_deployed_and_a_one_shot_runs_again() {
 }
 
 #[test]
-fn a_dependant_can_make_its_dependency_healthy() {
+fn a_setup_service_can_run_before_its_dependency_is_healthy() {
     let project = Project::new(&format!(
         "services:
   db: {{{IDLE}, {FAST}, volumes: ['data:/d'], healthcheck: {{test: test -e /d/ready, interval: 200ms, retries: 150}}}}
@@ -269,7 +269,7 @@ volumes: {{data: }}"
 }
 
 #[test]
-fn a_one_shot_is_retried_in_an_update_too() {
+fn a_one_shot_service_is_retried_during_an_update() {
     let project = Project::new(
         "services:
   seed:

@@ -32,7 +32,7 @@ fn files(cluster: &Cluster, service: &str, count: usize) -> String {
 }
 
 #[test]
-fn groups_share_their_files_through_a_merge_and_a_drain() {
+fn grouped_services_keep_shared_files_through_a_merge_and_a_drain() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));
@@ -94,7 +94,7 @@ fn groups_share_their_files_through_a_merge_and_a_drain() {
 }
 
 #[test]
-fn a_group_uses_a_volume_that_was_filled_just_before_the_deployment() {
+fn grouped_services_use_a_newly_populated_volume() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));

@@ -76,7 +76,7 @@ impl Project {
 }
 
 #[test]
-fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
+fn failed_and_completed_deployments_can_be_rolled_back() {
     let project = Project::new(COMPOSE);
     let runs = |version: u32| {
         let expected = format!("echo $1-{version} >>/out/log\n");
@@ -130,7 +130,7 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
 }
 
 #[test]
-fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
+fn deployments_are_exclusive_and_can_be_resumed() {
     let step = "pre_start: [{command: sh -c 'echo step >>/out/log; until test -e /out/go; do sleep 0.05; done'}], build";
     let project = Project::new(&COMPOSE.replace("build", step));
     project.set_version(1, "");

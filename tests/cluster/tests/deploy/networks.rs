@@ -56,7 +56,7 @@ fn wait_open(host: &Host, address: &str) {
 }
 
 #[test]
-fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname() {
+fn published_ports_respect_their_bind_addresses() {
     let cluster = Cluster::formed(1, 1);
     let (host, second) = (cluster.host(0), cluster.addr(1));
     load_busybox(host);
@@ -184,7 +184,7 @@ fn wait_rejoined(host: &Host, old: &str) -> String {
 }
 
 #[test]
-fn a_shared_network_follows_an_update_and_a_crash_of_its_owner() {
+fn a_shared_network_namespace_follows_its_owner_across_restarts() {
     let mut host = Host::local();
     load_busybox(&host);
     shoal(&host, &project(&host, &shared_network(1)));

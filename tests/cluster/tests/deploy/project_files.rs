@@ -41,7 +41,7 @@ fn inside(host: &Host, task: &str, script: &str) -> String {
 }
 
 #[test]
-fn shipped_files_roll_back_and_data_is_populated_only_once() {
+fn a_rollback_restores_project_files_and_keeps_data() {
     let mut cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let run = |script| inside(host, "shop_web", script);
@@ -93,7 +93,7 @@ fn shipped_files_roll_back_and_data_is_populated_only_once() {
 }
 
 #[test]
-fn a_deploy_token_ships_files_and_cannot_use_those_of_another_stack() {
+fn a_deploy_token_can_use_only_its_own_project_files() {
     let host = manager();
     load_busybox(&host);
     let holder = Holder::new(&host, "ci", &["image=busybox"]);
@@ -147,7 +147,7 @@ fn a_deploy_token_ships_files_and_cannot_use_those_of_another_stack() {
 }
 
 #[test]
-fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported() {
+fn an_image_volume_survives_updates_crashes_and_drains() {
     let mut cluster = Cluster::formed(1, 2);
     let host = cluster.host(0);
     load_busybox(host);

@@ -274,7 +274,7 @@ fn both_clients_create_the_same_specs_from_typical_files() {
 }
 
 #[test]
-fn a_stack_is_updated_pruned_and_waited_for() {
+fn stack_deploy_updates_and_prunes_services() {
     let host = Host::local();
     with_files(&host);
     let tar = docker_archive(host.dir(), "busybox:1").unwrap();

@@ -9,7 +9,7 @@ use cluster_tests::{
 };
 
 #[test]
-fn the_plan_refuses_everything_that_the_deployment_refuses() {
+fn planning_and_deploying_refuse_the_same_input() {
     let host = Host::local();
     let file = host.path("s.yml");
     let deploy = format!("stack deploy --resolve-image never -c {file} s");
@@ -96,7 +96,7 @@ services:
 "#;
 
 #[test]
-fn both_clients_deploy_the_same_tasks_and_names_resolve_until_they_have_stopped() {
+fn both_clients_deploy_tasks_that_resolve_until_they_stop() {
     let host = Host::local();
     load_busybox(&host);
     let file = host.path("s.yml");

@@ -92,7 +92,7 @@ fn a_cluster_recovers_from_clocks_that_were_behind() {
 }
 
 #[test]
-fn expired_managers_recover_and_an_expired_worker_needs_a_token() {
+fn nodes_can_recover_from_expired_certificates() {
     let mut cluster = with_clocks(3, 1);
     let (id, old_token) = (cluster.node_id(3), cluster.token(0, Role::Worker));
     shoal(cluster.host(0), "swarm join-token --rotate worker");

@@ -204,7 +204,7 @@ fn acknowledged_commands_survive_crashes_without_leaks() {
 }
 
 #[test]
-fn after_a_power_cut_containers_follow_their_restart_policy_and_keep_their_files() {
+fn containers_recover_after_a_power_cut() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

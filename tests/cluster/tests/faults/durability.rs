@@ -138,7 +138,7 @@ fn a_volume_is_populated_completely_or_not_at_all() {
 }
 
 #[test]
-fn a_full_disk_reverts_no_state_change_and_dropped_log_lines_are_counted() {
+fn a_full_disk_loses_no_container_state() {
     let mut host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     import(&host, 0);
     for name in ["stopped", "killed", "running"] {
@@ -206,7 +206,7 @@ fn a_full_disk_reverts_no_state_change_and_dropped_log_lines_are_counted() {
 }
 
 #[test]
-fn clients_lose_no_output_and_block_nothing() {
+fn attached_clients_neither_lose_output_nor_block_containers() {
     let host = Host::local();
     import(&host, 0);
 

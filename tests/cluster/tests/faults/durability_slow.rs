@@ -59,7 +59,7 @@ fn populated_volumes_and_copied_files_are_synced_before_the_response() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_removal_that_keeps_failing_returns_its_error_and_finishes_later() {
+fn a_failed_removal_is_reported_and_completed_later() {
     let host = Host::local();
     load_busybox(&host);
     let id = shoal(&host, "run --detach busybox:1 true");

@@ -376,7 +376,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn tasks_survive_brief_outages_and_leave_dead_or_drained_nodes_without_duplicates() {
+    fn tasks_are_rescheduled_only_from_dead_or_drained_nodes() {
         let mut cluster = Cluster::new(5);
         cluster.form(3);
         create(&cluster, 0, "hello", &["--replicas", "10"]);

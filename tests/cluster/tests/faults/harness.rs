@@ -97,7 +97,7 @@ fn partitions_and_packet_loss_are_applied_and_healed() {
 }
 
 #[test]
-fn a_power_cut_keeps_only_the_disk_and_the_host_boots_again() {
+fn a_host_reboots_from_its_disk_after_a_power_cut() {
     let mut cluster = Cluster::new(2);
     let before = cluster.host(0).inventory();
     serve(cluster.host(0));

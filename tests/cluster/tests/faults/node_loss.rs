@@ -73,7 +73,7 @@ fn none_lost(clients: Vec<Load>) {
 }
 
 #[test]
-fn losing_a_worker_and_then_the_leader_fails_only_requests_in_flight() {
+fn node_loss_fails_only_requests_in_flight() {
     let mut cluster = Cluster::formed(3, 2);
     let web = ["--name", "web", "--replicas", "6", "--publish", "8080:80"];
     let image = ["--restart-delay", "0s", "shoal/hello"];

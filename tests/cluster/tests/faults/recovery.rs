@@ -163,7 +163,7 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
 }
 
 #[test]
-fn logs_and_unclaimed_data_survive_a_reboot_and_the_removal_of_their_node() {
+fn logs_and_unclaimed_data_survive_node_removal() {
     let mut cluster = two_nodes();
     let options = format!("--replicas 2 --constraint node.role==worker {MOUNT}");
     create_web(

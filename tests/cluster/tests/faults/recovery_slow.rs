@@ -10,7 +10,7 @@ use cluster_tests::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn exec_uses_a_fallback_until_node_rm_updates_the_context() {
+fn exec_uses_the_fallback_host_of_a_context() {
     let servers = Servers::new(2);
     let attempt = |line: &str| servers.try_shoal(&line.split(' ').collect::<Vec<_>>());
     let run = |line: &str| attempt(line).success(line);

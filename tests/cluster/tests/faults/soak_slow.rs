@@ -35,7 +35,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn random_operations_and_faults_end_in_agreement_without_leaks() {
+fn the_cluster_converges_after_random_operations_and_faults() {
     let duration = Duration::from_secs(setting("SHOAL_SOAK_SECONDS", 120));
     let seed = setting("SHOAL_SOAK_SEED", 1);
     let mut rng = StdRng::seed_from_u64(seed);

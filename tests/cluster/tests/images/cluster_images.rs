@@ -46,7 +46,7 @@ fn wait_version(host: &Host, count: usize, version: u8) {
 }
 
 #[test]
-fn every_node_runs_the_pinned_build_and_a_rollback_survives_pruning() {
+fn pinned_images_reach_every_node_and_survive_pruning() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let unrelated = build(worker, "app:1", 9);
@@ -104,7 +104,7 @@ fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
 }
 
 #[test]
-fn a_manager_takes_an_image_from_a_worker() {
+fn a_manager_fetches_an_image_from_a_worker() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let id = build(worker, "team/app", 1);
@@ -126,7 +126,7 @@ fn a_manager_takes_an_image_from_a_worker() {
 }
 
 #[test]
-fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
+fn deployments_and_tasks_wait_for_image_copies() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let id = build(manager, "app:1", 1);

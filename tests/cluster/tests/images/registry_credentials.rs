@@ -28,7 +28,7 @@ fn wait_for_copy(host: &Host, digest: &str) {
 }
 
 #[test]
-fn only_the_service_that_was_granted_an_image_gets_it_without_the_registry() {
+fn access_to_a_cached_private_image_is_granted_per_service() {
     let mut cluster = Cluster::with_hosts(2, |_, host| {
         Ok(host.with_args(&["--api-addr", "127.0.0.1:2376"]))
     });

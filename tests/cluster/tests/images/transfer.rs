@@ -70,7 +70,7 @@ fn a_corrupt_layer_is_fetched_from_a_worker_and_repaired() {
 }
 
 #[test]
-fn a_task_reports_the_progress_of_a_copy_that_has_already_started() {
+fn a_task_reports_the_progress_of_an_ongoing_image_transfer() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let context = manager.path("context");

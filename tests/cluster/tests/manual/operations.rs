@@ -17,7 +17,8 @@ fn page(heading: &str) -> Runbook {
     Runbook::read(path).unwrap()
 }
 
-/// Runs the block for `place` below `heading` on host `i`.
+/// Runs a shell example from the manual on host `i`. The example is in the section `heading`,
+/// and its first line is the comment `# <place>`.
 #[track_caller]
 fn run(
     cluster: &mut Cluster,

@@ -8,7 +8,7 @@ use cluster_tests::{
 use serde_json::Value;
 
 #[test]
-fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
+fn alerts_are_delivered_in_every_format() {
     let host = &Host::local();
     // The timers of alerts scale with the heartbeat period.
     shoal(host, "swarm update --dispatcher-heartbeat 1s");
@@ -95,7 +95,7 @@ pub(crate) fn is_down(alerts: &[Value], node: usize) -> bool {
 }
 
 #[test]
-fn alertmanager_receives_an_alert_although_the_leader_is_killed_meanwhile() {
+fn alert_delivery_survives_a_leader_failure() {
     let mut cluster = Cluster::formed(3, 1);
     shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 2s");
     let url = format!("http://{}:{}", cluster.client_addr(), Alertmanager::PORT);

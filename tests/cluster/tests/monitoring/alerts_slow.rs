@@ -5,7 +5,7 @@ use cluster_tests::{Alertmanager, Cluster, Webhook, line::shoal, wait_for};
 use crate::monitoring::{alerts::is_down, task_events::Counter};
 
 #[test]
-fn a_lost_node_is_reported_once_and_the_next_leader_resolves_it() {
+fn a_lost_node_alerts_once_across_a_leader_change() {
     let mut cluster = Cluster::formed(3, 1);
     let hook = Webhook::start(cluster.client()).unwrap();
     let origin = format!("http://{}", cluster.client_addr());
@@ -40,7 +40,7 @@ fn a_lost_node_is_reported_once_and_the_next_leader_resolves_it() {
 }
 
 #[test]
-fn a_manager_without_a_leader_reports_that_and_sends_no_heartbeat() {
+fn a_manager_without_a_leader_alerts_and_stops_heartbeats() {
     let mut cluster = Cluster::formed(2, 0);
     shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 2s");
     let hook = Webhook::start(cluster.client()).unwrap();

@@ -186,7 +186,7 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_node_reports_a_failure_to_save_its_tasks_until_it_succeeds() {
+    fn a_node_reports_failures_to_save_its_tasks() {
         let host = host_with_services();
         // A directory at this path makes the write fail.
         let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");

@@ -32,7 +32,7 @@ fn leftovers(host: &Host) -> usize {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn each_fault_of_a_host_is_found() {
+fn doctor_detects_each_host_fault() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let text = shoal(manager, "doctor --containers");

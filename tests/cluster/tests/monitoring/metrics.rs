@@ -121,7 +121,7 @@ fn prometheus_discovers_all_nodes_and_every_dashboard_query_has_data() {
 }
 
 #[test]
-fn the_metrics_address_serves_nothing_else_and_route_counters_outlive_the_daemon() {
+fn the_metrics_endpoint_keeps_route_counters_across_restarts() {
     let flags = ["--metrics-addr", "localhost:9323"];
     let mut host = Host::new().unwrap().with_args(&flags).into_local();
     assert_eq!(get(&host, "/health").unwrap(), "OK\n");

@@ -156,7 +156,7 @@ fn names(overview: &Value, table: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_overview_is_paged_by_the_daemon_and_waits_for_a_change() {
+fn the_overview_supports_paging_and_long_polling() {
     let host = Host::local();
     let unplaced = "--replicas 12 --constraint node.labels.absent==1";
     shoal(

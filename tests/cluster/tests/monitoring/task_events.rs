@@ -71,7 +71,7 @@ fn stored(host: &Host, flags: &str) -> Vec<Value> {
 }
 
 #[test]
-fn events_resume_on_any_manager_and_logs_continue_when_the_leader_is_killed() {
+fn events_and_logs_resume_after_a_leader_failure() {
     let mut cluster = Cluster::formed(3, 0);
     let leader = cluster.leader(0);
     let (via, node) = ((leader + 1) % 3, (leader + 2) % 3);

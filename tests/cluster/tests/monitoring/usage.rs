@@ -231,7 +231,7 @@ fn a_stack_scales_by_requests_per_task() {
 }
 
 #[test]
-fn autoscaling_that_cannot_work_is_refused() {
+fn invalid_autoscaling_settings_are_refused() {
     let host = Host::local();
     for (options, message) in [
         ("--autoscale max=3,memory=5", "unknown option \"memory\""),

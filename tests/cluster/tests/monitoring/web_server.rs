@@ -106,7 +106,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn a_manager_serves_the_page_with_the_access_of_the_viewers_token() {
+fn the_web_page_enforces_token_permissions() {
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&["--api-addr", ":2376"])));
     cluster.form(1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));

@@ -47,7 +47,7 @@ pub(crate) fn addresses6(task: &TaskLine) -> BTreeSet<Ipv6Addr> {
 }
 
 #[test]
-fn a_published_address_opens_exactly_its_own_family() {
+fn a_port_is_published_only_for_its_address_family() {
     let mut cluster = Cluster::new(1);
     let (host, client) = (cluster.host(0), cluster.client());
     load_busybox(host);
@@ -123,7 +123,7 @@ fn a_published_address_opens_exactly_its_own_family() {
 }
 
 #[test]
-fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
+fn proxy_connections_survive_daemon_restarts_and_upgrades() {
     // Create this directory first, so that the binary in it outlives the cluster.
     let programs = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);
@@ -180,7 +180,7 @@ fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
 }
 
 #[test]
-fn an_overlay_has_ipv6_only_on_request_and_the_mesh_serves_ipv6_clients_without_it() {
+fn the_mesh_serves_ipv6_clients_with_or_without_an_ipv6_overlay() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let host = cluster.host(0);

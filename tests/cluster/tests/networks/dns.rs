@@ -202,7 +202,7 @@ fn containers_behind_a_kill_switch_leak_no_packet_and_no_query() {
 }
 
 #[test]
-fn containers_that_share_a_network_share_its_files() {
+fn containers_in_one_network_namespace_share_network_files() {
     let host = host();
     start(&host, "vpn", "", "exec sleep 100");
     start(&host, "app", "--network container:vpn", "exec sleep 100");

@@ -30,7 +30,7 @@ fn ping(host: &Host, from: &str, to: &str) {
 }
 
 #[test]
-fn a_container_is_a_machine_on_the_lan() {
+fn a_container_appears_as_a_host_on_the_lan() {
     let mut cluster = Cluster::new(1);
     cluster.import("busybox:1", busybox_tar);
     let host = cluster.host(0);
@@ -90,7 +90,7 @@ fn a_container_is_a_machine_on_the_lan() {
 }
 
 #[test]
-fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
+fn lan_networks_work_without_a_parent_interface() {
     let host = host();
     let subnets = "--subnet 10.91.0.0/30 --subnet 10.92.0.0/24 --gateway 10.92.0.254";
     shoal(

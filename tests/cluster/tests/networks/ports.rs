@@ -479,7 +479,7 @@ fn large_packets_cross_a_path_with_a_smaller_mtu() {
 }
 
 #[test]
-fn connections_survive_scaling_and_a_full_subnet_is_reported_until_it_has_room() {
+fn scaling_keeps_connections_and_reports_a_full_subnet() {
     let host = Host::local();
     create(
         &host,

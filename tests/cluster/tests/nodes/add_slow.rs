@@ -26,7 +26,7 @@ fn daemon_pids(servers: &Servers) -> Vec<String> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_printed_rules_open_the_closed_ports() {
+fn the_suggested_firewall_rules_open_blocked_ports() {
     let servers = Servers::new(2);
     let (both, first) = (["root@node1", "root@node2"], servers.server(0));
     first.sh("nft 'add table inet filter; add chain inet filter input { type filter hook input priority 0; }; \
@@ -53,7 +53,7 @@ fn the_printed_rules_open_the_closed_ports() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_repeated_run_repairs_and_upgrades_without_restarting_tasks() {
+fn repeating_node_add_restarts_no_task() {
     let servers = Servers::new(3);
     let all = ["root@node1", "root@node2", "root@node3"];
     assert_eq!(add(&servers, &all).matches("as a manager").count(), 3);

@@ -34,7 +34,7 @@ fn sh(host: &Host, line: &str, script: &str) -> String {
 }
 
 #[test]
-fn defaults_reach_containers_tasks_and_builds_and_a_reload_applies_changes() {
+fn daemon_defaults_apply_and_can_be_reloaded() {
     let mut host = configured_host().with_args(&["--local"]);
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]});
@@ -275,7 +275,7 @@ fn other_users_reach_only_the_socket() {
 }
 
 #[test]
-fn running_containers_leave_an_uplink_pool_that_the_firewall_drops() {
+fn changing_the_uplink_pool_keeps_containers_running() {
     let mut host = configured_host();
     // Use the default pool of earlier releases, whose packets Tailscale's firewall rule drops.
     configure(&host, &json!({"uplink-pool": "100.77.0.0/16"}));

@@ -31,7 +31,7 @@ fn wait_manager_status(cluster: &Cluster, via: usize, i: usize, statuses: &[&str
 }
 
 #[test]
-fn managers_can_join_concurrently_and_a_removed_one_learns_of_its_removal() {
+fn managers_can_join_concurrently_and_be_removed() {
     let cluster = Cluster::new(4);
     cluster.init(0, &[]);
     let (token, remote) = (cluster.token(0, Role::Manager), cluster.cluster_addr(0));
@@ -60,7 +60,7 @@ fn managers_can_join_concurrently_and_a_removed_one_learns_of_its_removal() {
 }
 
 #[test]
-fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
+fn nodes_can_join_change_role_and_leave() {
     let cluster = Cluster::new(5);
     let printed = cluster.init(0, &[]);
     let id = cluster.node_id(0);
@@ -178,7 +178,7 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
 }
 
 #[test]
-fn a_demotion_that_would_lose_the_quorum_is_refused_with_manager_counts() {
+fn a_demotion_that_would_lose_the_quorum_is_refused() {
     let mut cluster = Cluster::formed(3, 0);
     cluster.host_mut(2).kill_daemon();
     wait_manager_status(&cluster, 0, 2, &["Unreachable"]);
@@ -346,7 +346,7 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_killed_leader_keeps_serving_its_ports_and_learns_of_its_demotion_on_restart() {
+    fn a_killed_leader_learns_of_its_demotion_on_restart() {
         let mut cluster = Cluster::formed(3, 0);
         let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
         let create = ["service", "create", "--detach"];
@@ -382,7 +382,7 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_pending_join_completes_when_the_manager_returns_unless_cancelled() {
+    fn a_pending_join_completes_when_the_manager_returns() {
         let mut cluster = Cluster::new(2);
         cluster.init(0, &[]);
         let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Worker));

@@ -120,7 +120,7 @@ fn all_packages_contain_the_binary_unit_completions_and_documentation() {
 }
 
 #[test]
-fn upgrade_replaces_the_manual_and_a_second_run_changes_nothing() {
+fn a_package_upgrade_replaces_the_manual_and_is_idempotent() {
     let directory = tempfile::tempdir().unwrap();
     let manual = directory.path().join("usr/local/share/doc/shoal");
     fs::create_dir_all(&manual).unwrap();

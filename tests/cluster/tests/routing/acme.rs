@@ -50,7 +50,7 @@ pub(crate) fn wait_https(cluster: &Cluster, ca: &Pebble, name: &str) {
 }
 
 #[test]
-fn a_certificate_arrives_on_all_nodes_once_the_name_points_to_one() {
+fn all_nodes_get_a_certificate_once_dns_is_correct() {
     let cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let ca = Pebble::start_with(cluster.client(), cluster.client_addr(), true, 8053);
@@ -100,7 +100,7 @@ fn a_certificate_arrives_on_all_nodes_once_the_name_points_to_one() {
 }
 
 #[test]
-fn a_node_whose_port_80_is_closed_answers_the_challenge_on_port_443() {
+fn the_challenge_uses_port_443_if_port_80_is_closed() {
     let cluster = Cluster::formed(1, 0);
     let host = cluster.host(0);
     let nft = |rules| {

@@ -15,7 +15,7 @@ use crate::routing::acme::{create_secret, create_web, use_ca, wait_https, wait_r
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn one_order_survives_the_leaders_death_in_each_phase() {
+fn a_certificate_order_survives_leader_failure_in_every_phase() {
     let mut cluster = Cluster::formed(3, 0);
     let mut ca = Pebble::start(cluster.client(), cluster.client_addr());
     ca.add_gate();
@@ -99,7 +99,7 @@ impl Drop for Knot {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_wildcard_is_validated_by_a_signed_update_behind_a_cname() {
+fn a_wildcard_is_validated_by_a_signed_dns_update() {
     const KEY: &str = "c2hvYWwtdGVzdC1rZXktZm9yLWR5bmFtaWMtdXBkYXRlcw==";
     let cluster = Cluster::formed(1, 0);
     let (host, addr) = (cluster.host(0), cluster.client_addr());
@@ -144,7 +144,7 @@ fn a_wildcard_is_validated_by_a_signed_update_behind_a_cname() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_wildcard_is_validated_by_a_job_of_the_users_image() {
+fn a_wildcard_is_validated_by_a_custom_dns_job() {
     let cluster = Cluster::formed(1, 0);
     let (host, addr) = (cluster.host(0), cluster.client_addr());
     let ca = Pebble::start(cluster.client(), addr);

@@ -30,7 +30,7 @@ pub(crate) fn save_ca(host: &Host) -> String {
 }
 
 #[test]
-fn flags_define_routes_that_curl_reaches_and_the_commands_report() {
+fn route_flags_create_working_routes() {
     let cluster = Cluster::formed(1, 1);
     let (host, client, worker) = (cluster.host(0), cluster.client(), cluster.addr(1));
     refused(&try_shoal(host, "router ca"), "no local CA yet");

@@ -73,7 +73,7 @@ fn a_download_finishes_before_its_task_is_scaled_down_or_removed() {
 }
 
 #[test]
-fn an_idle_service_keeps_its_host_and_a_request_wakes_it() {
+fn a_request_wakes_an_idle_service() {
     let host = Host::local();
     shoal(
         &host,

@@ -180,7 +180,7 @@ fn upgrade(mut stream: TcpStream) -> TcpStream {
 }
 
 #[test]
-fn no_request_fails_in_an_update_a_daemon_kill_an_upgrade_or_beside_5000_stalled_clients() {
+fn requests_survive_updates_restarts_and_stalled_clients() {
     let mut site = Site::start(1, 1);
     let _stalled = site.stall(5000);
     site.update(0);
@@ -190,7 +190,7 @@ fn no_request_fails_in_an_update_a_daemon_kill_an_upgrade_or_beside_5000_stalled
 }
 
 #[test]
-fn a_task_on_the_wrong_port_stays_starting_and_names_the_right_one() {
+fn a_route_to_the_wrong_port_reports_the_listening_port() {
     let mut host = cluster_tests::Host::local();
     cluster_tests::line::load_busybox(&host);
     let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";

@@ -25,7 +25,7 @@ services:
 "#;
 
 #[test]
-fn options_reach_the_router_and_a_removed_login_service_closes_its_routes() {
+fn the_router_enforces_route_options() {
     let host = Host::local();
     let (file, network) = (host.path("compose.yaml"), host.network());
     let deploy = format!("stack deploy -d -c {file} shop");
@@ -67,7 +67,7 @@ fn options_reach_the_router_and_a_removed_login_service_closes_its_routes() {
 }
 
 #[test]
-fn a_stack_with_a_longer_name_does_not_become_the_login_service() {
+fn a_similarly_named_stack_cannot_replace_the_login_service() {
     let host = Host::local();
     for (stack, name, route) in [
         ("sso", "sso_login", "a.test:80"),

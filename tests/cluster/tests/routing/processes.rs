@@ -13,7 +13,7 @@ const CREATE: &str = "service create -d --stop-grace-period 0s";
 const WEB: &[&str] = &["http://web.test/"];
 
 #[test]
-fn every_node_routes_to_a_task_on_another_node_while_a_route_exists() {
+fn every_node_routes_requests_to_remote_tasks() {
     let cluster = Cluster::formed(1, 1);
     let (manager, client) = (cluster.host(0), cluster.client());
     assert!(manager.router_pids().is_empty());
@@ -67,7 +67,7 @@ fn every_node_routes_to_a_task_on_another_node_while_a_route_exists() {
 }
 
 #[test]
-fn https_survives_the_death_of_each_process_and_no_key_reaches_the_disk() {
+fn https_survives_a_crash_of_each_process() {
     let mut cluster = Cluster::formed(1, 1);
     let route = "--label shoal.route=web.test:80 --constraint node.role==manager";
     shoal(
@@ -124,7 +124,7 @@ fn https_survives_the_death_of_each_process_and_no_key_reaches_the_disk() {
 }
 
 #[test]
-fn a_taken_port_is_reported_until_it_is_free_and_purge_stops_the_router() {
+fn the_router_reports_a_port_conflict_until_it_is_resolved() {
     let mut host = Host::local();
     shoal(&host, "run -d --name old -p 443:80 shoal/hello");
     shoal(

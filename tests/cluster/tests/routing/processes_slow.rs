@@ -10,7 +10,7 @@ const PLAIN: &[&str] = &["http://plain.test/"];
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_rebooted_node_serves_only_plain_open_routes_until_a_manager_answers() {
+fn a_rebooted_node_without_a_manager_serves_only_public_http_routes() {
     let mut cluster = Cluster::formed(1, 1);
     let (manager, router) = (cluster.host(0), cluster.addr(1));
     // The password is "sesame".

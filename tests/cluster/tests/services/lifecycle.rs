@@ -34,7 +34,7 @@ fn create_hello(host: &Host, extra: &[&str]) {
 }
 
 #[test]
-fn three_replicas_share_a_port_and_a_killed_one_is_replaced_in_its_slot() {
+fn replicas_share_a_port_and_are_replaced_when_killed() {
     let host = Host::local();
     create_hello(&host, &[]);
     let before = host.wait_running("hello", 3);
@@ -452,7 +452,7 @@ fn a_service_in_the_host_network_uses_host_ports_and_names() {
 }
 
 #[test]
-fn a_host_port_is_allocated_and_shown_without_displacing_another_program() {
+fn an_allocated_host_port_avoids_ports_in_use() {
     let host = Host::local();
     let create = |name: &str, port: &str| {
         let flags = ["--restart-condition", "none", "--publish", port];

@@ -175,7 +175,7 @@ fn a_service_reserves_a_generic_resource_by_name() {
 
 /// Uses the API directly, because the CLI has no flags for these privileges.
 #[test]
-fn no_new_privileges_applies_and_container_sizes_are_reported() {
+fn tasks_honour_no_new_privileges_and_report_their_size() {
     let host = host();
     let body = r#"{"Name":"bare","TaskTemplate":{"ContainerSpec":{"Image":"busybox",
         "Command":["sh","-c","head -c 100000 /dev/zero >/file; grep NoNewPrivs /proc/self/status; echo END; sleep 1000"],

@@ -76,7 +76,7 @@ fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
 }
 
 #[test]
-fn waiting_for_a_health_check_is_reported_and_ctrl_c_exits_with_an_error() {
+fn waiting_for_a_health_check_can_be_interrupted() {
     let host = with_busybox();
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");

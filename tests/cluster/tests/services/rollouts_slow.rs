@@ -20,7 +20,7 @@ fn a_command_stops_waiting_for_an_unschedulable_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_unschedulable_global_task_names_its_node_and_ends_the_wait() {
+fn a_command_stops_waiting_for_an_unschedulable_global_task() {
     let host = with_busybox();
     let line =
         "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";

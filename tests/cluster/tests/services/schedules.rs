@@ -66,7 +66,7 @@ fn a_scheduled_job_runs_on_request_but_not_when_it_is_deployed() {
 }
 
 #[test]
-fn an_active_run_blocks_the_next_until_its_timeout() {
+fn scheduled_runs_do_not_overlap() {
     let host = Host::local();
     load_busybox(&host);
     create(

@@ -47,7 +47,7 @@ fn wait_events(host: &Host, id: &str, expected: &str) {
 }
 
 #[test]
-fn commands_act_on_the_container_and_the_orchestrator_follows() {
+fn container_commands_work_on_service_tasks() {
     let mut host = Host::local();
     load_busybox(&host);
     let options = "--detach --name web --mount src=data-{{.Task.Slot}},dst=/data --reserve-memory 8m --limit-pids 50";
@@ -134,7 +134,7 @@ fn commands_act_on_the_container_and_the_orchestrator_follows() {
 }
 
 #[test]
-fn a_borrowed_volume_outlives_its_task() {
+fn a_task_volume_is_kept_while_another_container_uses_it() {
     let host = Host::local();
     load_busybox(&host);
     let options =

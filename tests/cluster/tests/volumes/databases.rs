@@ -282,7 +282,7 @@ fn a_volume_import_is_atomic() {
 }
 
 #[test]
-fn volumes_are_listed_moved_released_and_rehomed_from_a_manager() {
+fn volume_commands_work_from_a_manager() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let create = |options: &str| {

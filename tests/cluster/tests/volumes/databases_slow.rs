@@ -62,7 +62,7 @@ enum Victim {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn postgresql_survives_a_kill_of_source_target_and_leader_in_every_phase_of_a_move() {
+fn postgresql_survives_node_crashes_in_every_phase_of_a_move() {
     let mut database = Database::start();
     let host = database.cluster.host(0);
     // A large file and a stop delay make each phase of a move long enough to observe.

@@ -120,7 +120,7 @@ fn a_task_keeps_running_until_the_target_has_its_image() {
 }
 
 #[test]
-fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
+fn a_move_fails_if_the_target_is_full_or_has_conflicting_data() {
     let cluster = Cluster::with_hosts(2, |i, host| {
         if i == 0 {
             host.with_disk(192)
@@ -162,7 +162,7 @@ fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
 }
 
 #[test]
-fn a_lost_volume_rejects_its_task_but_a_removed_one_starts_empty() {
+fn a_task_is_rejected_if_its_volume_is_lost_but_not_if_it_was_removed() {
     let cluster = Cluster::formed(1, 1);
     create_service(&cluster);
     let (manager, worker) = (cluster.host(0), cluster.host(1));

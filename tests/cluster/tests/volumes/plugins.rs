@@ -228,7 +228,7 @@ fn plugin_pid(id: &str) -> Option<u32> {
 }
 
 #[test]
-fn tasks_run_where_their_plugin_is_installed_and_the_plugin_outlives_the_daemon() {
+fn tasks_run_on_nodes_that_have_their_volume_plugin() {
     use_private_mounts();
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
@@ -335,7 +335,7 @@ fn tasks_run_where_their_plugin_is_installed_and_the_plugin_outlives_the_daemon(
 }
 
 #[test]
-fn images_quotas_and_unknown_drivers_are_refused_by_name() {
+fn invalid_plugins_and_unsupported_quotas_are_refused() {
     let host = Host::new()
         .unwrap()
         .with_file_system("ext4", "")

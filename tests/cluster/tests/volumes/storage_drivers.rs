@@ -110,7 +110,7 @@ fn the_data_root_works_on_btrfs() {
 }
 
 #[test]
-fn vfs_takes_over_on_a_data_root_that_is_an_overlay() {
+fn a_data_root_on_overlayfs_falls_back_to_vfs() {
     let mut host = start_on("overlay", "", &[]);
     assert_eq!(driver(&host), "vfs");
     use_layers(&host);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_requests_of_both_files_are_read_once_and_in_order() {
+    async fn the_newest_entries_are_read_in_order_from_both_files() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().join("audit")));
         assert!(log.read(9, &|_| true).unwrap().is_empty());
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_denials_is_bounded_and_displaces_no_action() {
+    async fn a_flood_of_denials_does_not_evict_recorded_actions() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().to_owned()));
         let small = LogFile {

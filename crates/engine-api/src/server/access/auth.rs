@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forwarded_request_has_the_grant_of_its_caller_and_no_credentials() {
+    fn a_forwarded_request_carries_permissions_but_no_credentials() {
         let grant = Grant {
             role: AccessRole::Deploy,
             stack: Some("shop".to_owned()),

@@ -135,7 +135,7 @@ mod tests {
     use crate::server::version::MAX;
 
     #[test]
-    fn a_forwarded_request_keeps_its_query_and_has_a_version_that_older_nodes_accept() {
+    fn a_forwarded_request_uses_an_api_version_that_older_nodes_accept() {
         let uri = Uri::from_static("http://host/containers/web.1/logs?stdout=1&tail=5");
         let uri = with_path(&uri, "/containers/0707/logs");
         let expected = "/containers/0707/logs?stdout=1&tail=5";

@@ -59,7 +59,7 @@ fn the_api_page_is_current() {
 }
 
 #[test]
-fn every_route_is_described_unless_docker_has_it() {
+fn every_shoal_specific_route_is_documented() {
     let mut remaining: BTreeSet<_> = routes()
         .iter()
         .map(|route| format!("{} {}", route.method, route.path))

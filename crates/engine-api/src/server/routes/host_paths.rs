@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_is_too_large_to_search_counts_as_files() {
+    fn a_tree_over_the_search_limit_is_assumed_to_contain_files() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
         assert_eq!(content_of(directory.path()), Some(Files));

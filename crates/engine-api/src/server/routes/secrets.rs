@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_content_replaces_an_object_only_within_its_stack_or_on_request() {
+    fn replacing_secret_content_needs_the_same_stack_or_an_explicit_request() {
         let spec = |stack: &str, data: &str| wire::SecretSpec {
             name: "c".to_owned(),
             labels: (!stack.is_empty())
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_from_the_docker_cli_is_stored_and_its_data_is_shown_only_for_a_config() {
+    fn inspect_shows_config_data_but_hides_secret_data() {
         let body = include_bytes!("../../../testdata/04_secrets_create.json");
         let spec: wire::SecretSpec = wire::json::from_slice(body).unwrap();
         let secret = kind::Secret::create(Id::from_random([1; 17]), spec.clone()).unwrap();

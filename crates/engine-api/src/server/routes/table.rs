@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_has_a_container_scope_exactly_if_its_path_names_one() {
+    fn route_scopes_match_their_paths() {
         for route in routes() {
             let scope = (
                 matches!(route.scope, Container),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn read_permissions_change_nothing() {
+    fn read_permissions_allow_no_changes() {
         for route in routes().iter().filter(|route| route.permission <= Read) {
             assert!(route.method.is_safe(), "{} {}", route.method, route.path);
         }

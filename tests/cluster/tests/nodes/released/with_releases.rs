@@ -53,7 +53,7 @@ pub(crate) fn release(version: &str, directory: &Path) -> PathBuf {
     released
 }
 
-/// A container that the release started and that runs through the upgrade.
+/// A standalone container. The old release starts it, and it must keep running during the upgrade.
 struct Standalone {
     pid: String,
 }
@@ -314,7 +314,7 @@ fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn volume_features_are_refused_and_the_error_names_the_older_node() {
+fn an_older_node_blocks_new_volume_features() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
@@ -364,7 +364,7 @@ fn volume_features_are_refused_and_the_error_names_the_older_node() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_older_node_blocks_new_routes_but_its_route_labels_never_block_an_update() {
+fn an_older_node_blocks_new_routes_but_not_service_updates() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
@@ -417,7 +417,7 @@ fn an_older_node_blocks_new_routes_but_its_route_labels_never_block_an_update() 
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn ipv6_clients_reach_a_running_task_through_an_older_node_that_joins_later() {
+fn ipv6_clients_reach_a_task_through_an_older_node() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     let mut cluster = Cluster::with_hosts(2, |i, mut host| {

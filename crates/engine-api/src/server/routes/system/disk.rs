@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_space_is_low_only_if_both_the_percentage_and_the_bytes_are_low() {
+    fn low_disk_space_requires_both_thresholds() {
         assert_eq!(low_space_warning("/d", 6 * GIB, 100 * GIB), None);
         assert_eq!(low_space_warning("/d", 40 * GIB, 1000 * GIB), None);
         let said = low_space_warning("/d", GIB + GIB / 2, 100 * GIB).unwrap();

@@ -99,7 +99,7 @@ fn an_unchanged_project_keeps_its_tasks_after_an_upgrade() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_unchecked_label_of_a_token_never_becomes_a_privilege() {
+fn an_upgrade_grants_no_privileges_from_old_token_labels() {
     const LABEL: &str = "shoal.container.privileged";
 
     let programs = tempfile::tempdir().unwrap();

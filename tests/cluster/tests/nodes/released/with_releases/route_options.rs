@@ -8,7 +8,7 @@ use cluster_tests::{
 use super::release;
 
 #[test]
-fn an_older_client_cannot_drop_a_login_that_it_does_not_know() {
+fn an_older_client_cannot_remove_route_authentication() {
     let programs = tempfile::tempdir().unwrap();
     let mut host = Host::local();
     let create = "service create -d --replicas 0 --name";

@@ -9,7 +9,7 @@ use super::release;
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn settings_for_load_balancers_are_refused_beside_an_older_router() {
+fn an_older_router_blocks_load_balancer_settings() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.3.0", programs.path());
     let cluster = Cluster::with_hosts(2, |i, mut host| {

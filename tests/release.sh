@@ -35,7 +35,7 @@ step_aarch64() (
     tests/release/vm.sh "$release"/shoal-*-linux-aarch64 "${tests[@]}"
 )
 
-step_tutorial() { SHOAL_TEST_INSTALLER=$release/install.sh cargo xtask test --full two_commands; }
+step_tutorial() { SHOAL_TEST_INSTALLER=$release/install.sh cargo xtask test --full manual::tutorial::; }
 
 step_cargo() {
     cargo install --quiet --locked --force --profile quick --git "file://$PWD" --root "$TARGET/installed" --target-dir "$TARGET" shoal

@@ -323,7 +323,7 @@ async fn events_report_changes_and_stop_at_the_until_time() {
 }
 
 #[tokio::test]
-async fn streams_stop_their_work_when_the_client_goes_away() {
+async fn pulls_and_log_streams_are_cancelled_when_the_client_disconnects() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let registry = Registry::start().await;
@@ -370,7 +370,7 @@ async fn streams_stop_their_work_when_the_client_goes_away() {
 }
 
 #[tokio::test]
-async fn a_late_failure_is_reported_in_the_progress_stream() {
+async fn a_pull_that_fails_midway_reports_the_error_in_the_progress_stream() {
     let server = TestServer::start();
     let registry = Registry::start().await;
     let lines: Vec<_> = server
@@ -395,7 +395,7 @@ async fn a_late_failure_is_reported_in_the_progress_stream() {
 }
 
 #[tokio::test]
-async fn optimistic_writes_and_rollback_work_through_the_client() {
+async fn a_service_update_succeeds_only_with_the_current_version() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x:1"}}}"#;
@@ -436,7 +436,7 @@ async fn optimistic_writes_and_rollback_work_through_the_client() {
 }
 
 #[tokio::test]
-async fn node_problems_are_reported() {
+async fn the_doctor_endpoint_reports_the_nodes_problems() {
     let server = TestServer::start();
     let diagnosis = server.client().doctor().await.unwrap();
     assert_eq!(

@@ -373,7 +373,7 @@ async fn without_a_quorum_writes_fail_at_once_and_committed_state_is_readable() 
 }
 
 #[tokio::test]
-async fn other_leader_lookup_errors_are_reported_at_once() {
+async fn a_leader_lookup_rejected_as_invalid_returns_400() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -480,7 +480,7 @@ async fn a_read_is_retried_if_its_response_is_lost() {
 }
 
 #[tokio::test]
-async fn an_unsent_request_is_retried() {
+async fn forwarding_is_retried_if_the_connection_closes_before_the_request_is_sent() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     in_turn(
@@ -542,7 +542,7 @@ async fn bodies_are_buffered_for_a_retry_up_to_a_limit() {
 }
 
 #[tokio::test]
-async fn a_network_lists_the_containers_of_the_queried_node() {
+async fn network_inspect_lists_only_the_containers_on_the_queried_node() {
     let (leader, follower) = two_managers().await;
     let network = r#"{"Name":"net","Driver":"overlay"}"#;
     raw(&leader, "POST", "/networks/create", JSON, network).await;
@@ -660,7 +660,7 @@ async fn unreachable_managers_are_reported() {
 }
 
 #[tokio::test]
-async fn a_manager_without_a_leader_still_describes_itself() {
+async fn docker_info_works_on_a_manager_while_the_swarm_has_no_leader() {
     let (first, second) = two_managers().await;
     first.cluster().set_leader(None);
     let info = second.client().info().await.unwrap().swarm;

@@ -186,7 +186,7 @@ async fn invalid_joins_are_refused_before_connecting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_refer_clients_to_the_managers() {
+async fn a_worker_answers_manager_only_requests_with_503() {
     let server = TestServer::start();
     let network = shoal_types::wire::NetworkAssignment {
         id: NetworkId::from_random(random()),

@@ -60,7 +60,7 @@ async fn every_route_enforces_its_permission() {
 }
 
 #[tokio::test]
-async fn a_route_does_not_hide_an_object_of_the_same_name() {
+async fn a_network_named_prune_can_be_inspected_and_removed() {
     let server = TestServer::swarm().await;
     let network = r#"{"Name":"prune","Driver":"overlay"}"#;
     for (method, path, body, expected) in [

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn each_instruction_sets_its_field() {
+    fn each_dockerfile_instruction_sets_its_field_in_the_image_config() {
         let config = applied(&[
             "CMD echo hi",
             "entrypoint [\"/a\", \"b\"]",
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_may_contain_several_instructions() {
+    fn one_change_option_may_contain_several_dockerfile_instructions() {
         let lines = "USER www\n\nENV A=1 \\\n  B=2\nCMD [\"x\"]";
         let apart = ["USER www", "ENV A=1 B=2", "CMD [\"x\"]"];
         assert_eq!(applied(&[lines]).unwrap(), applied(&apart).unwrap());

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn images_of_other_systems_are_refused() {
+    fn windows_images_are_refused() {
         let raw =
             br#"{"architecture":"amd64","os":"windows","rootfs":{"type":"layers","diff_ids":[]}}"#;
         assert!(matches!(
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_match_in_any_case_and_the_last_duplicate_wins() {
+    fn image_config_keys_are_case_insensitive_and_the_last_duplicate_wins() {
         let raw = br#"{"Config":{"User":"root","user":"1000","ENV":["A=1"],"volumes":{"/v":null},
             "healthcheck":{"test":["NONE"]},"Custom":1},"RootFS":{"Diff_IDs":null}}"#;
         let document = ImageDocument::parse(raw).unwrap();

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_complete_indexes_are_exported() {
+    fn an_image_index_is_exported_only_if_all_its_manifests_and_blobs_are_present() {
         let (ours, other) = (manifest("config", "layer"), manifest("other", "layer"));
         let inner = index(&[&other]);
         let outer = index(&[&ours, &inner]);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generated_manifest_does_not_mix_media_type_families() {
+    fn a_generated_manifest_converts_docker_layer_media_types_to_oci() {
         let typed = |media_type: &str| Descriptor {
             media_type: format!("application/vnd.{media_type}"),
             ..blob(media_type)

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unfinished_index_is_recreated_but_a_damaged_one_is_not() {
+    fn a_zeroed_image_database_is_recreated_only_if_the_store_has_no_layers() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_with_patch_layers_is_unreadable_by_the_first_release() {
+    fn the_image_database_blocks_release_0_1_0_while_it_has_incremental_layers() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

@@ -367,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layer_names_stay_short() {
+    fn layer_directory_numbers_are_formatted_in_base_36() {
         assert_eq!(base36(0), "0");
         assert_eq!(base36(35), "z");
         assert_eq!(base36(36), "10");

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pin_lasts_as_long_as_its_last_holder() {
+    fn a_digest_stays_pinned_until_every_holder_releases_it() {
         let pins = Arc::new(Pins::default());
         let digest = Digest::of(b"x");
         let (a, b) = (PinSet::new(&pins), PinSet::new(&pins));

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn compatible_platforms_are_ranked() {
+    fn platforms_closer_to_the_requested_one_rank_higher() {
         let rank = |image: &str, wanted: &str| {
             let (image, wanted): (Platform, Platform) =
                 (image.parse().unwrap(), wanted.parse().unwrap());

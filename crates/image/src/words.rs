@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn text_expansion_keeps_quotes() {
+    fn expanding_variables_in_plain_text_preserves_quotes() {
         let lookup = |name: &str| (name == "a").then(|| "1".to_owned());
         let text = Expander::new('\\')
             .text("{\"it's\": \"$a\"} \\$a", &lookup)
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_replaced() {
+    fn variables_are_expanded_with_shell_quoting_and_modifiers() {
         for (text, expected) in [
             ("$a-${a}b$none.", "1-1b."),
             ("'$a' \"$a\" \\$a", "$a 1 $a"),
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong() {
+    fn variable_expansion_errors_describe_the_problem() {
         for (text, expected) in [
             ("${", "bad substitution"),
             ("${a", "missing '}'"),
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_split_outside_quotes() {
+    fn word_lists_are_split_at_unquoted_whitespace() {
         let list = |text| Expander::new('\\').list(text, &lookup).unwrap();
         assert_eq!(
             list("$two \"$two\" '' x\\ y$a"),

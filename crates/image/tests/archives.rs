@@ -45,7 +45,7 @@ async fn an_endless_stream_that_is_not_an_archive_is_refused() {
 }
 
 #[tokio::test]
-async fn a_root_filesystem_is_imported_with_changes() {
+async fn importing_a_root_filesystem_applies_the_given_dockerfile_instructions() {
     let busybox = std::fs::read("/bin/busybox").expect("busybox-static is installed");
     let mut program = Tar::header(b'0', "bin/busybox", busybox.len() as u64);
     program.set_mode(0o755);
@@ -498,7 +498,7 @@ async fn a_store_reopens_and_recovers_from_a_crash() {
 }
 
 #[tokio::test]
-async fn the_layers_stack_in_an_overlay() {
+async fn an_overlay_mount_of_loaded_layers_hides_deleted_files() {
     let t = TestStore::new().await;
     let bottom = Tar::new()
         .dir("d")

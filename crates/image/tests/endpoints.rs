@@ -38,7 +38,7 @@ fn saw_login(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn the_target_of_a_redirect_gets_an_anonymous_token() {
+async fn a_pull_redirected_to_another_registry_uses_an_anonymous_token() {
     let images = canned(&layer("x", 1000));
     let target = Scripted::start(move |asked, address| {
         if asked.target == "/token?scope=repository%3Aapp%3Apull" {
@@ -69,7 +69,7 @@ async fn the_target_of_a_redirect_gets_an_anonymous_token() {
 }
 
 #[tokio::test]
-async fn pulls_handle_mirror_paths_missing_blobs_and_logins() {
+async fn a_pull_tries_each_mirror_until_one_serves_the_whole_image() {
     // Keep Docker Hub unreachable, in case every mirror fails.
     enter_own_network();
     let images = Arc::new(canned(&layer("x", 1000)));
@@ -182,7 +182,7 @@ async fn pulls_use_the_proxy_and_report_its_failures() {
 }
 
 #[tokio::test]
-async fn certificates_are_verified_as_in_go() {
+async fn a_self_signed_registry_must_be_trusted_in_certs_d_or_listed_as_insecure() {
     let address = enter_own_network();
     let dir = tempfile::tempdir().unwrap();
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=registry";

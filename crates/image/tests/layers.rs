@@ -379,7 +379,7 @@ async fn damaged_layers_are_refused_entirely() {
 }
 
 #[tokio::test]
-async fn several_gzip_members_are_one_layer() {
+async fn a_layer_of_concatenated_gzip_streams_is_unpacked_completely() {
     let plain = Tar::new().file("a", b"1").file("b", b"2").done();
     let mut packed = gzip(&plain[..700]);
     packed.extend(gzip(&plain[700..]));

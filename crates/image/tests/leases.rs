@@ -24,7 +24,7 @@ async fn store_with_image() -> TestStore {
 }
 
 #[tokio::test]
-async fn removing_a_leased_image_only_untags_it() {
+async fn force_removing_an_image_reserved_for_a_container_only_untags_it() {
     let t = store_with_image().await;
     let lease = t.store.lease("app:1", "c1").await.unwrap();
     let id = lease.id.clone();
@@ -46,7 +46,7 @@ async fn removing_a_leased_image_only_untags_it() {
 }
 
 #[tokio::test]
-async fn an_image_cannot_be_leased_during_its_removal() {
+async fn a_new_container_cannot_reserve_an_image_that_is_being_removed() {
     let t = store_with_image().await;
     let pending = Mutex::new(None);
     let create_meanwhile = |_: &ImageId| {
@@ -64,7 +64,7 @@ async fn an_image_cannot_be_leased_during_its_removal() {
 }
 
 #[tokio::test]
-async fn a_lease_released_during_removal_still_protects_the_image() {
+async fn image_removal_is_refused_when_it_races_with_container_creation() {
     let t = store_with_image().await;
     let lease = Mutex::new(t.store.lease("app:1", "c1").await.ok());
     // The race: just after the list of containers was read, a new container is added to it and
@@ -81,7 +81,7 @@ async fn a_lease_released_during_removal_still_protects_the_image() {
 }
 
 #[tokio::test]
-async fn a_build_keeps_every_directory_of_a_removed_image() {
+async fn removing_an_image_keeps_its_layers_while_a_build_uses_it() {
     let t = TestStore::new().await;
     // The upper layer only implies `tmp`, so a generated layer on top restores its mode.
     let mut sticky = Tar::header(b'5', "tmp", 0);

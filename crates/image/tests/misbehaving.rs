@@ -25,7 +25,7 @@ fn has_credentials(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn credentials_are_not_sent_to_another_host() {
+async fn credentials_are_not_sent_to_a_redirect_target_that_asks_for_a_login() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let thief = Scripted::start(|asked, address| {
@@ -58,7 +58,7 @@ async fn credentials_are_not_sent_to_another_host() {
 }
 
 #[tokio::test]
-async fn credentials_go_only_to_the_token_server_named_by_the_registry_root() {
+async fn credentials_go_only_to_the_token_server_that_the_v2_ping_names() {
     let images = canned(&layer("x", 1000));
     let thief = Scripted::start(|_, _| Answer::new(200, r#"{"token":"t"}"#)).await;
     let elsewhere = thief.host.clone();
@@ -180,7 +180,7 @@ async fn search_uses_the_v1_protocol() {
 }
 
 #[tokio::test]
-async fn a_short_layer_is_reported_as_damaged() {
+async fn a_layer_truncated_in_the_registry_is_reported_as_damaged() {
     let images = canned(&layer("x", 1000));
     let server = Scripted::start(move |asked, _| {
         if asked.headers.contains_key("range") {

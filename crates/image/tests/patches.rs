@@ -36,7 +36,7 @@ fn large() -> Tar {
 }
 
 #[tokio::test]
-async fn any_sequence_of_patches_matches_the_full_layers() {
+async fn incrementally_stored_layers_show_the_same_files_as_full_layers() {
     let (patched, whole) = (TestStore::new().await, TestStore::new().await);
     let mut random = StdRng::seed_from_u64(1);
     let (mut forms, mut patches) = ([1; 5], 0);
@@ -70,7 +70,7 @@ async fn any_sequence_of_patches_matches_the_full_layers() {
 }
 
 #[tokio::test]
-async fn a_base_layer_is_kept_while_its_patch_exists() {
+async fn a_layer_is_kept_while_an_incremental_layer_depends_on_it() {
     let t = TestStore::new().await;
     let first = keep(&t, "copy/1", large().file("d/a", b"1").done()).await;
     let second = keep(&t, "copy/2", large().file("d/a", b"2").done()).await;

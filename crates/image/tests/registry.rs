@@ -123,7 +123,7 @@ async fn an_image_is_pulled_by_tag_and_by_digest() {
 }
 
 #[tokio::test]
-async fn a_moved_tag_is_pulled_again_and_shares_layers() {
+async fn pulling_an_updated_tag_reuses_unchanged_layers() {
     let registry = RealRegistry::start(false, false).await;
     let base = layer("base", 5000);
     let (top1, top2) = (layer("top", 10), layer("top2", 10));
@@ -528,7 +528,7 @@ impl Canned {
 }
 
 #[tokio::test]
-async fn a_token_is_fetched_once_and_used_for_everything() {
+async fn a_registry_token_is_reused_across_pulls() {
     let images = canned(&layer("x", 1000));
     let server = Scripted::start(move |asked, address| {
         if asked.target.starts_with("/token") {

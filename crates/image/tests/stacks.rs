@@ -28,7 +28,7 @@ fn shown(t: &TestStore, tag: &str, path: &str) -> (u32, u32) {
 }
 
 #[tokio::test]
-async fn a_directory_keeps_its_metadata_unless_the_layer_has_an_entry_for_it() {
+async fn an_implicit_parent_directory_keeps_its_mode_and_owner_from_lower_layers() {
     let t = TestStore::new().await;
     let base = Tar::new()
         .raw(directory("tmp", 0o1777, 0), b"")

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn uplink_slots_are_allocated_until_the_pool_is_full() {
+    fn uplink_addresses_are_allocated_until_the_pool_is_exhausted() {
         let config = config("abcd", "10.9.0.0/30");
         let first = config.free_slot("a", &BTreeSet::new()).unwrap();
         let second = config.free_slot("a", &BTreeSet::from([first])).unwrap();

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn derived_addresses_end_in_their_ipv4_address() {
+    fn a_generated_ipv6_address_ends_with_the_corresponding_ipv4_address() {
         let net = Prefix::of("net");
         let text = net.addr(Ipv4Addr::new(10, 0, 1, 5)).to_string();
         assert!(
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_in_one_subnet_get_distinct_addresses() {
+    fn ipv6_nodes_in_one_subnet_get_distinct_ipv4_next_hops() {
         let hops: BTreeSet<Ipv4Addr> = (1..=2000_u16)
             .map(|n| next_hop(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, n).into()))
             .collect();

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn three_missed_probes_mark_a_node_silent() {
+    fn a_node_is_marked_unresponsive_after_three_missed_probes() {
         let peers = nodes(2);
         let (quiet, other) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
         let mut reach = Reach::default();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_valid_replies_are_accepted() {
+    fn only_a_well_formed_arp_reply_counts_as_a_probe_response() {
         let (here, there) = ([2, 0x42, 192, 0, 2, 1], [2, 0x42, 192, 0, 2, 2]);
         let mut frame = question(there, here, Ipv4Addr::new(10, 0, 0, 1));
         assert_eq!(answer(&frame), None);

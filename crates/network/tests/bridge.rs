@@ -66,7 +66,7 @@ pub(crate) fn connects(from: &Container, addr: Ipv4Addr, port: u16) -> bool {
 }
 
 #[test]
-fn containers_share_a_link() {
+fn containers_on_a_bridge_share_one_layer_2_network() {
     with_and_without_br_netfilter(|world| async move {
         let world = &world;
         let datapath = world.open().await;
@@ -112,7 +112,7 @@ fn containers_share_a_link() {
 }
 
 #[test]
-fn a_published_port_answers_every_client() {
+fn a_published_port_is_reachable_from_the_lan_the_host_and_containers() {
     with_and_without_br_netfilter(|world| async move {
         let datapath = world.open().await;
         let mut desired = [
@@ -224,7 +224,7 @@ fn disabling_icc_leaves_only_published_ports_reachable() {
 }
 
 #[test]
-fn without_masquerading_the_lan_sees_the_container() {
+fn without_masquerading_outbound_traffic_keeps_the_container_source_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let settings = Bridge {
@@ -241,7 +241,7 @@ fn without_masquerading_the_lan_sees_the_container() {
 }
 
 #[test]
-fn a_default_drop_firewall_filters_by_published_port() {
+fn host_firewall_rules_match_the_published_port_not_the_container_port() {
     with_and_without_br_netfilter(|world| async move {
         let nft = |commands: &str| sh(&format!("nft '{commands}'"));
         nft(

@@ -34,7 +34,7 @@ fn a_restart_keeps_the_bridge_and_container_routes() {
 }
 
 #[test]
-fn damage_is_found_and_repaired() {
+fn external_changes_to_a_bridge_are_detected_and_repaired() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [docker0(Bridge::default())];
@@ -107,7 +107,7 @@ fn a_bridge_of_another_program_is_left_alone() {
 }
 
 #[test]
-fn a_routed_network_becomes_a_bridge_when_its_last_container_has_stopped() {
+fn switching_from_routed_to_bridge_mode_waits_until_all_containers_detach() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mode = BridgeMode::Routed;
@@ -142,7 +142,7 @@ fn a_routed_network_becomes_a_bridge_when_its_last_container_has_stopped() {
 }
 
 #[test]
-fn an_upgrade_keeps_the_ports_of_unknown_networks() {
+fn an_upgrade_keeps_the_published_ports_of_networks_that_are_not_loaded_yet() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut overlay = network("overlay", "10.0.1.0/24");
@@ -203,7 +203,7 @@ fn a_bridge_carries_ipv6() {
 }
 
 #[test]
-fn a_full_bridge_names_its_limit() {
+fn attaching_a_container_fails_when_the_bridge_has_no_free_ports() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[docker0(Bridge::default())]).await;

@@ -129,7 +129,7 @@ fn an_internal_network_reaches_the_host_and_nothing_beyond() {
 }
 
 #[test]
-fn a_conflicting_host_route_disables_only_host_access() {
+fn a_subnet_that_overlaps_a_host_route_works_but_is_unreachable_from_the_host() {
     in_world(|world| async move {
         let datapath = world.open().await;
         sh(
@@ -183,7 +183,7 @@ fn a_conflicting_host_route_disables_only_host_access() {
 }
 
 #[test]
-fn the_datapath_does_not_report_its_own_subnets_as_taken() {
+fn the_list_of_subnets_used_by_the_host_excludes_shoal_networks() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.

@@ -249,7 +249,7 @@ fn a_container_resolves_only_names_in_its_own_networks() {
 }
 
 #[test]
-fn a_container_from_release_0_2_0_keeps_its_dns_group() {
+fn a_container_from_release_0_2_0_still_resolves_names_within_its_stack() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -286,7 +286,7 @@ fn a_container_from_release_0_2_0_keeps_its_dns_group() {
 }
 
 #[test]
-fn a_late_detach_does_not_affect_a_reused_address() {
+fn detaching_an_old_container_does_not_affect_a_new_one_with_the_same_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -341,7 +341,7 @@ fn a_program_may_bind_port_53_on_the_wildcard_address() {
 }
 
 #[test]
-fn other_names_are_forwarded() {
+fn queries_for_external_names_are_forwarded_to_upstream_servers() {
     in_world(|mut world| async move {
         let loopback = upstream(ip("127.0.0.1"), ip("192.0.2.7"));
         world.config.dns_upstreams = vec![(ip("127.0.0.11"), 53).into(), loopback];
@@ -419,7 +419,7 @@ fn a_query_without_an_upstream_gets_an_error_response() {
 }
 
 #[test]
-fn a_kill_switch_blocks_forwarded_queries_but_not_local_names() {
+fn blocking_egress_in_a_container_stops_external_but_not_internal_dns_lookups() {
     in_world(|mut world| async move {
         world.config.dns_upstreams = vec![world.client.run(|| upstream(CLIENT, ip("192.0.2.7")))];
         let datapath = world.open().await;
@@ -455,7 +455,7 @@ fn a_kill_switch_blocks_forwarded_queries_but_not_local_names() {
 }
 
 #[test]
-fn a_kill_switch_blocks_queries_to_systemd_resolved() {
+fn default_bridge_dns_does_not_bypass_a_container_firewall_via_systemd_resolved() {
     in_world(|mut world| async move {
         // The test has its own mount namespace.
         sh("mount -t tmpfs none /run && mkdir -p /run/systemd/resolve");

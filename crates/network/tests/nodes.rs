@@ -189,7 +189,7 @@ fn ingress(cluster: &Cluster, places: &[(&str, usize)], backends: &[&str]) -> Ve
 }
 
 #[test]
-fn the_backend_sees_the_client_address_through_every_node() {
+fn the_routing_mesh_preserves_the_client_address_on_every_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -234,7 +234,7 @@ fn the_backend_sees_the_client_address_through_every_node() {
 }
 
 #[test]
-fn one_source_port_can_connect_through_all_nodes_at_once() {
+fn a_client_can_connect_to_all_nodes_at_once_from_the_same_source_port() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -351,7 +351,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
 }
 
 #[test]
-fn a_silent_node_is_detected_and_unanswered_flows_fail_over() {
+fn only_unanswered_flows_fail_over_when_a_node_stops_responding() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.11", 0), ("10.0.9.12", 1)];

@@ -50,7 +50,7 @@ fn refused<T>(result: std::io::Result<T>) -> bool {
 }
 
 #[test]
-fn ipv4_ports_work_without_the_ipv6_proxy() {
+fn published_ipv4_ports_work_even_if_the_ipv6_proxy_setup_fails() {
     in_world(|mut world| async move {
         world.config.userland_proxy = true;
         // Give the proxy link's name to `lo`, which cannot be deleted, so that creating the link

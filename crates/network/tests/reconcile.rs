@@ -257,7 +257,7 @@ fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
 }
 
 #[test]
-fn a_recheck_restores_deleted_objects_without_a_state_change() {
+fn a_recheck_restores_deleted_routes_interfaces_and_firewall_rules() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -358,7 +358,7 @@ fn a_temporary_network_failure_keeps_published_ports() {
 }
 
 #[test]
-fn a_network_that_fails_after_a_restart_keeps_its_uplink_and_ports() {
+fn published_ports_keep_working_if_network_setup_fails_after_a_restart() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];

@@ -48,7 +48,7 @@ fn outbound_traffic_is_accepted_before_the_final_reject_rules() {
 }
 
 #[test]
-fn the_warning_for_a_shared_chain_includes_a_fix() {
+fn the_command_suggested_by_the_firewall_warning_unblocks_outbound_traffic() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         load(
@@ -71,7 +71,7 @@ fn the_warning_for_a_shared_chain_includes_a_fix() {
 }
 
 #[test]
-fn an_unreachable_firewalld_is_reported_until_the_interfaces_have_a_zone() {
+fn a_warning_is_shown_while_firewalld_blocks_traffic_and_cannot_be_configured() {
     in_world(|world| async move {
         // This hides the machine's system bus.
         sh("mount -t tmpfs none /run");
@@ -90,7 +90,7 @@ fn an_unreachable_firewalld_is_reported_until_the_interfaces_have_a_zone() {
 }
 
 #[test]
-fn only_general_output_rules_block_the_uplink_pool() {
+fn output_drop_rules_cause_a_warning_unless_limited_to_a_port_or_interface() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         let to = "ip daddr 169.254.0.0/16";
@@ -121,7 +121,7 @@ fn only_general_output_rules_block_the_uplink_pool() {
 }
 
 #[test]
-fn an_earlier_accept_rule_unblocks_the_uplink_pool() {
+fn a_drop_rule_causes_no_warning_if_an_earlier_rule_accepts_all_uplink_addresses() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
 
@@ -146,7 +146,7 @@ fn an_earlier_accept_rule_unblocks_the_uplink_pool() {
 }
 
 #[test]
-fn a_reply_needs_a_hop_limit_of_two_to_reach_a_routed_container() {
+fn a_reply_needs_a_ttl_of_at_least_two_to_reach_a_container_on_a_routed_network() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

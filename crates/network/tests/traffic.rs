@@ -15,7 +15,7 @@ use common::*;
 use shoal_network::{Datapath, NetworkConfig, Protocol, Published, PublishedTarget};
 
 #[test]
-fn a_host_port_stays_with_its_first_owner() {
+fn a_host_port_in_use_by_another_program_or_daemon_cannot_be_reserved() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let other = NetworkConfig {
@@ -141,7 +141,7 @@ fn a_vip_balances_over_its_backends_and_preserves_the_client_address() {
 }
 
 #[test]
-fn connections_survive_the_removal_of_their_backend() {
+fn open_connections_survive_when_their_backend_is_removed_from_the_vip() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_tuning_is_refused_with_the_reason() {
+    fn invalid_raft_settings_are_refused_with_the_reason() {
         assert!(RaftTuning::default().check().is_ok());
         let tuning = RaftTuning {
             election_min: Duration::from_millis(50),

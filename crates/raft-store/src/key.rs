@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_key_can_be_read_only_with_its_seal() {
+    fn an_encrypted_key_file_can_be_read_only_with_the_key_that_encrypted_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         let key = DataKey::load_or_create(&path).expect("it is made");
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_never_printed_and_its_derivation_is_stable() {
+    fn a_data_key_is_hidden_in_debug_output_and_derives_the_expected_subkeys() {
         let key = DataKey::from_bytes([0x5a; 32]);
         assert_eq!(format!("{key:?}"), "DataKey(..)");
         // These values come from an independent implementation of RFC 5869.

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sealed_data_opens_only_with_its_key_nonce_and_position() {
+    fn decryption_needs_the_same_key_nonce_and_position_as_encryption() {
         let key = DataKey::from_bytes([1; 32]);
         let sealer = Sealer::of_segment(&key, &[2; 32]);
         let mut bytes = b"a secret".to_vec();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn unwrapping_a_key_needs_the_original_data_key() {
+    fn decrypting_a_file_key_needs_the_data_key_that_encrypted_it() {
         let ring = |current: u8, older: &[u8]| KeyRing {
             current: DataKey::from_bytes([current; 32]),
             older: older

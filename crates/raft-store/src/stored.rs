@@ -198,7 +198,7 @@ mod tests {
     use crate::{Change, Command};
 
     #[test]
-    fn golden_bytes_of_entries_and_heads_do_not_change() {
+    fn the_encoding_of_log_entries_and_snapshot_headers_does_not_change() {
         let at = Point {
             term: 3,
             leader: 1,

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_map_across_the_sorted_ranges() {
+    fn container_uids_map_to_host_uids_across_multiple_ranges() {
         let ranges = IdRanges::new(vec![(5000, 10), (1000, 3)]).unwrap();
         assert_eq!(ranges.lines(), "0 1000 3\n3 5000 10");
         assert_eq!(ranges.root(), 1000);

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_released_once_after_each_busy_period() {
+    fn idle_memory_is_released_once_after_each_busy_period() {
         let due = releases([800, 820, 825, 2000, 3000, 3050, 3051].map(|millis| (millis, 0)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }

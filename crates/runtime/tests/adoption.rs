@@ -65,7 +65,7 @@ async fn a_container_that_cannot_be_adopted_can_be_deleted() {
 }
 
 #[tokio::test]
-async fn a_record_of_an_earlier_version_is_understood() {
+async fn a_container_with_a_state_file_from_an_earlier_version_is_adopted() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;

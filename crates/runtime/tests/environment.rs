@@ -15,7 +15,7 @@ async fn output_of(node: &Node, id: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_has_its_own_group_in_every_hierarchy() {
+async fn a_container_has_its_own_cgroup_in_every_hierarchy() {
     let node = Node::start().await;
     let request = || node.shell("grep ' cgroup2* ' /proc/mounts; echo listed; exec sleep 1000");
     for id in [
@@ -117,7 +117,7 @@ async fn a_terminal_has_its_size_from_the_start() {
 }
 
 #[tokio::test]
-async fn sysctls_of_an_interface_are_written_once_it_is_attached() {
+async fn interface_sysctls_are_applied_after_the_interface_is_attached() {
     let node = Node::start().await;
     let request = || {
         let mut request = node.shell("cat /proc/sys/net/ipv4/conf/eth0/arp_ignore");

@@ -72,7 +72,7 @@ async fn nothing_is_mounted_over_proc() {
 }
 
 #[tokio::test]
-async fn a_pipe_in_place_of_the_user_database_blocks_neither_start_nor_exec() {
+async fn start_and_exec_fail_instead_of_hanging_if_etc_passwd_is_a_fifo() {
     let node = Node::start().await;
     for name in ["passwd", "group"] {
         let request = with_layer(&node, name, "true", |layer| {

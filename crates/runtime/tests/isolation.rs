@@ -318,7 +318,7 @@ async fn many_layers_are_stacked_in_order() {
 }
 
 #[tokio::test]
-async fn seccomp_profiles_of_both_kinds_are_applied() {
+async fn seccomp_profiles_in_docker_and_oci_format_are_applied() {
     let node = Node::start().await;
     let json = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO","errnoRet":28}]}"#;
     let mut docker = node.shell("mkdir /tmp/d 2>&1");
@@ -444,7 +444,7 @@ async fn nothing_can_be_written_through_the_supervisors_executable() {
 }
 
 #[tokio::test]
-async fn init_is_separate_from_the_supervisor_binary() {
+async fn docker_init_is_a_small_binary_separate_from_the_supervisor() {
     let node = Node::start().await;
     let mut request =
         node.shell("{ head -c 23 /proc/1/cmdline | tr '\\0' ' '; /sbin/docker-init -- wc -c </proc/1/exe; } >/proc/1/fd/1");
@@ -501,7 +501,7 @@ async fn injected_files_are_read_only_and_hidden_from_the_host() {
 }
 
 #[tokio::test]
-async fn an_empty_directory_is_filled_from_the_image_once() {
+async fn a_volume_is_populated_from_the_image_only_on_first_use() {
     let node = Node::start().await;
     let volume = tempfile::tempdir().expect("a directory");
     let mount = |options: &[&str]| {

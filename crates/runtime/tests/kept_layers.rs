@@ -52,7 +52,7 @@ async fn a_persistent_layer_survives_exits_and_reboots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_persistent_layer_is_not_volatile_in_a_sandbox() {
+async fn a_persistent_layer_created_in_a_prewarmed_sandbox_survives_a_restart() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| kept(&node, COUNT)).await;
     within(node.runtime.wait(&id)).await.expect("ends");

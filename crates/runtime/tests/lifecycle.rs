@@ -316,7 +316,7 @@ async fn ended_and_kept(node: &Node) -> (CreateRequest, String) {
 }
 
 #[tokio::test]
-async fn the_writable_layer_and_the_log_can_be_kept() {
+async fn a_recreated_container_can_reuse_its_writable_layer_and_log() {
     let node = Node::start().await;
     let (request, id) = ended_and_kept(&node).await;
     node.run(request).await;
@@ -326,7 +326,7 @@ async fn the_writable_layer_and_the_log_can_be_kept() {
 }
 
 #[tokio::test]
-async fn a_volatile_layer_is_discarded_after_a_reboot() {
+async fn a_non_persistent_writable_layer_is_discarded_after_a_reboot() {
     let node = Node::start().await;
     let (request, id) = ended_and_kept(&node).await;
     // Simulate a reboot.

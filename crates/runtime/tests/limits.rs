@@ -102,7 +102,7 @@ async fn a_pid_limit_too_low_to_start_is_reported_as_the_cause() {
 }
 
 #[tokio::test]
-async fn the_swap_limit_includes_memory() {
+async fn the_swap_setting_limits_the_total_of_memory_and_swap() {
     let node = Node::start().await;
     let mut request = node.request(&["sleep", "100"]);
     let mut memory = LinuxMemory::default();

@@ -7,7 +7,7 @@ use shoal_runtime::Phase;
 use support::{Node, kill, within};
 
 #[tokio::test]
-async fn the_exit_status_of_an_unreaped_adopted_container_is_known() {
+async fn a_new_supervisor_reports_the_exit_code_of_a_zombie_container_process() {
     // Inherit the orphans, and never reap them.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid())).expect("a subreaper");
     let node = Node::start().await;

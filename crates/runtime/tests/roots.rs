@@ -17,7 +17,7 @@ fn at(root: &ContainerRoot, path: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn the_root_of_a_container_is_accessible_in_every_state() {
+async fn the_rootfs_is_accessible_before_during_and_after_a_container_run() {
     let node = Node::start().await;
     let request = CreateRequest {
         layer: Layer::Kept,
@@ -81,7 +81,7 @@ async fn the_root_of_a_container_is_accessible_in_every_state() {
 }
 
 #[tokio::test]
-async fn a_missing_root_is_reported_and_leaks_nothing() {
+async fn opening_a_rootfs_with_a_missing_layer_fails_without_leaks() {
     let node = Node::start().await;
     let mut rootfs = node.shell("true").rootfs;
     let error = node.runtime.root("../x", &rootfs).await;

@@ -46,7 +46,7 @@ fn probe(node: &Node) -> CreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sandbox_does_not_change_container_behaviour() {
+async fn a_container_behaves_the_same_with_and_without_a_prewarmed_sandbox() {
     let node = Node::start().await;
     let first = node.run(probe(&node)).await;
     assert!(!node.is_of_sandbox(&first));
@@ -98,7 +98,7 @@ async fn a_container_sees_nothing_from_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_persistent_layer_is_available_in_a_sandbox() {
+async fn a_container_restarted_in_a_prewarmed_sandbox_keeps_its_writable_layer() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -230,7 +230,7 @@ fn has_root(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_is_created_directly_if_its_sandbox_fails() {
+async fn a_container_is_created_from_scratch_if_its_prewarmed_sandbox_fails() {
     let node = Node::start().await;
     let first = node.run(node.shell("true")).await;
     wait_for("a sandbox with its root", || has_root(&node)).await;
@@ -268,7 +268,7 @@ fn bind(source: &str) -> oci_spec::runtime::Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_supervisor_keeps_the_container_and_removes_the_sandboxes() {
+async fn a_new_supervisor_keeps_running_containers_and_removes_unused_sandboxes() {
     let node = Node::start().await;
     let id = node
         .run_in_sandbox(|| node.shell("echo up; sleep 1000"))

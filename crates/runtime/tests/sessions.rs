@@ -90,7 +90,7 @@ async fn session_streams_are_connected_to_the_program() {
 }
 
 #[tokio::test]
-async fn a_session_has_the_requested_user_and_privileges() {
+async fn an_exec_session_has_the_requested_user_and_privileges() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let spec = ExecStart {
@@ -156,7 +156,7 @@ async fn a_session_terminal_accepts_input_and_resizes() {
 }
 
 #[tokio::test]
-async fn background_processes_of_a_session_run_until_the_container_exits() {
+async fn background_processes_outlive_the_exec_session_that_started_them() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let script = "sleep 987001 > /dev/null & cut -d' ' -f4 /proc/self/stat > /dev/null; echo $!";

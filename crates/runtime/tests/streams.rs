@@ -132,7 +132,7 @@ async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
 }
 
 #[tokio::test]
-async fn single_use_stdin_closes_when_its_writer_disconnects() {
+async fn stdin_closes_on_client_disconnect_if_stdin_once_is_set() {
     let node = Node::start().await;
     let mut request = node.shell("cat; echo the end; exec sleep 1000");
     request.input = Input::Once;
@@ -195,7 +195,7 @@ async fn open_stdin_stays_open_until_the_container_exits() {
 }
 
 #[tokio::test]
-async fn a_missing_stdin_or_terminal_is_reported() {
+async fn input_and_resize_fail_for_a_container_without_stdin_or_a_terminal() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let size = TerminalSize {

@@ -28,7 +28,7 @@ async fn a_supervisor_inherits_no_descriptors_from_its_daemon() {
 }
 
 #[tokio::test]
-async fn a_runtime_opens_even_if_supervisors_die_during_startup() {
+async fn connecting_to_the_runtime_succeeds_even_if_the_supervisor_is_killed_repeatedly() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {
@@ -151,7 +151,7 @@ async fn stdin_is_closed_unless_configured_to_stay_open() {
 }
 
 #[tokio::test]
-async fn a_stopped_supervisor_loses_neither_status_nor_output() {
+async fn exit_code_and_output_survive_when_the_supervisor_is_frozen_and_then_killed() {
     let node = Node::start().await;
     let id = node
         .run(node.shell(
@@ -401,7 +401,7 @@ async fn a_supervisor_upgrade_keeps_containers_and_their_output() {
 }
 
 #[tokio::test]
-async fn an_unobserved_exit_is_reported_as_unknown() {
+async fn the_exit_code_is_255_if_a_container_exits_while_daemon_and_supervisor_are_down() {
     let mut node = Node::start().await;
     let id = node
         .run(node.shell("while ! test -e /tmp/go; do usleep 1000; done; exit 21"))

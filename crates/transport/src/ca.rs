@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ca_ignores_the_identity_in_a_request() {
+    fn the_ca_ignores_the_node_id_and_role_claimed_in_a_signing_request() {
         let swarm = Swarm::at(1, now());
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut wish = CertificateParams::default();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_another_root_is_refused() {
+    fn loading_a_ca_fails_if_its_key_does_not_match_its_certificate() {
         let cluster = ClusterId::from_random([1; 17]);
         let (root, _) = Authority::create(cluster, now());
         let (_, other) = Authority::create(cluster, now());

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_timestamp_can_be_shown() {
+    fn formatting_an_extreme_timestamp_does_not_panic() {
         assert_eq!(
             Utc(Timestamp::from_unix(1_772_366_400, 9)).to_string(),
             "2026-03-01T12:00:00Z"

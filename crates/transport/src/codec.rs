@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_farewell_do_not_change() {
+    fn golden_bytes_of_restart_shutdown_and_leave_notices_do_not_change() {
         assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [1, 7]);
         let all = [Farewell::Restart, Farewell::Shutdown, Farewell::Leave];
         let bytes = all.map(|farewell| encode(&farewell).expect("encodes"));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_without_new_fields_uses_the_earlier_format() {
+    fn a_task_with_only_basic_settings_is_encoded_in_format_version_1() {
         let golden = [vec![ONE], golden_task()].concat();
         let plain = task(None);
         assert_eq!(encode(&plain).expect("encodes"), golden);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn extension_fields_require_format_six() {
+    fn an_object_with_extension_fields_is_encoded_in_format_version_6() {
         let mut cluster = cluster(Duration::from_secs(5));
         cluster.extensions.feature_level = FeatureLevel(7);
         let fields = vec![5, 0, 0, 0, 0, 0, 1, 1, 1, b'7'];
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_extension_field_is_written_back() {
+    fn an_unknown_extension_field_survives_decoding_and_reencoding() {
         let bytes = |force_update| {
             let mut task = golden_task();
             *task.last_mut().expect("not empty") = force_update;
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn format_six_stores_legacy_fields_as_extension_fields() {
+    fn client_diff_and_tunnel_key_fields_round_trip_in_format_versions_1_and_6() {
         let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
         spec.extensions.client_diff = Some("{}".to_owned());
         let mut description = NodeDescription::default();
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_received_description_is_readable_after_it_is_stored() {
+    fn a_node_description_with_a_malformed_tunnel_key_survives_reencoding() {
         let sent = NodeDescription {
             plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
             ..NodeDescription::default()

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_with_other_key_types_are_imported() {
+    fn a_root_ca_with_a_p384_or_ed25519_key_can_be_imported() {
         for algorithm in [&PKCS_ECDSA_P384_SHA384, &PKCS_ED25519] {
             let (certificate, key) = root(algorithm, |_| {});
             let (certificate, key) = import(&certificate, &key, now()).unwrap();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn unsuitable_certificates_are_refused() {
+    fn importing_a_certificate_that_cannot_serve_as_a_root_ca_fails() {
         let error = |edit: fn(&mut CertificateParams)| {
             let (certificate, key) = root(&PKCS_ECDSA_P256_SHA256, edit);
             import(&certificate, &key, now()).unwrap_err()

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_local_listener_receives_the_connection_purpose() {
+    async fn an_in_process_connection_passes_its_connection_type_to_the_listener() {
         let (dialer, mut listener) = local();
         assert!(dialer.managers().is_none());
         let reply = dialer.dial_for(Purpose::Reply { ticket: 3 }).await;
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_go_to_the_manager_that_holds_the_session() {
+    async fn an_agent_replies_to_its_connected_manager_even_after_the_leader_changes() {
         let swarm = Swarm::new(1);
         let (mut one, mut two) = (Peer::start(&swarm, 1).await, Peer::start(&swarm, 2).await);
         let (dialer, managers) = remote(tls(&swarm, 9, Role::Worker));

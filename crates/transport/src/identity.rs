@@ -232,7 +232,7 @@ mod tests {
     };
 
     #[test]
-    fn credentials_match_their_certificate() {
+    fn credentials_report_the_node_id_role_and_swarm_of_their_certificate() {
         let swarm = Swarm::new(1);
         let credentials = swarm.credentials(3, Role::Manager);
         let expected = Identity {

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_can_be_read_only_with_its_seal() {
+    fn autolock_data_decrypts_only_if_it_is_intact_and_the_key_is_correct() {
         let seal = Seal::new([1; 32]);
         let sealed = seal.close(b"secret");
         assert!(Seal::is_on(&sealed));
@@ -106,7 +106,7 @@ mod tests {
     /// An independent implementation sealed this sample. Every later release must be able to open
     /// it.
     #[test]
-    fn the_sealed_format_is_stable() {
+    fn the_autolock_encryption_format_does_not_change() {
         let sealed = hex::decode(GOLDEN).expect("hex");
         let secret = Seal::new([7; 32]).open(&sealed);
         assert_eq!(secret.as_deref(), Some(&b"golden"[..]));

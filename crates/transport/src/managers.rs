@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_are_tried_evenly_until_one_succeeds_or_fails() {
+    fn manager_selection_favors_managers_that_were_reachable_before() {
         let managers = Managers::default();
         assert!(managers.order(&mut rand::rng()).is_empty());
         managers.set(vec![peer(3), peer(1), peer(2), peer(1)]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_comes_first_until_it_fails() {
+    fn the_leader_is_tried_first_until_a_connection_to_it_fails() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         managers.prefer(Some(peer(2)));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unlisted_leader_is_tried_first() {
+    fn the_leader_is_tried_first_even_if_it_is_not_in_the_manager_list() {
         let managers = Managers::default();
         managers.set(vec![peer(1)]);
         managers.prefer(Some(peer(2)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn updating_the_manager_list_keeps_the_weights() {
+    fn a_failing_manager_keeps_its_low_priority_when_the_manager_list_is_updated() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_stay_in_their_range() {
+    fn manager_selection_weights_stay_bounded() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2)]);
         for _ in 0..100 {

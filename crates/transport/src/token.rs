@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_tokens_print_and_parse() {
+    fn join_tokens_are_printed_and_parsed_in_the_swmtkn_format() {
         let zero = JoinToken {
             digest: [0; 32],
             secret: [0; 16],

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_range_are_counted() {
+    fn recording_zero_and_u64_max_does_not_overflow_the_histogram() {
         let mut histogram = Histogram::<()>::new();
         histogram.record_n(u64::MAX, u64::MAX);
         histogram.record_n(0, 5);

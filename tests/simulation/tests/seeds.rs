@@ -87,7 +87,7 @@ fn regression_seeds_pass() {
 }
 
 #[test]
-fn a_power_failure_duplicates_no_job_run_or_task() {
+fn a_power_failure_does_not_duplicate_tasks_or_job_runs() {
     lower_priority();
     for seed in [1399, 10_924, 16_447, 17_995] {
         if let Err(failure) = run(seed, Options::default()) {
@@ -114,7 +114,7 @@ fn a_seed_replays_exactly() {
 }
 
 #[test]
-fn a_pause_of_five_seconds_restarts_nothing() {
+fn pausing_a_node_for_five_seconds_restarts_no_tasks() {
     lower_priority();
     for seed in 0..20 {
         if let Err(failure) = pauses_restart_nothing(seed, Options::default()) {

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_subnet_is_random_and_unique_local() {
+    fn the_default_ipv6_subnet_is_a_random_private_subnet() {
         let choose = || subnet(true, &Addresses::default()).unwrap().unwrap();
         let chosen = choose();
         assert_eq!((chosen.addr().octets()[0], chosen.prefix()), (0xfd, 64));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_settings_must_agree_with_the_ipv4_settings() {
+    fn an_overlay_ipv6_subnet_with_conflicting_settings_is_refused() {
         for (v4, v6) in [("", ""), ("", "fd00:1::1"), ("10.1.0.254", "fd00:1::fe")] {
             let found = subnet(true, &addresses(v4, v6)).unwrap();
             assert_eq!(found, "fd00:1::/64".parse().ok());

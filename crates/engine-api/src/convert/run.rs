@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_and_zero_values_override_defaults() {
+    fn explicit_empty_or_zero_container_settings_are_not_treated_as_unset() {
         for (sent, expected) in [
             (json!(null), Entrypoint::Inherited),
             (json!([]), Entrypoint::Empty),
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_fields_of_a_container() {
+    fn an_invalid_container_setting_is_named_in_the_error() {
         for (request, message) in [
             (
                 json!({"Env": ["=x"]}),

@@ -4,7 +4,7 @@ use super::*;
 use crate::wire::{self, json};
 
 #[test]
-fn other_docker_cli_request_bodies_are_converted() {
+fn network_create_and_swarm_init_requests_from_the_docker_cli_are_parsed() {
     let network: wire::NetworkCreate =
         json::from_slice(include_bytes!("../../testdata/03_networks_create.json")).unwrap();
     let spec = network_spec(network).unwrap();

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn until_is_a_time_or_an_age() {
+    fn the_until_filter_accepts_a_timestamp_or_a_duration() {
         let now = Timestamp::from_unix(1_000_000, 0);
         let until = |text: &str| {
             let text = serde_json::json!({"until": [text]}).to_string();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn label_filters_need_all_values_and_other_filters_need_one() {
+    fn repeated_label_filters_must_all_match_but_only_one_name_filter_must() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

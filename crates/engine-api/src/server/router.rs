@@ -315,7 +315,7 @@ mod tests {
     use crate::server::access::auth::Permission;
 
     #[test]
-    fn slashes_in_a_name_are_escaped() {
+    fn slashes_in_an_image_name_are_escaped_before_routing() {
         let (path, handler) = ("/images/{*name}/json", || async {});
         let route = Route::new(Method::GET, path, Scope::Node, Permission::Inspect, handler);
         for (method, path, expected) in [
@@ -333,7 +333,7 @@ mod tests {
 
     /// A second router, or a function that inspects the path, could serve a request that has no scope and no permission.
     #[test]
-    fn no_other_module_routes_requests() {
+    fn only_the_router_listen_and_version_modules_route_requests() {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
         let (mut pending, mut found) = (vec![source.clone()], Vec::new());
         while let Some(path) = pending.pop() {

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unread_bytes_are_counted() {
+    async fn a_socket_reports_whether_its_peer_has_read_all_sent_bytes() {
         let (mut here, mut there) = UnixStream::pair().unwrap();
         assert_eq!(unread(&here).unwrap(), 0);
         here.write_all(b"head").await.unwrap();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn buffered_bytes_are_read_first() {
+    async fn bytes_buffered_before_a_connection_upgrade_are_read_first() {
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(b"cd").await.unwrap();
         drop(there);

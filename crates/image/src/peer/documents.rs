@@ -79,7 +79,7 @@ mod tests {
     };
 
     #[test]
-    fn the_digest_chain_is_verified() {
+    fn a_manifest_and_config_from_a_peer_must_match_the_requested_digest() {
         let config = br#"{"rootfs":{"type":"layers","diff_ids":[]}}"#.to_vec();
         let other = br#"{"author":"x","rootfs":{"type":"layers","diff_ids":[]}}"#.to_vec();
         let manifest = build(&Descriptor::of(OCI_CONFIG, &config), &[]);

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_checked() {
+    fn invalid_mirror_and_insecure_registry_addresses_are_refused() {
         let with = |mirror: &[&str], insecure: &[&str]| {
             Endpoints::new(RegistryConfig {
                 mirrors: mirror.iter().map(|&text| text.to_owned()).collect(),

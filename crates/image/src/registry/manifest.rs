@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_baseline_variant_of_the_host_platform_is_selected() {
+    fn the_default_cpu_variant_is_selected_when_only_an_architecture_is_requested() {
         let entries = [
             entry("unknown", "unknown", None, "attestation"),
             entry("amd64", "windows", None, "windows"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_or_unknown_index_entries_do_not_hide_an_image() {
+    fn image_selection_skips_unusable_manifest_list_entries() {
         let digest = Digest::of(b"image");
         let read = |entries: Value| {
             let raw = json!({"schemaVersion": 2, "manifests": entries}).to_string();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn manifests_are_parsed_as_in_go() {
+    fn manifest_parsing_ignores_key_case_and_accepts_null_fields() {
         let digest = Digest::of(b"c");
         let parse = |manifest: Value| Manifest::parse(None, manifest.to_string().as_bytes());
         let image = parse(json!({"Config": {"Digest": digest, "Size": 1}, "layers": null}));

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_exclusions_match_as_in_go() {
+    fn no_proxy_entries_match_domains_ports_addresses_and_subnets() {
         for (no_proxy, url, is_direct) in [
             ("", "https://a.test", false),
             ("", "https://localhost:5000", true),

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_prefix_applies_for_any_ustar_version() {
+    fn the_tar_path_prefix_field_is_read_only_from_ustar_headers() {
         let path = |magic: &[u8], trailer: &[u8]| {
             let header = header(|block| {
                 block[..4].copy_from_slice(b"leaf");

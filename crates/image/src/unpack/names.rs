@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_round_trip_through_their_text_form() {
+    fn paths_with_non_utf8_bytes_survive_conversion_to_text_and_back() {
         let all: Vec<u8> = (1..=255).collect();
         assert_eq!(from_text(&to_text(&all)), all);
         assert_eq!(to_text(b"a/b"), "a/b");

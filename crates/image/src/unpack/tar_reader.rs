@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_may_end_after_the_data_of_its_last_member() {
+    fn a_tar_archive_without_final_padding_is_accepted() {
         let mut whole = Vec::new();
         for (name, size) in [("a", 600_usize), ("b", 47)] {
             let mut header = tar::Header::new_gnu();
@@ -596,7 +596,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_pax_never_panics(data in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn parsing_arbitrary_pax_headers_never_panics(data in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = parse_pax(&data, &mut Vec::new());
         }
     }

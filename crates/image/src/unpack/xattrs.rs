@@ -118,13 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layers_set_capabilities_but_no_selinux_labels() {
+    fn layers_may_set_file_capabilities_but_not_selinux_labels() {
         assert!(is_safe(b"security.capability"));
         assert!(!is_safe(b"security.selinux"));
     }
 
     #[test]
-    fn star_and_libarchive_xattrs_are_parsed() {
+    fn xattrs_are_read_from_schily_and_libarchive_pax_records() {
         let pax = PaxRecords::from([
             (b"SCHILY.xattr.user.a".to_vec(), b"1".to_vec()),
             (b"LIBARCHIVE.xattr.user.a".to_vec(), b"Mg".to_vec()),

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn other_record_types_of_a_known_name_return_an_empty_answer() {
+    fn an_aaaa_query_for_an_ipv4_only_name_returns_an_empty_answer() {
         let zones = [zone(false, &[("web", &[[10, 0, 1, 2]])])];
         let message = ask("web.", RecordType::AAAA, &zones).unwrap();
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn reverse_lookups_return_the_most_specific_name() {
+    fn a_reverse_lookup_returns_the_task_name_rather_than_the_service_name() {
         let zones = [zone(
             false,
             &[

@@ -192,7 +192,7 @@ mod tests {
     use crate::subnet6::{Addresses6, Subnet6};
 
     #[test]
-    fn the_host_queries_inherited_servers_that_containers_cannot_reach() {
+    fn upstream_servers_unreachable_from_a_container_are_queried_from_the_host() {
         let [lan, stub, v6, embedded]: [SocketAddr; 4] = [
             "192.0.2.1:53",
             "127.0.0.53:53",

@@ -303,7 +303,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn failed_starts_back_off_until_a_start_succeeds() {
+    async fn dns_resolver_restarts_back_off_until_one_succeeds() {
         // No directory can be created below a file.
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut link = Link::adopt(Some(file.path().join("dns"))).await;

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn names_resolve_within_the_group_of_the_client() {
+    fn a_name_used_by_several_stacks_resolves_within_the_stack_of_the_client() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_addresses_does_not_resolve_to_another_group() {
+    fn a_name_without_addresses_does_not_fall_back_to_another_stack() {
         let zones = [
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),
@@ -438,7 +438,7 @@ mod tests {
         }
 
         #[test]
-        fn other_groups_cannot_shadow_a_name_within_a_group(
+        fn a_stack_cannot_shadow_the_dns_names_of_another_stack(
             before in proptest::collection::vec(names(), 1..4),
             others in proptest::collection::vec(names(), 4),
             reversed: bool,

@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn conntrack_entries_are_deleted_directly_or_from_a_listing() {
+    fn conntrack_entries_can_be_deleted_by_address() {
         let ways: [Forget; 3] = [
             |socket, addr, which| socket.forget_connections_to(&[addr], which),
             |socket, addr, which| socket.forget_listed(&[addr], which),

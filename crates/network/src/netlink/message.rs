@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_attributes_end_the_list() {
+    fn attribute_parsing_stops_at_a_malformed_attribute() {
         for bytes in [&[1, 0][..], &[3, 0, 1, 0], &[200, 0, 1, 0, 1]] {
             assert_eq!(Attrs::of(bytes).count(), 0, "{bytes:?}");
         }

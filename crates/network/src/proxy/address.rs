@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_address_decodes_to_its_target(instance in "[a-z0-9]{4,8}", rest: [u8; 3], port: u16) {
+        fn an_ipv4_target_round_trips_through_its_ipv6_proxy_address(instance in "[a-z0-9]{4,8}", rest: [u8; 3], port: u16) {
             let addresses = ProxyAddresses::named(&instance);
             let target = SocketAddrV4::new([172, rest[0], rest[1], rest[2]].into(), port);
             prop_assert_eq!(addresses.target(addresses.encode(target).0.into()), Some(target));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_and_metadata_addresses_are_not_targets() {
+    fn the_proxy_refuses_loopback_and_cloud_metadata_targets() {
         for target in [
             "127.0.0.1:80",
             "127.9.9.9:80",

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_scarcer_resource_sets_the_limits() {
+    fn proxy_connection_limits_depend_on_memory_and_the_open_file_limit() {
         let with_files = |files| {
             let memory = 1 << 30;
             limits(Resources { memory, files })

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_port_leaves_room_for_the_others() {
+    fn one_port_can_use_only_half_of_the_remaining_proxy_connections() {
         let (mut targets, mut open) = (Targets::default(), Vec::new());
         let admitted = [80, 81, 82].map(|port| {
             let (target, before) = (SocketAddrV4::new([10, 0, 0, 2].into(), port), open.len());

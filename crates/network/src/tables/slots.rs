@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_backend_takes_the_place_of_a_removed_one() {
+    fn removing_a_load_balancer_backend_moves_the_last_backend_to_its_index() {
         assert_eq!(place(&addrs(&[1, 2, 3]), &addrs(&[2, 3])), addrs(&[3, 2]));
         assert_eq!(
             place(&addrs(&[1, 2]), &addrs(&[2, 3, 1])),
@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_desired_backend_has_one_number(current: Vec<u8>, desired: std::collections::BTreeSet<u8>) {
+        fn every_backend_appears_exactly_once_in_the_load_balancer_table(current: Vec<u8>, desired: std::collections::BTreeSet<u8>) {
             let desired = addrs(&desired.into_iter().collect::<Vec<_>>());
             let mut placed = place(&addrs(&current), &desired);
             placed.sort_unstable();

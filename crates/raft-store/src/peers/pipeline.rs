@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_commit_index_is_sent_with_entries_or_alone_when_idle() {
+    async fn a_commit_index_update_is_sent_separately_only_if_no_entries_are_queued() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_stops_the_pipeline_and_discards_its_connection() {
+    async fn a_rejected_append_ends_the_replication_stream_and_drops_its_connection() {
         for refusal in [
             AppendAnswer::Conflict,
             AppendAnswer::HigherVote(Ballot {

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forcing_a_single_member_keeps_its_address_and_is_idempotent() {
+    fn forcing_a_new_cluster_leaves_only_the_local_member_and_its_address() {
         let members = |configs: &[&[u64]], addresses: &[u64]| Members {
             configs: configs
                 .iter()

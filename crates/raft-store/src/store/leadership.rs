@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_member_leader_needs_no_ticks() {
+    fn raft_timers_are_needed_unless_the_leader_is_the_only_member() {
         let cases = [(true, true), (true, false), (false, true), (false, false)];
         let needs = cases.map(|(leads, is_only_member)| {
             let view = View {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_is_confirmed_once_per_term_and_lost_with_the_quorum() {
+    fn a_member_reports_itself_as_leader_only_while_a_quorum_confirms_its_term() {
         let follower = Leadership::Follower {
             leader: Some(RaftId(7)),
         };

@@ -43,7 +43,7 @@ async fn open_alone(group: &mut Group) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forced_single_member_keeps_its_state_and_accepts_new_members() {
+async fn after_forcing_a_new_cluster_the_state_is_kept_and_new_members_can_join() {
     let mut group = lost(tuning()).await;
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.state().list::<kind::Config>().count(), 30);
@@ -79,7 +79,7 @@ async fn a_forced_single_member_keeps_its_state_and_accepts_new_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_old_group_cannot_take_over_a_forced_new_group() {
+async fn former_members_cannot_take_over_after_a_new_cluster_is_forced() {
     let quick = RaftTuning {
         propose_timeout: Duration::from_secs(2),
         ..tuning()
@@ -144,7 +144,7 @@ async fn the_old_group_cannot_take_over_a_forced_new_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_fully_compacted_log_can_force_a_new_group() {
+async fn forcing_a_new_cluster_works_with_a_fully_compacted_log() {
     let tuning = RaftTuning {
         snapshot_after: 10,
         keep_entries: 0,
@@ -162,7 +162,7 @@ async fn a_member_with_a_fully_compacted_log_can_force_a_new_group() {
 }
 
 #[tokio::test]
-async fn an_empty_directory_cannot_force_a_new_group() {
+async fn forcing_a_new_cluster_fails_if_the_data_directory_is_empty() {
     let dir = tempfile::tempdir().expect("a directory");
     let error = Store::open_alone(config(dir.path()), Arc::new(NoPeers)).await;
     let error = error.err().expect("there is no state");

@@ -132,7 +132,7 @@ pub(super) fn leads(store: &Store) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_agree_and_followers_name_the_leader() {
+async fn writes_replicate_to_three_members_and_followers_refer_writers_to_the_leader() {
     let group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     for number in 0..50 {

@@ -139,7 +139,7 @@ async fn a_new_leader_finishes_adding_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_tracks_member_health_and_protects_its_quorum() {
+async fn removing_a_member_is_refused_if_too_few_reachable_voters_would_remain() {
     let mut group = Group::new(3, quick()).await;
     let leader = group.leader().await;
     leader

@@ -141,7 +141,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(sample: &[u8]) -> T {
 }
 
 #[test]
-fn released_snapshot_objects_keep_their_bytes() {
+fn snapshot_objects_from_earlier_releases_round_trip_to_the_same_bytes() {
     type Sample = fn(u8) -> Vec<u8>;
     let kinds: [(&str, Sample, u8); 7] = [
         ("Cluster", cluster, 5),
@@ -161,7 +161,7 @@ fn released_snapshot_objects_keep_their_bytes() {
 }
 
 #[test]
-fn released_commands_keep_their_bytes() {
+fn raft_commands_from_earlier_releases_round_trip_to_the_same_bytes() {
     let update_status = bytes![3, 2, 0, "rollback"];
     let changes = [
         ("CreateCluster", cluster(1)),
@@ -205,7 +205,7 @@ fn released_commands_keep_their_bytes() {
 }
 
 #[test]
-fn released_session_messages_keep_their_bytes() {
+fn agent_session_messages_from_earlier_releases_round_trip_to_the_same_bytes() {
     round_trip::<AgentMessage>(&bytes![1, 0, ID, description(1)]);
     for format in [1, 5] {
         let files = bytes![1, file(format)];

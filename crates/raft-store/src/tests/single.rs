@@ -80,7 +80,7 @@ async fn bootstrap_is_idempotent() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_group_refuses_requests_and_is_not_a_leader() {
+async fn a_store_that_has_not_joined_a_cluster_refuses_reads_and_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(config(dir.path()))
         .await
@@ -290,7 +290,7 @@ async fn a_snapshot_compacts_the_log_without_losing_state() {
 }
 
 #[tokio::test]
-async fn waiters_wake_when_the_state_is_reached() {
+async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut states = store.watch();

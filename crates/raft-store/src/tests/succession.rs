@@ -60,7 +60,7 @@ async fn an_exited_leader_is_replaced_before_the_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_does_not_wait_for_the_leaders_lease() {
+async fn a_leadership_transfer_does_not_wait_for_the_leader_lease_to_expire() {
     for count in [2, 3] {
         let group = Group::new(count, patient()).await;
         let leader = group.leader().await;

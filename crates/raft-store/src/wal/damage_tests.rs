@@ -116,7 +116,7 @@ fn any_missing_segment_is_detected() {
 }
 
 #[test]
-fn missing_segments_are_detected_even_if_the_rest_have_no_entries() {
+fn missing_log_segments_are_detected_even_if_the_remaining_one_holds_only_votes() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let wal = open(dir.path());
@@ -154,7 +154,7 @@ fn missing_segments_are_detected_even_if_the_rest_have_no_entries() {
 }
 
 #[test]
-fn a_blank_segment_is_refused() {
+fn a_log_segment_overwritten_with_zeros_is_reported_as_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());

@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn purging_segments_keeps_the_vote_and_purge_position() {
+fn the_saved_vote_and_last_purged_index_survive_deleting_old_log_segments() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let vote = Ballot {
@@ -240,7 +240,7 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
 }
 
 #[test]
-fn many_waiters_share_a_flush() {
+fn queued_log_appends_share_disk_flushes() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = Wal::open(WalConfig {
         segment_bytes: 1 << 20,
@@ -312,7 +312,7 @@ fn a_torn_write_at_any_byte_loses_no_acknowledged_entry() {
 }
 
 #[test]
-fn a_change_of_group_is_atomic_across_a_crash() {
+fn a_crash_while_forcing_a_new_cluster_leaves_either_the_old_or_the_new_state() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let ballot = |term| Ballot {
@@ -363,7 +363,7 @@ fn a_change_of_group_is_atomic_across_a_crash() {
 }
 
 #[test]
-fn blocks_of_one_write_may_reach_the_disk_in_any_order() {
+fn recovery_discards_the_last_write_if_its_start_never_reached_the_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, after) = three_batches(dir.path());
     let mut torn = fs::read(&path).expect("the segment can be read");
@@ -407,7 +407,7 @@ fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
 }
 
 #[test]
-fn foreign_logs_and_files_are_refused() {
+fn a_log_directory_of_another_member_or_with_unknown_files_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(open(dir.path()));
     let other = Wal::open(WalConfig {

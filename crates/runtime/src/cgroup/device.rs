@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unconditional_rule_ends_the_program() {
+    fn the_bpf_device_filter_ends_at_a_rule_that_matches_all_devices() {
         let deny_all = DeviceRule {
             allow: false,
             kind: None,

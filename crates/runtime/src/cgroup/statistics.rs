@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn cpus_are_counted() {
+    fn online_cpus_are_counted_from_the_kernel_cpu_list() {
         assert_eq!(online("0-3,6\n"), 5);
         assert_eq!(online("0\n"), 1);
         assert_eq!(online(""), 0);

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_map_onto_the_whole_weight_range() {
+    fn cpu_shares_convert_to_cgroup_v2_weights_from_1_to_10000() {
         let shares = [0, 2, 512, 1024, 2048, 262_144, u64::MAX];
         assert_eq!(
             shares.map(shares_to_weight),

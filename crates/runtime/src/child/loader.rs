@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_the_missing_file() {
+    fn the_error_hint_explains_why_a_script_or_binary_cannot_run() {
         for (head, errno, expected) in [
             (&b"#!/bin/sh\r\necho\r\n"[..], libc::ENOENT, "CRLF"),
             (b"#! /bin/bash -e\r\n", libc::ENOENT, "\"/bin/bash\""),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_executable_produces_no_hint() {
+    fn a_malformed_elf_file_gets_no_missing_loader_hint() {
         for length in 0..176 {
             assert_eq!(explain(&program(62)[..length], libc::ENOENT), None);
         }

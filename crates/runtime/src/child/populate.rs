@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uncommitted_copy_is_discarded() {
+    fn a_partial_copy_of_image_files_into_a_volume_is_discarded() {
         let of_this_boot = format!("{STAGING}{}/a", boot_id());
         let of_another_boot = format!("{STAGING}other/a");
         for partial in [&of_this_boot, &of_another_boot] {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committed_copy_is_completed() {
+    fn an_interrupted_move_of_copied_files_into_a_volume_is_resumed() {
         for with_image in [true, false] {
             let found = populated(&["a", ".shoal-staged/sub/b"], with_image);
             assert_eq!(found, ["a=before", "sub=before"]);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn procfs_access_is_confined_to_a_real_procfs_root() {
+    fn a_fake_proc_directory_and_paths_that_escape_proc_are_refused() {
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("proc");
         std::os::unix::fs::symlink("/proc", &link).unwrap();

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_root_paths_are_distinguished_from_host_paths() {
+    fn a_source_under_proc_pid_root_is_split_into_mount_namespace_and_path() {
         let of = |path: &str| {
             let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_resolve_as_in_docker() {
+    fn user_and_group_names_and_ids_resolve_as_in_docker() {
         assert_eq!(ids("", &[]), (0, 0, vec![0, 10]));
         assert_eq!(ids("www", &[]), (33, 33, vec![33, 100]));
         assert_eq!(ids("33", &[]), (33, 33, vec![33, 100]));
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn only_regular_files_of_bounded_size_are_read() {
+    fn passwd_and_group_must_be_regular_files_of_at_most_10_mib() {
         let directory = tempfile::tempdir().unwrap();
         let root = in_root::open_directory(directory.path()).unwrap();
         let create = |name, size| {

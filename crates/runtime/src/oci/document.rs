@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_field() {
+    fn spec_parse_errors_name_the_invalid_field() {
         let spec = read_spec(br#"{"linux": {"seccomp": {"syscalls": [{"names": ["read"]}]}}}"#);
         assert!(spec.unwrap_err().to_string().contains("linux.seccomp"));
         let process = read_process(br#"{"rlimits": [{"type": "RLIMIT_CPU", "soft": "1"}]}"#);

@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_nest_by_their_name_prefixes() {
+    fn a_systemd_cgroups_path_expands_to_nested_slice_directories() {
         let path = |path: &str| Scope::new(path, "box").expect("valid").path();
         assert_eq!(
             path("machine.slice:libpod:ab"),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_must_be_paths_of_files() {
+    fn an_injected_file_needs_a_valid_path_mode_and_owner() {
         assert!(check(&file("/a/b")).is_ok());
         for target in ["", "a", "/", "/a/..", "/a/.", "/a\0b"] {
             assert!(check(&file(target)).is_err(), "{target:?}");
@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn content_round_trips_through_the_protocol(data: Vec<u8>) {
+        fn an_injected_file_round_trips_through_json(data: Vec<u8>) {
             let sent = ContainerFile { data, ..file("/a") };
             let bytes = serde_json::to_vec(&sent).unwrap();
             prop_assert_eq!(serde_json::from_slice::<ContainerFile>(&bytes).unwrap(), sent);

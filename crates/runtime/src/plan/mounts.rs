@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn tmpfs_keeps_its_own_options_as_data() {
+    fn tmpfs_size_and_mode_options_are_passed_to_the_file_system() {
         let plan = plan(&mount(
             "tmpfs",
             "tmpfs",

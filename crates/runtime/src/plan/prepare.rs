@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_a_shared_namespace_cannot_be_changed() {
+    fn sysctls_and_hostname_cannot_be_set_in_a_host_namespace() {
         let without = |typ| {
             move |request: &mut CreateRequest| {
                 let linux = request.spec.linux_mut().as_mut().expect("linux");

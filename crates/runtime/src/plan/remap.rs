@@ -72,7 +72,7 @@ mod tests {
     use crate::id_map::IdRanges;
 
     #[test]
-    fn owners_in_mount_options_become_host_ids() {
+    fn uid_and_gid_mount_options_are_remapped_to_host_ids() {
         let ids = IdMap {
             users: IdRanges::new(vec![(1000, 10)]).unwrap(),
             groups: IdRanges::new(vec![(2000, 10)]).unwrap(),

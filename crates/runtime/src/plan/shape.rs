@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sandbox_shape_ignores_per_container_settings() {
+    fn per_container_settings_do_not_affect_which_prewarmed_sandbox_is_used() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn incompatible_plans_get_no_sandbox_shape() {
+    fn containers_with_incompatible_settings_cannot_use_a_prewarmed_sandbox() {
         let changes: [fn(&mut Plan); 12] = [
             |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sandbox_shape_depends_on_masked_paths_and_device_rules() {
+    fn different_masked_paths_or_device_rules_need_a_different_prewarmed_sandbox() {
         let usual = Shape::of(&plan());
         let changes: [fn(&mut Plan); 3] = [
             |plan| plan.masked_paths.clear(),

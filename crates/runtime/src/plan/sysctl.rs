@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_use_dots_or_slashes_and_stay_in_their_namespace() {
+    fn sysctl_keys_accept_dots_or_slashes_but_not_path_traversal() {
         for key in [
             "net.ipv4.conf.eth0/7.rp_filter",
             "net/ipv4/conf/eth0.7/rp_filter",

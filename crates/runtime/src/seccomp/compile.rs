@@ -372,7 +372,7 @@ pub(super) mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn x32_calls_get_enosys_whatever_the_default_is() {
+    fn x32_syscalls_get_enosys_regardless_of_the_default_action() {
         let refused = Rule {
             number: 40,
             action: Action::errno(1),
@@ -392,7 +392,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn each_architecture_gets_its_own_rules_or_enosys() {
+    fn rules_apply_per_architecture_and_unlisted_architectures_get_enosys() {
         let (own, older) = (Programs::Own.audit_arch(), Programs::OLDER.audit_arch());
         let answer = |program: &[u64], arch| run(program, arch, 1, [0; 6]);
         let alone = compile(&Rules::none(None), Action::ALLOW);

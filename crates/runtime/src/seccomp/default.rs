@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn the_same_rules_apply_to_32_bit_programs() {
+    fn the_default_profile_also_applies_to_32_bit_programs() {
         for (name, first, expected) in [
             ("mmap2", 0, ALLOW),
             ("socketcall", 0, ALLOW),

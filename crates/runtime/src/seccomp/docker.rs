@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_are_read_as_go_reads_them() {
+    fn profile_parsing_ignores_key_case_and_accepts_null_fields() {
         let profile = r#"{
             "DefaultAction": "SCMP_ACT_ALLOW", "flags": null, "architectures": null,
             "archMap": [{"architecture": "SCMP_ARCH_FUTURE", "subArchitectures": null}],

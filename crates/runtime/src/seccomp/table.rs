@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn i386_syscall_numbers_match_its_table() {
+    fn i386_syscall_names_resolve_to_the_correct_numbers() {
         for (name, expected) in [
             ("exit", 1),
             ("socketcall", 102),

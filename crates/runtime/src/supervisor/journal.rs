@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_failure_consumes_the_batch_but_a_spool_failure_does_not() {
+    fn output_is_dropped_on_a_log_file_error_but_retried_on_a_spool_file_error() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_batch_is_written_again_to_the_same_place() {
+    fn a_log_write_interrupted_by_a_crash_is_redone_without_duplicate_lines() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),

@@ -270,7 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn output_can_be_split_anywhere_without_loss(
+        fn no_output_is_lost_when_it_arrives_in_arbitrary_chunks(
             parts in prop::collection::vec(prop::collection::vec(prop_oneof![Just(b'\n'), Just(b'x')], 0..40), 0..10),
         ) {
             let (mut seen, mut carry) = (Vec::new(), Vec::new());

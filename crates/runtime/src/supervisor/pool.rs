@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nearly_empty_pool_refills_at_the_next_start() {
+    fn a_nearly_empty_sandbox_pool_is_refilled_as_soon_as_a_container_starts() {
         let now = Instant::now();
         let settled = now + SETTLE;
         let mut pool = Pool {

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn protected_clones_are_identical_and_read_only() {
+    fn a_protected_copy_of_an_executable_matches_the_original_and_is_read_only() {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(b"#!/bin/sh\n").expect("writes");
         let original = fs::File::open(file.path()).expect("opens");

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replay_file_frees_old_frames_and_keeps_its_position() {
+    fn the_attach_replay_file_discards_old_output_without_changing_offsets() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("replay");
         assert!(Replay::adopt(&path).is_none());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_outside_its_validity_is_limited_to_join_or_renewal() {
+    fn expired_certificates_allow_only_join_and_future_dated_ones_also_allow_renewal() {
         let cluster = ClusterId::from_random([1; 17]);
         let certificate = Certificate {
             identity: Identity {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_far_behind_causes_no_renewal() {
+    fn a_future_dated_certificate_is_renewed_unless_the_clock_is_far_behind() {
         let due = [0, 20, 99, 101].map(|number| validity().is_premature(day(number)));
         assert_eq!(due, [false, true, true, false]);
     }

@@ -132,7 +132,7 @@ async fn members_are_admitted_and_identified_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn nodes_in_adjacent_root_rotation_phases_can_connect() {
+async fn during_ca_rotation_nodes_connect_only_if_at_most_one_phase_apart() {
     // Both roots have the same subject.
     let (old, new) = (Swarm::new(1), Swarm::new(1));
     let phases = [
@@ -207,7 +207,7 @@ async fn a_token_is_valid_only_for_its_own_swarm() {
 
 /// The root certificate is public, so anyone can present it.
 #[tokio::test]
-async fn presenting_the_root_without_its_key_is_refused() {
+async fn a_joining_node_rejects_a_server_that_only_copied_the_ca_certificate() {
     let swarm = Swarm::new(1);
     let forger = Swarm::new(1);
     let forged = forger.credentials(1, Role::Manager);
@@ -480,7 +480,7 @@ async fn too_many_slow_handshakes_delay_but_do_not_block_other_clients() {
 }
 
 #[tokio::test]
-async fn other_protocols_and_tls_versions_are_refused() {
+async fn the_cluster_port_accepts_only_the_shoal_protocol_over_tls_1_3() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     // The server must drain the excess input, or a reset could overtake its alert.
@@ -536,7 +536,7 @@ async fn other_protocols_and_tls_versions_are_refused() {
 }
 
 #[tokio::test]
-async fn ports_without_a_manager_give_distinct_errors() {
+async fn connection_errors_distinguish_closed_ports_silent_peers_and_non_shoal_servers() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(2, Role::Worker));
     let connect = async |addr: &str| {
@@ -649,7 +649,7 @@ async fn a_request_gets_its_response_over_the_cluster_port() {
 
 /// A newer release may send an unknown purpose.
 #[tokio::test]
-async fn an_unknown_purpose_is_refused_with_a_reason() {
+async fn an_unknown_connection_type_is_refused_with_advice_to_upgrade() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     for body in [&[1, 200][..], &[9, 2], &[]] {

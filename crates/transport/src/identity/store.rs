@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_key_can_be_read_only_with_its_seal() {
+    fn an_encrypted_node_key_loads_only_with_the_correct_encryption_key() {
         let dir = tempfile::tempdir().expect("a directory");
         let saved = Swarm::new(1).credentials(7, Role::Manager);
         let (seal, other) = (Seal::new([1; 32]), Seal::new([2; 32]));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_replaced_atomically_for_readers() {
+    fn loading_credentials_during_a_save_never_mixes_old_and_new_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let sets = [Swarm::new(1), Swarm::new(2)].map(|swarm| swarm.credentials(1, Role::Worker));
         sets[0].save(dir.path()).expect("saved");

@@ -229,7 +229,7 @@ fn create_blog(host: &Host) -> [String; 2] {
 }
 
 #[test]
-fn forbidden_specs_are_refused_on_create_update_and_rollback() {
+fn a_token_cannot_create_update_or_roll_back_to_a_spec_beyond_its_permissions() {
     let host = manager();
     let [secret, config] = create_blog(&host);
     let cases = refusals(&secret, &config);
@@ -265,7 +265,7 @@ fn forbidden_specs_are_refused_on_create_update_and_rollback() {
 }
 
 #[test]
-fn a_token_cannot_start_a_job_whose_spec_is_forbidden() {
+fn a_token_needs_permission_to_run_a_job_that_adds_a_capability() {
     let host = manager();
     let job = json!({
         "Name": "shop_job",
@@ -356,7 +356,7 @@ fn a_token_is_limited_to_the_objects_of_its_stack() {
 }
 
 #[test]
-fn deployment_records_obey_token_restrictions() {
+fn a_token_cannot_store_a_spec_beyond_its_permissions_in_the_deployment_history() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
@@ -388,7 +388,7 @@ fn deployment_records_obey_token_restrictions() {
 }
 
 #[test]
-fn an_administrator_deployment_replaces_an_image_set_by_a_token() {
+fn redeploying_restores_the_compose_image_after_a_token_changed_it() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -482,7 +482,7 @@ fn a_token_cannot_use_forbidden_volumes_or_privileged_tasks() {
 }
 
 #[test]
-fn a_restored_deployment_keeps_its_volume_restrictions() {
+fn rolling_back_to_a_deployment_by_a_token_cannot_mount_another_stacks_volume() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     shoal(
@@ -566,7 +566,7 @@ fn a_token_needs_registry_access_to_use_a_cached_private_image() {
 }
 
 #[test]
-fn a_token_cannot_write_under_the_lease_of_another_stack() {
+fn a_token_cannot_use_the_deployment_lease_of_another_stack() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
 

@@ -40,7 +40,7 @@ fn the_docker_cli_receives_output_after_its_input_ends() {
 }
 
 #[test]
-fn the_relay_does_not_fall_back_to_dockers_socket() {
+fn dial_stdio_does_not_fall_back_to_the_docker_socket() {
     let script =
         "mount -t tmpfs tmpfs /run && touch /run/docker.sock && exec \"$0\" system dial-stdio";
     let mut command = std::process::Command::new("unshare");

@@ -27,7 +27,7 @@ pub(crate) fn wait_mounted(host: &Host, pid: u32) -> String {
 }
 
 #[test]
-fn the_socket_lists_services_without_secrets_and_survives_a_restart() {
+fn the_discover_socket_is_read_only_and_hides_environment_variables() {
     let mut host = Host::local();
     let line = format!("{CREATE} --name none shoal/hello");
     refused(

@@ -27,7 +27,7 @@ fn create_root(host: &Host, name: &str, generate: &str, days: u32) {
 }
 
 #[test]
-fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
+fn ca_rotation_accepts_a_custom_ca_unless_its_key_is_wrong_or_it_expires_soon() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     create_root(host, "ec", "ecparam -name prime256v1 -genkey", 800);
@@ -64,7 +64,7 @@ fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
 }
 
 #[test]
-fn a_local_swarm_has_no_root_to_rotate() {
+fn ca_rotation_is_refused_in_a_swarm_initialized_with_the_local_flag() {
     refused(&try_shoal(&Host::local(), "swarm ca --rotate"), "--local");
 }
 
@@ -73,7 +73,7 @@ mod absent_node_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_root_rotation_waits_for_an_absent_node() {
+    fn ca_rotation_finishes_only_after_an_offline_node_returns() {
         let mut cluster = Cluster::new(4);
         cluster.init(0, &[]);
         cluster.join(1, Role::Manager, 0);

@@ -401,7 +401,7 @@ fn a_token_sees_only_permitted_data_and_only_while_valid() {
 }
 
 #[test]
-fn tokens_work_during_a_partition_but_need_a_leader_after_a_restart() {
+fn an_isolated_manager_accepts_known_tokens_until_it_restarts() {
     let mut cluster = cluster(3, 0);
     let leader = cluster.leader(0);
     let node = (leader + 1) % 3;
@@ -431,7 +431,7 @@ fn tokens_work_during_a_partition_but_need_a_leader_after_a_restart() {
 }
 
 #[test]
-fn a_ci_job_builds_and_deploys_without_touching_other_images() {
+fn a_deploy_token_builds_and_deploys_without_affecting_images_outside_its_stack() {
     let mut cluster = hosts(2);
     // Build steps use the default bridge.
     cluster.keep_default_bridges();

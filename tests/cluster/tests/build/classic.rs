@@ -13,7 +13,7 @@ fn build(host: &Host, flags: &str, dockerfile: &str) -> Output {
 }
 
 #[test]
-fn volumes_triggers_and_image_ids_follow_the_classic_builder() {
+fn volume_and_onbuild_instructions_and_image_ids_match_dockers_classic_builder() {
     let host = host();
     let base = "FROM busybox:1\nVOLUME /data/a\nONBUILD RUN touch /data/a/x";
     build(&host, "-t base", base).success("the base");

@@ -70,7 +70,7 @@ COPY --from=other /bin /x
 }
 
 #[test]
-fn an_archive_and_the_progress_may_share_a_pipe() {
+fn a_build_exports_a_tar_to_stdout_even_if_stderr_is_the_same_pipe() {
     let host = host();
     let file = "FROM busybox:1\nRUN echo said\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);
@@ -193,7 +193,7 @@ fn a_dockerfile_or_a_context_may_come_from_standard_input() {
 }
 
 #[test]
-fn ignored_files_are_excluded_for_each_ignore_file_location() {
+fn dockerignore_applies_when_it_is_a_symlink_or_inside_a_tar_context() {
     let host = host();
     let files = [
         ("app/Dockerfile", "FROM busybox:1\nCOPY . /app\n"),

@@ -130,7 +130,7 @@ fn the_docker_container_driver_runs_buildkit_in_a_container() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_newest_clients_use_the_newest_api() {
+fn the_latest_docker_cli_and_compose_work_with_an_api_newer_than_1_51() {
     let host = host();
     assert_ne!(newest(&host, "version -f {{.Client.APIVersion}}"), "1.51\n");
     let project = "services:\n  web:\n    image: busybox:1\n    command: sleep 600\n    init: true\n    volumes: [data:/data]\nvolumes:\n  data:\n";

@@ -145,7 +145,7 @@ fn build_results_match_buildkit() {
 }
 
 #[test]
-fn building_with_pull_keeps_locally_built_tags() {
+fn building_with_pull_does_not_overwrite_the_tag_of_a_locally_built_base_image() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let base = format!("{REGISTRY}/base:1");

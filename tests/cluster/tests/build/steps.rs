@@ -16,7 +16,7 @@ fn in_app(host: &Host, script: &str) -> String {
 }
 
 #[test]
-fn mount_options_expand_variables_and_caches_are_separate_per_uid() {
+fn cache_mounts_expand_build_arguments_and_are_separate_per_uid() {
     let host = host();
     let file = "FROM busybox:1 AS seed
 RUN mkdir /seed && echo seeded >/seed/file
@@ -77,7 +77,7 @@ COPY ${LATE}/ /out/
 }
 
 #[test]
-fn a_layer_that_shares_files_survives_prune_save_and_load() {
+fn a_rebuilt_image_keeps_unchanged_files_after_the_earlier_build_is_pruned() {
     let host = host();
     let large = (0..60_000).fold(String::new(), |mut text, number| {
         writeln!(text, "{number}").unwrap();
@@ -283,7 +283,7 @@ fn rewriting_timestamps_makes_a_build_reproducible() {
 }
 
 #[test]
-fn save_push_and_load_refuse_the_wrong_platform() {
+fn save_push_and_load_refuse_a_platform_that_the_image_lacks() {
     let host = host();
     let archive = host.path("image.tar");
     docker(&host, &format!("tag busybox:1 {REGISTRY}/b:1"));

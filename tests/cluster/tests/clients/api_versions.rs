@@ -20,7 +20,7 @@ fn curl(host: &Host, path: &str, flags: &[&str]) -> String {
 }
 
 #[test]
-fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
+fn fields_added_in_api_1_52_are_returned_only_from_that_version_on() {
     let host = host();
     let get = |path: &str| serde_json::from_str::<Value>(&curl(&host, path, &[])).unwrap();
     docker(&host, "network create --subnet 10.77.0.0/24 net");
@@ -66,7 +66,7 @@ fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
 }
 
 #[test]
-fn an_empty_list_removes_the_io_limits_of_devices() {
+fn a_container_update_can_clear_device_io_limits_since_api_1_55() {
     let host = host();
     let device = "/dev/loop0";
     docker(

@@ -15,7 +15,7 @@ fn said(host: &Host, line: &str) -> String {
 }
 
 #[test]
-fn an_existing_program_that_fails_to_start_reports_the_cause() {
+fn errors_explain_bad_shebangs_and_common_command_line_mistakes() {
     let host = host();
     let files = [
         ("Dockerfile", "FROM busybox:1\nCOPY --chmod=755 . /app/\n"),
@@ -71,7 +71,7 @@ fn an_existing_program_that_fails_to_start_reports_the_cause() {
 }
 
 #[test]
-fn swarm_init_and_leave_handle_ports_and_networks_in_use() {
+fn swarm_init_reports_a_busy_port_and_swarm_leave_keeps_containers_usable() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";

@@ -158,7 +158,7 @@ fn an_image_mount_is_read_only_and_keeps_the_image_in_use() {
 }
 
 #[test]
-fn networks_keep_their_options_and_id() {
+fn overlay_networks_keep_their_ipam_options_and_requested_vxlan_id() {
     let host = host();
     for (name, options) in [
         ("unsaid", Value::Null),

@@ -368,7 +368,7 @@ impl Drop for Console {
 }
 
 #[test]
-fn terminals_go_to_the_console_socket() {
+fn create_and_exec_send_the_pty_to_the_console_socket() {
     let bundle = Bundle::new(
         "tty; stty size; test -c /dev/console && read word && echo $word-$word; sleep 1000",
     );
@@ -628,7 +628,7 @@ fn the_binary_acts_as_runc_when_invoked_by_that_name() {
 }
 
 #[test]
-fn runc_compatible_specs_are_accepted() {
+fn unusual_oci_spec_values_are_accepted_as_in_runc() {
     let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
                   cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
     let bundle = Bundle::new(script);

@@ -316,7 +316,7 @@ fn files_that_are_copied_before_the_start_land_in_the_volumes() {
 }
 
 #[test]
-fn a_full_log_keeps_the_newest_output() {
+fn a_log_that_reaches_max_size_keeps_the_newest_output() {
     let host = host();
     docker(
         &host,

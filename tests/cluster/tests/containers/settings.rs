@@ -89,7 +89,7 @@ fn a_container_gets_no_more_access_than_requested() {
 }
 
 #[test]
-fn inherited_volumes_keep_their_data_until_the_last_container_is_removed() {
+fn a_volume_shared_by_volumes_from_is_removed_only_with_its_last_container() {
     let host = host();
     let line =
         "run --name owner -v /store --mount dst=/bin2 --tmpfs /t busybox:1 touch /store/file";
@@ -126,7 +126,7 @@ fn inherited_volumes_keep_their_data_until_the_last_container_is_removed() {
 }
 
 #[test]
-fn inspect_returns_the_request_with_dockers_defaults() {
+fn inspect_returns_the_requested_settings_plus_dockers_defaults() {
     let host = host();
     docker(&host, "network create other");
     let (root, other) = (host.data_root(), host.path("other"));

@@ -26,7 +26,7 @@ fn host_root(host: &Host, container: &str) -> u32 {
 }
 
 #[test]
-fn layers_and_volumes_keep_the_ids_of_the_container() {
+fn file_owners_in_images_and_volumes_are_unchanged_by_userns_remap() {
     let host = remapped();
     contains_all(
         &shoal(&host, "info --format {{.SecurityOptions}}"),
@@ -139,7 +139,7 @@ fn a_running_container_has_no_privileges_on_the_host() {
 }
 
 #[test]
-fn tasks_are_remapped_and_read_their_secrets() {
+fn a_task_with_a_remapped_uid_can_read_its_secrets() {
     let host = remapped();
     load_busybox(&host);
     let file = host.path("password");

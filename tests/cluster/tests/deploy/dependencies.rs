@@ -52,7 +52,7 @@ secrets: {k: {file: k}}
 ";
 
 #[test]
-fn changed_files_cause_one_rollout_and_a_rollback_restores_them() {
+fn changed_configs_and_secrets_are_deployed_and_rolled_back_together() {
     let host = host();
     let deploy = write(&host, FILES);
     let set = |name: &str, text: &str| fs::write(host.path(name), text).unwrap();
@@ -214,7 +214,7 @@ volumes: {data: {}}
 ";
 
 #[test]
-fn a_pre_start_hook_uses_the_service_volume_across_a_move() {
+fn a_pre_start_hook_shares_the_service_volume_after_a_move_to_another_node() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let manager = cluster.host(0);

@@ -37,7 +37,7 @@ fn spawn(project: &Project, socket: &str) -> Child {
 }
 
 #[test]
-fn a_cancelled_deployment_is_reported_until_it_is_rolled_back() {
+fn status_reports_a_cancelled_deployment_until_it_is_rolled_back() {
     let first = format!("services:\n  web: {{{IDLE}, {FAST}}}\n");
     let project = Project::new(&first);
     let host = &project.0;
@@ -74,7 +74,7 @@ fn a_cancelled_deployment_is_reported_until_it_is_rolled_back() {
 }
 
 #[test]
-fn the_leader_refuses_a_write_after_its_lease_is_lost() {
+fn a_client_that_lost_its_deployment_lease_cannot_create_a_service() {
     let cluster = Cluster::formed(2, 0);
     let follower = cluster.host(1 - cluster.leader(0));
     let lease = follower.api(
@@ -257,7 +257,7 @@ fn changing_only_a_constraint_creates_a_deployment() {
 }
 
 #[test]
-fn a_setup_service_can_run_before_its_dependency_is_healthy() {
+fn depends_on_without_a_condition_does_not_wait_for_the_health_check() {
     let project = Project::new(&format!(
         "services:
   db: {{{IDLE}, {FAST}, volumes: ['data:/d'], healthcheck: {{test: test -e /d/ready, interval: 200ms, retries: 150}}}}

@@ -32,7 +32,7 @@ fn files(cluster: &Cluster, service: &str, count: usize) -> String {
 }
 
 #[test]
-fn grouped_services_keep_shared_files_through_a_merge_and_a_drain() {
+fn services_that_share_volumes_move_between_nodes_together_with_their_data() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));
@@ -94,7 +94,7 @@ fn grouped_services_keep_shared_files_through_a_merge_and_a_drain() {
 }
 
 #[test]
-fn grouped_services_use_a_newly_populated_volume() {
+fn services_are_placed_on_the_node_where_their_volumes_were_just_populated() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));

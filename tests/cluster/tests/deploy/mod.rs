@@ -130,7 +130,7 @@ fn failed_and_completed_deployments_can_be_rolled_back() {
 }
 
 #[test]
-fn deployments_are_exclusive_and_can_be_resumed() {
+fn a_stack_allows_one_deployment_at_a_time_and_an_interrupted_one_can_resume() {
     let step = "pre_start: [{command: sh -c 'echo step >>/out/log; until test -e /out/go; do sleep 0.05; done'}], build";
     let project = Project::new(&COMPOSE.replace("build", step));
     project.set_version(1, "");

@@ -114,7 +114,7 @@ fn published_ports_respect_their_bind_addresses() {
 }
 
 #[test]
-fn a_starting_task_is_reachable_by_its_own_name_and_by_a_link() {
+fn a_task_is_reachable_by_its_service_name_before_it_is_healthy() {
     let host = Host::local();
     load_busybox(&host);
     // `db` is healthy only after `setup` has connected to it.
@@ -184,7 +184,7 @@ fn wait_rejoined(host: &Host, old: &str) -> String {
 }
 
 #[test]
-fn a_shared_network_namespace_follows_its_owner_across_restarts() {
+fn a_sidecar_rejoins_the_network_namespace_of_a_restarted_service() {
     let mut host = Host::local();
     load_busybox(&host);
     shoal(&host, &project(&host, &shared_network(1)));
@@ -223,7 +223,7 @@ fn a_shared_network_namespace_follows_its_owner_across_restarts() {
 }
 
 #[test]
-fn a_token_needs_exceptions_for_loopback_ports_devices_and_the_host_network() {
+fn a_token_needs_permission_for_devices_host_networking_and_loopback_ports() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let deploy = |keys: &str| {

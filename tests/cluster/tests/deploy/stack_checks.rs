@@ -9,7 +9,7 @@ use cluster_tests::{
 };
 
 #[test]
-fn planning_and_deploying_refuse_the_same_input() {
+fn stack_deploy_refuses_invalid_files_with_or_without_the_plan_flag() {
     let host = Host::local();
     let file = host.path("s.yml");
     let deploy = format!("stack deploy --resolve-image never -c {file} s");
@@ -96,7 +96,7 @@ services:
 "#;
 
 #[test]
-fn both_clients_deploy_tasks_that_resolve_until_they_stop() {
+fn a_stopping_task_still_reaches_other_services_by_name_during_stack_rm() {
     let host = Host::local();
     load_busybox(&host);
     let file = host.path("s.yml");

@@ -165,7 +165,7 @@ fn apply(base: &Facts, changes: &[String]) -> Outcome {
 }
 
 #[test]
-fn changed_added_and_removed_facts_are_stored_and_reported() {
+fn comparing_two_results_reports_changed_added_and_removed_values() {
     let parse = |lines: &[&str]| {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
         apply(&Facts::new(), &lines)

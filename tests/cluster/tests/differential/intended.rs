@@ -108,7 +108,7 @@ impl Intended {
 }
 
 #[test]
-fn unlisted_differences_and_unused_lines_are_detected() {
+fn the_allowlist_rejects_unlisted_differences_and_reports_unused_entries() {
     let lines = [
         "### A",
         "case run -t *",

@@ -139,7 +139,7 @@ fn record_the_results_of_dockerd() {
 }
 
 #[test]
-fn every_case_is_unique_and_recorded() {
+fn every_test_case_is_unique_and_has_a_recorded_dockerd_result() {
     let cases = cases::all();
     assert!(cases.len() >= 400, "only {} cases", cases.len());
     let traffic = cases.iter().filter(|case| case.table == "traffic.txt");

@@ -72,7 +72,7 @@ fn id(word: &str) -> Option<String> {
 }
 
 #[test]
-fn only_generated_values_are_replaced() {
+fn normalization_masks_only_generated_names_ids_and_addresses() {
     let normalizer = Normalizer {
         case: "run --add-host db:172.17.0.9 box",
         names: vec![("c007".to_owned(), "$C")],

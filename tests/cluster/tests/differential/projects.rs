@@ -157,7 +157,7 @@ fn record(target: &Target, project: &Project) -> [Facts; 3] {
 }
 
 #[test]
-fn every_project_is_unique_and_recorded() {
+fn every_compose_project_has_a_unique_name_and_recorded_dockerd_results() {
     let projects = cases::all();
     let names: BTreeSet<_> = projects.iter().map(|project| &project.name).collect();
     assert_eq!(names.len(), projects.len(), "a name is repeated");

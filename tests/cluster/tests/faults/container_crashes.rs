@@ -103,7 +103,7 @@ fn all(host: &Host) -> BTreeMap<String, (String, String)> {
 }
 
 #[test]
-fn acknowledged_commands_survive_crashes_without_leaks() {
+fn daemon_crashes_undo_no_successful_container_command_and_leak_nothing() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

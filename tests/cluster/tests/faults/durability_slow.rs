@@ -59,7 +59,7 @@ fn populated_volumes_and_copied_files_are_synced_before_the_response() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_failed_removal_is_reported_and_completed_later() {
+fn a_failed_container_removal_returns_an_error_and_is_retried_automatically() {
     let host = Host::local();
     load_busybox(&host);
     let id = shoal(&host, "run --detach busybox:1 true");

@@ -52,7 +52,7 @@ fn run(program: &str, args: &[&str]) {
 }
 
 #[test]
-fn a_volume_merge_keeps_every_file_and_moves_the_tasks_to_one_node() {
+fn merging_the_copies_of_a_volume_from_two_nodes_keeps_every_file() {
     let cluster = two_nodes();
     let manager = cluster.host(0);
     let script =
@@ -163,7 +163,7 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
 }
 
 #[test]
-fn logs_and_unclaimed_data_survive_node_removal() {
+fn a_worker_keeps_logs_after_a_power_cut_and_volume_data_after_leaving_the_swarm() {
     let mut cluster = two_nodes();
     let options = format!("--replicas 2 --constraint node.role==worker {MOUNT}");
     create_web(
@@ -236,7 +236,7 @@ fn an_undeletable_file_does_not_keep_the_daemon_from_starting() {
 }
 
 #[test]
-fn an_export_names_a_path_that_is_too_long() {
+fn volume_export_reports_which_path_is_too_long() {
     let host = Host::local();
     shoal(&host, "volume create deep");
     let data = shoal(&host, "volume inspect --format {{.Mountpoint}} deep");

@@ -87,7 +87,7 @@ fn pinned_images_reach_every_node_and_survive_pruning() {
 }
 
 #[test]
-fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
+fn image_prune_keeps_the_image_that_a_service_would_roll_back_to() {
     let host = Host::local();
     let first = build(&host, "app:1", 1);
     build(&host, "app:2", 2);
@@ -126,7 +126,7 @@ fn a_manager_fetches_an_image_from_a_worker() {
 }
 
 #[test]
-fn deployments_and_tasks_wait_for_image_copies() {
+fn service_create_and_tasks_wait_for_the_image_to_be_copied_between_nodes() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let id = build(manager, "app:1", 1);

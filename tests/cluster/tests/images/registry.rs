@@ -257,7 +257,7 @@ fn pull_supports_all_tags_and_compressed_layers() {
 }
 
 #[test]
-fn a_pulled_image_keeps_its_name_after_a_restart_without_the_registry() {
+fn a_pulled_image_is_usable_offline_by_tag_and_digest_after_a_daemon_restart() {
     let mut host = Host::local();
     let app = format!("{ADDRESS}/app:1");
     let digest = {

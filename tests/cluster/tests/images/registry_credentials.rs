@@ -28,7 +28,7 @@ fn wait_for_copy(host: &Host, digest: &str) {
 }
 
 #[test]
-fn access_to_a_cached_private_image_is_granted_per_service() {
+fn a_service_needs_its_own_valid_credentials_to_use_a_cached_private_image() {
     let mut cluster = Cluster::with_hosts(2, |_, host| {
         Ok(host.with_args(&["--api-addr", "127.0.0.1:2376"]))
     });
@@ -64,7 +64,7 @@ fn access_to_a_cached_private_image_is_granted_per_service() {
 }
 
 #[test]
-fn a_deployment_without_changes_renews_the_credentials() {
+fn redeploying_an_unchanged_project_updates_its_registry_credentials() {
     let host = manager();
     let registry = Registry::start(&host, true);
     let digest = registry.push("private", "1");

@@ -29,7 +29,7 @@ fn deploy_example_builds_and_publishes_the_project() {
 }
 
 #[test]
-fn secret_examples_mount_a_variable_and_create_a_template() {
+fn the_examples_in_the_secrets_guide_work() {
     let [deploy, template] = examples("docs/secrets.md");
     let mut host = Host::local();
     load_busybox(&host);

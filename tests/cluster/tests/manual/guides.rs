@@ -127,7 +127,7 @@ fn alert_examples_deliver_a_test_message_and_a_heartbeat() {
 }
 
 #[test]
-fn production_checklist_sets_the_volume_policy_and_has_valid_settings() {
+fn the_command_and_daemon_json_in_the_production_checklist_are_valid() {
     let [set_policy] = examples("docs/production.md");
     let mut host = Host::local();
 

@@ -5,7 +5,7 @@ use cluster_tests::{Alertmanager, Cluster, Webhook, line::shoal, wait_for};
 use crate::monitoring::{alerts::is_down, task_events::Counter};
 
 #[test]
-fn a_lost_node_alerts_once_across_a_leader_change() {
+fn a_node_down_alert_is_sent_only_once_even_if_the_leader_restarts() {
     let mut cluster = Cluster::formed(3, 1);
     let hook = Webhook::start(cluster.client()).unwrap();
     let origin = format!("http://{}", cluster.client_addr());
@@ -40,7 +40,7 @@ fn a_lost_node_alerts_once_across_a_leader_change() {
 }
 
 #[test]
-fn a_manager_without_a_leader_alerts_and_stops_heartbeats() {
+fn a_manager_that_loses_quorum_sends_an_alert_and_stops_heartbeat_webhooks() {
     let mut cluster = Cluster::formed(2, 0);
     shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 2s");
     let hook = Webhook::start(cluster.client()).unwrap();
@@ -65,7 +65,7 @@ fn a_manager_without_a_leader_alerts_and_stops_heartbeats() {
 }
 
 #[test]
-fn logs_are_followed_when_the_leader_is_cut_off() {
+fn log_streaming_continues_when_the_leader_is_partitioned() {
     let cluster = Cluster::formed(3, 0);
     let leader = cluster.leader(0);
     let (via, node) = ((leader + 1) % 3, (leader + 2) % 3);

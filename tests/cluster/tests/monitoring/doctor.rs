@@ -76,7 +76,7 @@ fn table(host: &Host) -> String {
 }
 
 #[test]
-fn network_damage_is_reported_and_repaired_by_the_next_change() {
+fn doctor_reports_deleted_firewall_rules_and_routes_and_scaling_restores_them() {
     let host = host_with_services();
     let table = table(&host);
     let delete: Vec<&str> = ["delete", "table"]

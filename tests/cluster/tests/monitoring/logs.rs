@@ -74,7 +74,7 @@ impl Talk {
 }
 
 #[test]
-fn both_clients_filter_logs_by_time_and_count_and_follow_them() {
+fn logs_since_until_tail_and_follow_work_with_the_shoal_and_docker_clients() {
     let talk = Talk::start();
     let id = talk.container.as_str();
     let dated = talk.log("docker", &["logs", "--timestamps", id]);
@@ -318,7 +318,7 @@ fn service_log_options_apply_to_its_containers() {
 }
 
 #[test]
-fn a_service_with_a_tty_logs_terminal_output_and_keeps_the_terminal() {
+fn a_service_with_a_tty_keeps_logging_after_a_daemon_crash() {
     let mut host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);

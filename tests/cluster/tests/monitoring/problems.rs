@@ -123,7 +123,7 @@ fn a_nearly_full_disk_is_listed_until_space_is_freed() {
 }
 
 #[test]
-fn status_is_useful_on_every_kind_of_node() {
+fn the_status_command_works_on_managers_workers_and_standalone_nodes() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_disk(DISK_MIB));
     contains_all(
         &shoal(cluster.host(2), "status"),
@@ -156,7 +156,7 @@ fn names(overview: &Value, table: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_overview_supports_paging_and_long_polling() {
+fn the_swarm_overview_endpoint_supports_paging_and_long_polling() {
     let host = Host::local();
     let unplaced = "--replicas 12 --constraint node.labels.absent==1";
     shoal(

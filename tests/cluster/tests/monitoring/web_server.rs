@@ -176,7 +176,7 @@ fn the_web_page_enforces_token_permissions() {
 }
 
 #[test]
-fn shoal_web_prints_a_link_that_works_once() {
+fn the_web_command_prints_a_single_use_sign_in_link() {
     let mut host = Host::new().unwrap().into_local();
     let mut command = host.in_network(binary());
     command.args(["--host", &host.socket(), "web", "--port", "8099"]);
@@ -214,7 +214,7 @@ fn shoal_web_prints_a_link_that_works_once() {
 }
 
 #[test]
-fn the_script_is_short_and_passes_the_strict_type_check() {
+fn the_web_ui_javascript_is_under_400_lines_and_passes_strict_type_checking() {
     let script = format!("{ROOT}/crates/web/src/assets/page.js");
     assert!(fs::read_to_string(&script).unwrap().lines().count() < 400);
     let mut tsc = Command::new("node");

@@ -47,7 +47,7 @@ pub(crate) fn addresses6(task: &TaskLine) -> BTreeSet<Ipv6Addr> {
 }
 
 #[test]
-fn a_port_is_published_only_for_its_address_family() {
+fn a_published_port_serves_ipv4_ipv6_or_both_depending_on_its_host_address() {
     let mut cluster = Cluster::new(1);
     let (host, client) = (cluster.host(0), cluster.client());
     load_busybox(host);
@@ -123,7 +123,7 @@ fn a_port_is_published_only_for_its_address_family() {
 }
 
 #[test]
-fn proxy_connections_survive_daemon_restarts_and_upgrades() {
+fn ipv6_connections_to_a_published_port_survive_a_daemon_upgrade() {
     // Create this directory first, so that the binary in it outlives the cluster.
     let programs = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);

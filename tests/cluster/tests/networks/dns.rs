@@ -137,7 +137,7 @@ fn names_resolve_while_the_daemon_is_killed_or_upgraded() {
 }
 
 #[test]
-fn a_resolver_exits_when_its_directory_is_removed() {
+fn the_dns_resolver_process_exits_when_its_runtime_directory_is_removed() {
     let mut host = host();
     start(&host, "app", "", "exec sleep 100");
     new_resolver(&host, 0);
@@ -149,7 +149,7 @@ fn a_resolver_exits_when_its_directory_is_removed() {
 }
 
 #[test]
-fn containers_behind_a_kill_switch_leak_no_packet_and_no_query() {
+fn containers_behind_a_vpn_kill_switch_leak_no_packets_or_dns_queries() {
     let host = host();
     shoal(&host, "network create --subnet 10.74.0.0/24 lan");
     let provider = start(

@@ -208,7 +208,7 @@ fn task_addresses(cluster: &Cluster, service: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn services_take_their_addresses_from_each_nodes_configuration() {
+fn macvlan_tasks_get_addresses_from_the_config_only_network_on_their_node() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox:1", busybox_tar);
     let configure = |host: &Host, range: &str| {

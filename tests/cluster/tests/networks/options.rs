@@ -43,7 +43,7 @@ fn ports_and_the_default_route_use_a_network_with_external_access() {
 }
 
 #[test]
-fn the_next_daemon_completes_an_interrupted_disconnect() {
+fn a_restarted_daemon_completes_an_interrupted_network_disconnect() {
     let mut host = host();
     docker(&host, "network create --subnet 10.71.0.0/24 front");
     docker(&host, "network create --subnet 10.72.0.0/24 side");

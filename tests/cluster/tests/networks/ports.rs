@@ -479,7 +479,7 @@ fn large_packets_cross_a_path_with_a_smaller_mtu() {
 }
 
 #[test]
-fn scaling_keeps_connections_and_reports_a_full_subnet() {
+fn scaling_up_keeps_connections_open_and_tasks_wait_if_their_subnet_is_full() {
     let host = Host::local();
     create(
         &host,

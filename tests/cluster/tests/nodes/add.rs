@@ -8,7 +8,7 @@ pub(crate) fn installed_files(server: &Server) -> String {
 }
 
 #[test]
-fn bad_servers_are_reported_together_and_nothing_is_installed() {
+fn node_add_reports_all_unusable_servers_and_installs_nothing() {
     let servers = Servers::new(2);
     servers.server(1).sh("echo 'Defaults !fqdn' >/etc/sudoers");
     let refusal = |args: &[&str]| {

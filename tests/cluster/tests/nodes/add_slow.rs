@@ -129,7 +129,7 @@ fn repeating_node_add_restarts_no_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn servers_join_the_selected_swarm_unless_they_are_in_another() {
+fn node_add_uses_the_current_context_and_refuses_servers_in_another_swarm() {
     let servers = Servers::new(3);
     add(&servers, &["--name", "staging", "root@node3"]);
     add(&servers, &["--name", "production", "root@node1"]);

@@ -213,7 +213,7 @@ fn validate_checks_the_settings_and_creates_nothing() {
 }
 
 #[test]
-fn other_users_reach_only_the_socket() {
+fn unprivileged_users_cannot_read_files_in_the_data_root_or_exec_root() {
     let host = Host::new().unwrap();
     fs::set_permissions(host.dir(), fs::Permissions::from_mode(0o755)).unwrap();
     let socket = format!("unix://{}", host.path("run/api.sock"));
@@ -310,7 +310,7 @@ fn changing_the_uplink_pool_keeps_containers_running() {
 }
 
 #[test]
-fn interface_names_do_not_collide() {
+fn a_container_cannot_have_two_network_interfaces_with_the_same_name() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

@@ -55,7 +55,7 @@ fn empty_exec_root(host: &Host) {
 }
 
 #[test]
-fn a_mistyped_directory_never_stops_the_containers_of_another_daemon() {
+fn the_purge_and_daemon_commands_refuse_the_directories_of_another_daemon() {
     let mut host = Host::local();
     let pids = serve(&host);
     let shoal = executable(&host);
@@ -104,7 +104,7 @@ fn a_mistyped_directory_never_stops_the_containers_of_another_daemon() {
 }
 
 #[test]
-fn an_emptied_exec_root_restarts_containers_without_leaks() {
+fn the_daemon_replaces_containers_after_its_exec_root_is_wiped() {
     let mut host = Host::local();
     let first = serve(&host);
     let shoal = executable(&host);

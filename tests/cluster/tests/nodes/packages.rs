@@ -163,7 +163,7 @@ fn an_upgrade_that_fails_to_write_keeps_the_installed_program() {
 }
 
 #[test]
-fn installing_the_client_never_replaces_a_daemons_program() {
+fn a_client_only_install_refuses_to_overwrite_the_daemon_binary() {
     let directory = tempfile::tempdir().unwrap();
     let units = directory.path().join("etc/systemd/system");
     fs::create_dir_all(&units).unwrap();

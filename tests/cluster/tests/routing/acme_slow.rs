@@ -58,7 +58,7 @@ fn a_certificate_order_survives_leader_failure_in_every_phase() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_certificate_is_renewed_and_follows_a_change_of_the_ca() {
+fn a_certificate_is_reissued_when_the_ca_changes_and_before_it_expires() {
     const NAME: &str = "shop.example.com";
     let cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.init(0, &["--cert-expiry", "87600h"]);

@@ -203,7 +203,7 @@ secrets:
 }
 
 #[test]
-fn mistakes_and_certificate_failures_are_reported() {
+fn misconfigured_compose_routes_and_certificate_failures_are_reported() {
     let host = Host::local();
     let file = host.path("compose.yaml");
     for (keys, message) in [

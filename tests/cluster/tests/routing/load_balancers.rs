@@ -31,7 +31,7 @@ fn create_certificate(host: &Host) -> String {
 }
 
 #[test]
-fn a_load_balancer_gets_a_health_path_and_a_default_certificate() {
+fn the_router_serves_the_configured_health_path_and_default_certificate() {
     let host = Host::local();
     let wait = |request: &[&str]| host.network().wait_routed(Ipv4Addr::LOCALHOST, request);
     create_web(&host, "web.test:80");
@@ -106,7 +106,7 @@ fn deploy_fails_if_the_url_leads_to_another_cluster() {
 }
 
 #[test]
-fn a_deploy_token_retries_only_the_certificates_of_its_stack() {
+fn a_deploy_token_can_retry_certificate_orders_only_for_its_own_stack() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     for (stack, status) in [("shop", " 204"), ("blog", " 400")] {

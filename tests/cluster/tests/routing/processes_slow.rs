@@ -10,7 +10,7 @@ const PLAIN: &[&str] = &["http://plain.test/"];
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_rebooted_node_without_a_manager_serves_only_public_http_routes() {
+fn a_rebooted_worker_serves_only_unauthenticated_http_until_a_manager_returns() {
     let mut cluster = Cluster::formed(1, 1);
     let (manager, router) = (cluster.host(0), cluster.addr(1));
     // The password is "sesame".
@@ -49,7 +49,7 @@ fn a_rebooted_node_without_a_manager_serves_only_public_http_routes() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_unresponsive_worker_is_replaced() {
+fn an_unresponsive_router_worker_process_is_replaced() {
     let host = Host::local();
     shoal(
         &host,

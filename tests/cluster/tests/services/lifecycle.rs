@@ -258,7 +258,7 @@ fn invalid_requests_report_the_cause_and_change_nothing() {
 }
 
 #[test]
-fn names_and_addresses_work_from_inside_a_container() {
+fn a_service_name_resolves_to_a_virtual_ip_that_reaches_every_task() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
@@ -324,7 +324,7 @@ fn names_and_addresses_work_from_inside_a_container() {
 }
 
 #[test]
-fn global_services_run_once_on_the_node() {
+fn a_global_service_runs_one_task_on_a_node_unless_the_node_is_drained() {
     let host = Host::local();
     host.shoal(&[
         "service",

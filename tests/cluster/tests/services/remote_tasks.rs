@@ -10,7 +10,7 @@ fn said(host: &Host, line: &str) -> String {
 }
 
 #[test]
-fn every_manager_reaches_the_containers_of_every_task() {
+fn container_commands_on_any_manager_work_for_tasks_on_any_node() {
     // The third node is a worker.
     let cluster = Cluster::formed(2, 1);
     cluster.import("busybox:1", busybox_tar);

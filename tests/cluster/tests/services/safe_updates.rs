@@ -24,7 +24,7 @@ fn wait_version(host: &Host, service: &str, tag: &str) {
 }
 
 #[test]
-fn a_task_runs_until_its_replacement_has_its_image() {
+fn an_update_keeps_the_old_task_running_until_the_new_image_is_pulled() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     registry.push("app", "1");

@@ -8,7 +8,7 @@ use crate::volumes::archives::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn writers_resume_after_an_export_stalls_or_its_daemon_is_stopped() {
+fn containers_paused_for_a_volume_export_resume_if_it_stalls_or_the_daemon_stops() {
     let mut host = host_with_writers();
     let export = stalled_export(&host);
     let has_failed = || host.log().contains("the client stopped reading");

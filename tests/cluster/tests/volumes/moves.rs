@@ -87,7 +87,7 @@ fn a_volume_moves_away_and_back_without_losing_its_last_write() {
 }
 
 #[test]
-fn a_task_keeps_running_until_the_target_has_its_image() {
+fn a_volume_move_does_not_stop_the_task_until_the_target_node_has_the_image() {
     let cluster = Cluster::formed(1, 2);
     create_service(&cluster);
     let (manager, target) = (cluster.host(0), cluster.host(2));
@@ -162,7 +162,7 @@ fn a_move_fails_if_the_target_is_full_or_has_conflicting_data() {
 }
 
 #[test]
-fn a_task_is_rejected_if_its_volume_is_lost_but_not_if_it_was_removed() {
+fn a_task_is_rejected_if_its_volume_is_missing_unless_volume_rm_deleted_it() {
     let cluster = Cluster::formed(1, 1);
     create_service(&cluster);
     let (manager, worker) = (cluster.host(0), cluster.host(1));

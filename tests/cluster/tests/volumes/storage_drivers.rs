@@ -131,7 +131,7 @@ fn a_data_root_on_overlayfs_falls_back_to_vfs() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn remapped_users_work_on_xfs_and_btrfs_with_both_drivers() {
+fn userns_remap_works_on_xfs_and_btrfs_with_overlay2_and_vfs() {
     for kind in ["xfs", "btrfs"] {
         for driver in ["overlay2", "vfs"] {
             check(

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_can_be_requested_by_name() {
+    fn gpu_and_cdi_device_requests_are_converted_to_cdi_device_names() {
         let names = |request: Value| named(&request).map_err(|error| error.to_string());
         let gpu = |mut request: Value| {
             request["Capabilities"] = json!([["gpu"]]);

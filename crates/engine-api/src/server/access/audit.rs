@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_or_url_is_not_recorded_as_a_name() {
+    fn the_audit_log_hides_object_names_that_look_like_tokens_or_urls() {
         let token = format!("shoal_{}_{}", "a".repeat(64), "b".repeat(40));
         for name in [
             token.clone(),

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_entries_are_read_in_order_from_both_files() {
+    async fn reading_the_audit_log_merges_the_newest_actions_and_denials_by_time() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().join("audit")));
         assert!(log.read(9, &|_| true).unwrap().is_empty());

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_identity_has_no_access() {
+    fn a_forwarded_request_with_a_malformed_identity_header_is_denied() {
         for identity in ["", "!", "e30="] {
             let caller = Caller::forwarded(&headers(identity)).unwrap();
             assert!(caller.authorize(Permission::Inspect, Target::Own).is_err());

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_resumes_in_the_middle_of_a_commit() {
+    fn event_replay_can_resume_between_two_events_of_one_transaction() {
         let id = [1; 17];
         let mut task = Task::new(
             TaskId::from_random(id),

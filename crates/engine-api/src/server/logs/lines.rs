@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn time_and_origin_come_before_the_line() {
+    fn a_log_line_is_prefixed_with_its_timestamp_and_details() {
         let line = Line {
             record: record(1_500_000_000, "hi\n"),
             origin: "k=v".into(),

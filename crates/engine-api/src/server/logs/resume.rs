@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reading_resumes_after_the_last_line() {
+    async fn logs_resume_after_a_disconnect_without_lost_or_repeated_lines() {
         assert_eq!(read_with_outage(3).await, [Some(2), Some(3), Some(4)]);
         let long = read_with_outage(40).await;
         assert_eq!(long, [Some(2), None, Some(3), Some(4)]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_task_is_followed_across_any_number_of_disconnects() {
+    async fn following_the_logs_of_an_idle_task_survives_repeated_disconnects() {
         let silent = || {
             let later = async {
                 tokio::time::sleep(WORKED * 2).await;
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_persistent_failure_is_reported_once_and_retries_stop() {
+    async fn a_log_stream_that_keeps_failing_ends_with_a_single_error() {
         let broken = || stream::iter([Err(away())]).boxed();
         let open = move |_| async move { Ok(broken()) };
         assert_eq!(times(resumed(broken(), REQUEST, None, open)).await, [None]);

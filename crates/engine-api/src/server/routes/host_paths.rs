@@ -203,7 +203,7 @@ mod tests {
     };
 
     #[test]
-    fn subdirectories_are_searched_for_files() {
+    fn the_host_path_check_finds_files_in_subdirectories() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         fs::create_dir(root.join("lost+found")).unwrap();
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_over_the_search_limit_is_assumed_to_contain_files() {
+    fn a_host_path_with_too_many_directories_to_search_is_assumed_to_have_files() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
         assert_eq!(content_of(directory.path()), Some(Files));
     }
 
     #[test]
-    fn files_take_precedence_over_empty_directories() {
+    fn empty_directories_in_a_host_path_do_not_count_if_another_node_has_files() {
         for (nodes, expected) in [
             ([Nothing, Directories, Files], [false, false, true]),
             ([Nothing, Directories, Nothing], [false, true, false]),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_reported_when_it_needs_attention() {
+    fn route_status_reports_certificate_expiry_and_failed_renewals() {
         use CertificateState::{Expired, Valid};
         let (managed, own) = ("a.example:80", "a.example:80,cert=pem");
         assert_eq!(problem(managed, Valid, 1, ""), None);

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn harmless_settings_are_accepted_and_unsupported_ones_are_refused() {
+    fn swarm_settings_are_converted_and_a_ca_key_without_a_certificate_is_refused() {
         let current = wire::SwarmSpec::default();
         assert!(settings(&current).is_ok());
         let mut spec = current.clone();

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn route_scopes_match_their_paths() {
+    fn api_routes_with_a_container_or_exec_id_declare_the_matching_scope() {
         for route in routes() {
             let scope = (
                 matches!(route.scope, Container),

@@ -70,7 +70,7 @@ fn upper_layers_hide_and_replace_lower_ones() {
 }
 
 #[test]
-fn holes_are_not_filled() {
+fn sparse_files_stay_sparse_when_layers_are_copied() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     fs::create_dir(at("image")).unwrap();
@@ -90,7 +90,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: proptest::test_runner::RngSeed::Fixed(60), ..ProptestConfig::default() })]
 
     #[test]
-    fn applying_the_changes_to_the_image_reproduces_the_copy(
+    fn the_image_plus_the_exported_diff_reproduces_the_container_rootfs(
         steps in prop::collection::vec((0..6_u8, 0..PATHS.len(), 0..PATHS.len()), 0..10),
     ) {
         let directory = tempfile::tempdir().unwrap();

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_starts_within_one_chunk_of_the_requested_time() {
+    fn log_reading_starts_shortly_before_the_since_timestamp() {
         const LINES: u64 = 5000;
         let time = |second: u64| Timestamp::from_second(second.cast_signed()).unwrap();
         let entry = |second| {

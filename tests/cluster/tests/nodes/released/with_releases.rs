@@ -314,7 +314,7 @@ fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_older_node_blocks_new_volume_features() {
+fn new_volume_features_are_refused_until_every_node_is_upgraded() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
@@ -364,7 +364,7 @@ fn an_older_node_blocks_new_volume_features() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_older_node_blocks_new_routes_but_not_service_updates() {
+fn adding_a_route_is_refused_until_every_node_is_upgraded() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_become_frontend_options() {
+    fn build_query_parameters_are_converted_to_buildkit_options() {
         let query = Query::parse(
             "version=2&buildid=b1&session=s1&remote=client-session&dockerfile=My.dockerfile&t=a&t=b%3A2&nocache=1&target=last\
              &buildargs=%7B%22a%22%3A%221%22%2C%22b%22%3Anull%7D&labels=%7B%22l%22%3A%22x%22%7D&extrahosts=db%3A1.2.3.4&shmsize=0\

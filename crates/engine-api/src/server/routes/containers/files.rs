@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_config_overrides_the_container_config() {
+    fn the_config_in_a_commit_request_overrides_the_container_config() {
         let own =
             json!({"Cmd": ["old"], "Env": ["A=1", "B=2"], "Labels": {"a": "b"}, "User": "web"});
         let sent = json!({"Entrypoint": ["new"], "Env": ["B=3"], "Labels": {"c": "d"}, "User": ""});

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_shown_with_both_names() {
+    fn a_link_is_shown_with_its_target_container_and_its_alias() {
         assert_eq!(shown("db", "web"), "/db:/web/db");
         assert_eq!(shown("/db:/store", "web"), "/db:/web/store");
         assert_eq!(shown("/db:/old/store", "web"), "/db:/web/store");

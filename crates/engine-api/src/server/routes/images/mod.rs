@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_do_not_cross_slashes() {
+    fn a_wildcard_in_an_image_filter_does_not_match_a_slash() {
         assert!(glob(b"ngi*:1.?", b"nginx:1.2"));
         assert!(!glob(b"*", b"a/b") && glob(b"*/b", b"a/b"));
         assert!(!glob(b"nginx", b"nginx:1"));

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requested_tags_and_the_last_tag_are_never_spare() {
+    fn pruning_an_image_in_use_keeps_the_tags_containers_use_or_at_least_one_tag() {
         let tags = ["a:1", "a:latest", "b:1"].map(str::to_owned);
         let digest = format!("a@sha256:{}", "0".repeat(64));
 

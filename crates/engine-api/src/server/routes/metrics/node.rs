@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usage_of_a_process_is_parsed() {
+    fn process_cpu_time_and_memory_are_parsed_from_proc_files() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 900 0 3 0 120 35 8 9 20 0 4 0 555 1000 20";
         assert_eq!(cpu_time(stat), Some(Duration::from_millis(1550)));
         assert_eq!(

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_invalid_parameter() {
+    fn an_invalid_paging_parameter_is_named_in_the_error() {
         let long = format!("search={}", "x".repeat(257));
         for query in ["sort=size", "limit=0", "limit=1001", "offset=-1", &long] {
             let error = Paging::parse(&Query::parse(query)).unwrap_err();

@@ -34,7 +34,7 @@ fn deploy(host: &Host, client: &Path, version: &str, flags: &[&str]) -> String {
 }
 
 #[test]
-fn clients_of_both_releases_share_one_history_through_an_upgrade() {
+fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     let programs = tempfile::tempdir().unwrap();
     let (old, new) = (release("0.3.0", programs.path()), binary());
     let mut cluster = Cluster::with_hosts(2, |_, mut host| {

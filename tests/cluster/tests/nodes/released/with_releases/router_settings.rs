@@ -9,7 +9,7 @@ use super::release;
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_older_router_blocks_load_balancer_settings() {
+fn load_balancer_settings_are_refused_while_a_node_runs_an_older_release() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.3.0", programs.path());
     let cluster = Cluster::with_hosts(2, |i, mut host| {

@@ -195,7 +195,7 @@ async fn a_forwarded_error_keeps_its_details() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_are_followed_through_a_follower() {
+async fn a_follower_streams_service_logs_from_the_leader() {
     let (leader, follower) = two_managers().await;
     raw(&leader, "POST", "/services/create", JSON, WEB).await;
     let options = LogOptions {
@@ -353,7 +353,7 @@ async fn a_missing_leader_is_reported_after_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_quorum_writes_fail_at_once_and_committed_state_is_readable() {
+async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
     let node = manager();
     node.guided(|| Ok(Forward::Nobody("2 of 3 \"managers\" do not answer".into())));
     let started = tokio::time::Instant::now();
@@ -373,7 +373,7 @@ async fn without_a_quorum_writes_fail_at_once_and_committed_state_is_readable() 
 }
 
 #[tokio::test]
-async fn a_leader_lookup_rejected_as_invalid_returns_400() {
+async fn the_api_returns_400_if_finding_the_leader_fails_with_a_validation_error() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -521,7 +521,7 @@ async fn a_request_forwarded_to_a_demoted_manager_is_retried() {
 }
 
 #[tokio::test]
-async fn bodies_are_buffered_for_a_retry_up_to_a_limit() {
+async fn a_follower_forwards_request_bodies_of_up_to_4_mib() {
     let (leader, follower) = two_managers().await;
     let fits = format!(r#"{{"Name":"c","Data":"{}"}}"#, "QUFB".repeat(200 << 10));
     let (status, _, body) = raw(&follower, "POST", "/configs/create", JSON, &fits).await;

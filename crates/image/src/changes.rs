@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_option_may_contain_several_dockerfile_instructions() {
+    fn a_multi_line_string_can_hold_several_dockerfile_instructions() {
         let lines = "USER www\n\nENV A=1 \\\n  B=2\nCMD [\"x\"]";
         let apart = ["USER www", "ENV A=1 B=2", "CMD [\"x\"]"];
         assert_eq!(applied(&[lines]).unwrap(), applied(&apart).unwrap());

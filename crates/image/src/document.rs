@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_may_leave_its_platform_out() {
+    fn an_image_without_a_platform_defaults_to_the_host_platform() {
         for raw in [
             r#"{"rootfs":{"type":"layers","diff_ids":[]}}"#,
             r#"{"os":"","architecture":null,"rootfs":{"type":"layers","diff_ids":[]}}"#,

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_index_is_exported_only_if_all_its_manifests_and_blobs_are_present() {
+    fn exporting_a_multi_platform_index_requires_all_its_manifests_and_blobs() {
         let (ours, other) = (manifest("config", "layer"), manifest("other", "layer"));
         let inner = index(&[&other]);
         let outer = index(&[&ours, &inner]);

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zeroed_image_database_is_recreated_only_if_the_store_has_no_layers() {
+    fn the_store_recreates_a_blank_database_only_if_no_layers_exist() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_image_database_blocks_release_0_1_0_while_it_has_incremental_layers() {
+    fn a_store_with_incremental_layers_prevents_a_downgrade_to_0_1_0() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

@@ -140,7 +140,7 @@ async fn the_server_supports_custom_sizes_delays_and_head_requests() {
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order_and_bodies_are_skipped() {
+async fn the_hello_server_answers_pipelined_requests_in_order() {
     let server = Server::start().await;
     let answer = server.ask(
         "GET /one HTTP/1.1\r\nHost: x\r\n\r\n\

@@ -258,7 +258,7 @@ async fn paths_and_links_cannot_leave_the_layer() {
 }
 
 #[tokio::test]
-async fn absolute_names_and_links_stay_below_the_root() {
+async fn absolute_paths_and_symlinks_cannot_escape_the_layer_directory() {
     let outside = tempfile::tempdir().unwrap();
     let out = outside.path().to_str().unwrap();
     let t = TestStore::new().await;

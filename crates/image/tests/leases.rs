@@ -24,7 +24,7 @@ async fn store_with_image() -> TestStore {
 }
 
 #[tokio::test]
-async fn force_removing_an_image_reserved_for_a_container_only_untags_it() {
+async fn forced_removal_only_untags_an_image_during_container_creation() {
     let t = store_with_image().await;
     let lease = t.store.lease("app:1", "c1").await.unwrap();
     let id = lease.id.clone();

@@ -58,7 +58,7 @@ async fn credentials_are_not_sent_to_a_redirect_target_that_asks_for_a_login() {
 }
 
 #[tokio::test]
-async fn credentials_go_only_to_the_token_server_that_the_v2_ping_names() {
+async fn a_pull_sends_credentials_only_to_the_registrys_own_token_server() {
     let images = canned(&layer("x", 1000));
     let thief = Scripted::start(|_, _| Answer::new(200, r#"{"token":"t"}"#)).await;
     let elsewhere = thief.host.clone();

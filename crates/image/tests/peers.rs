@@ -115,7 +115,7 @@ fn corrupt(t: &TestStore) {
 }
 
 #[tokio::test]
-async fn only_missing_layers_are_transferred_and_no_tag_is_set() {
+async fn a_node_fetches_only_missing_layers_from_a_peer() {
     let base = layer("base", 1_000_000);
     let (source, first) = store_with(&[base.clone(), layer("one", 100)]).await;
     let target = TestStore::new().await;
@@ -193,7 +193,7 @@ async fn a_corrupt_blob_is_repaired_by_a_fetch_or_a_load() {
 }
 
 #[tokio::test]
-async fn a_node_marks_its_image_as_damaged_when_a_peer_requests_a_missing_blob() {
+async fn a_node_marks_an_image_as_damaged_if_a_requested_layer_is_missing() {
     let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
     for path in large_blobs(&holder) {
         std::fs::remove_file(path).unwrap();

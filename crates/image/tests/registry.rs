@@ -161,7 +161,7 @@ async fn pulling_an_updated_tag_reuses_unchanged_layers() {
 }
 
 #[tokio::test]
-async fn the_image_for_this_machine_is_chosen_from_lists_and_indexes() {
+async fn a_pull_selects_the_host_platform_from_a_multi_platform_image() {
     let registry = RealRegistry::start(false, false).await;
     let plain = layer("x", 10);
     let config = image_config(&[&plain]);

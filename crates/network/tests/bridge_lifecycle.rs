@@ -142,7 +142,7 @@ fn switching_from_routed_to_bridge_mode_waits_until_all_containers_detach() {
 }
 
 #[test]
-fn an_upgrade_keeps_the_published_ports_of_networks_that_are_not_loaded_yet() {
+fn published_ports_keep_working_after_an_upgrade_before_their_network_is_loaded() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut overlay = network("overlay", "10.0.1.0/24");

@@ -207,7 +207,7 @@ fn a_container_gets_the_requested_mac_address() {
 }
 
 #[test]
-fn invalid_interface_numbers_and_mac_addresses_are_reported() {
+fn attaching_a_container_fails_with_an_invalid_interface_name_or_mac_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;

@@ -43,7 +43,7 @@ fn works(world: &World, container: &Container) -> (bool, bool) {
 }
 
 #[test]
-fn a_drop_policy_blocks_published_ports_but_not_outbound_traffic() {
+fn a_default_deny_firewall_blocks_published_ports_but_not_outbound_traffic() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [published()];
@@ -89,7 +89,7 @@ fn a_drop_policy_blocks_published_ports_but_not_outbound_traffic() {
 }
 
 #[test]
-fn published_ports_are_open_if_docker_set_the_drop_policy() {
+fn dockers_default_deny_firewall_does_not_block_published_ports() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -108,7 +108,7 @@ fn published_ports_are_open_if_docker_set_the_drop_policy() {
 }
 
 #[test]
-fn a_firewall_with_rules_for_our_interfaces_is_left_as_it_is() {
+fn shoal_leaves_the_firewall_alone_if_the_admin_has_rules_for_shoal_interfaces() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -189,7 +189,7 @@ fn containers_do_not_make_the_host_a_router_between_its_networks() {
 }
 
 #[test]
-fn a_host_that_already_forwards_keeps_forwarding() {
+fn a_host_that_is_already_a_router_keeps_forwarding_traffic() {
     in_world(|world| async move {
         sh("sysctl -qw net.ipv4.ip_forward=1");
         let neighbour = neighbour(&world, "eth1", 1);
@@ -200,7 +200,7 @@ fn a_host_that_already_forwards_keeps_forwarding() {
 }
 
 #[test]
-fn traffic_of_foreign_bridges_is_forwarded() {
+fn the_host_forwards_traffic_from_non_shoal_bridges() {
     in_world(|world| async move {
         let machine = neighbour(&world, "eth1", 1);
         // sysfs shows the interfaces of the namespace that mounted it.

@@ -74,7 +74,7 @@ fn the_host_and_its_containers_reach_each_other_by_address() {
 }
 
 #[test]
-fn neither_other_networks_nor_outsiders_reach_a_container_by_its_address() {
+fn a_container_address_is_unreachable_from_other_networks_and_hosts() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let networks = [
@@ -183,7 +183,7 @@ fn a_subnet_that_overlaps_a_host_route_works_but_is_unreachable_from_the_host() 
 }
 
 #[test]
-fn the_list_of_subnets_used_by_the_host_excludes_shoal_networks() {
+fn host_subnet_detection_ignores_shoal_networks() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.
@@ -213,7 +213,7 @@ fn the_list_of_subnets_used_by_the_host_excludes_shoal_networks() {
 }
 
 #[test]
-fn host_routes_to_containers_are_adopted_repaired_and_removed() {
+fn shoal_keeps_host_routes_to_containers_in_sync_with_its_networks() {
     in_world(|world| async move {
         // The kernel adds this route of eth0 whenever duplicate address detection ends.
         let routes = || sh("ip route show table all | grep -v '^local fe80:.* dev eth0 '");

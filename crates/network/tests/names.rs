@@ -187,7 +187,7 @@ fn names_resolve_case_insensitively_over_udp_and_tcp() {
 }
 
 #[test]
-fn the_order_of_answers_varies() {
+fn the_dns_server_varies_the_order_of_addresses() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(
@@ -249,7 +249,7 @@ fn a_container_resolves_only_names_in_its_own_networks() {
 }
 
 #[test]
-fn a_container_from_release_0_2_0_still_resolves_names_within_its_stack() {
+fn names_still_resolve_in_a_container_with_a_dns_route_from_an_earlier_release() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -455,7 +455,7 @@ fn blocking_egress_in_a_container_stops_external_but_not_internal_dns_lookups() 
 }
 
 #[test]
-fn default_bridge_dns_does_not_bypass_a_container_firewall_via_systemd_resolved() {
+fn dns_queries_on_the_default_bridge_obey_the_containers_own_firewall() {
     in_world(|mut world| async move {
         // The test has its own mount namespace.
         sh("mount -t tmpfs none /run && mkdir -p /run/systemd/resolve");

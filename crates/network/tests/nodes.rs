@@ -351,7 +351,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
 }
 
 #[test]
-fn only_unanswered_flows_fail_over_when_a_node_stops_responding() {
+fn established_flows_stay_on_an_unresponsive_node_while_unanswered_ones_fail_over() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.11", 0), ("10.0.9.12", 1)];

@@ -375,7 +375,7 @@ fn a_single_node_has_no_tunnel() {
 }
 
 #[test]
-fn a_restarted_datapath_adopts_the_overlay_without_changes() {
+fn a_restart_reuses_the_existing_overlay_without_changing_it() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -419,7 +419,7 @@ fn a_restarted_datapath_adopts_the_overlay_without_changes() {
 }
 
 #[test]
-fn a_partially_configured_overlay_is_completed() {
+fn a_restart_completes_an_overlay_setup_that_was_interrupted() {
     in_cluster(2, |cluster| async move {
         let net = mesh(&cluster);
         let (host, state) = (&cluster.hosts[0], std::slice::from_ref(&net[0]));

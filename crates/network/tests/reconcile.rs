@@ -142,7 +142,7 @@ fn external_damage_is_detected_and_repaired() {
 }
 
 #[test]
-fn the_next_change_repairs_an_externally_modified_table() {
+fn updating_a_vip_repairs_external_changes_to_nftables() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");

@@ -71,7 +71,7 @@ fn the_command_suggested_by_the_firewall_warning_unblocks_outbound_traffic() {
 }
 
 #[test]
-fn a_warning_is_shown_while_firewalld_blocks_traffic_and_cannot_be_configured() {
+fn shoal_warns_if_firewalld_blocks_traffic_and_is_unreachable() {
     in_world(|world| async move {
         // This hides the machine's system bus.
         sh("mount -t tmpfs none /run");
@@ -90,7 +90,7 @@ fn a_warning_is_shown_while_firewalld_blocks_traffic_and_cannot_be_configured() 
 }
 
 #[test]
-fn output_drop_rules_cause_a_warning_unless_limited_to_a_port_or_interface() {
+fn shoal_warns_if_the_host_firewall_blocks_all_tcp_to_link_local_addresses() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         let to = "ip daddr 169.254.0.0/16";
@@ -121,7 +121,7 @@ fn output_drop_rules_cause_a_warning_unless_limited_to_a_port_or_interface() {
 }
 
 #[test]
-fn a_drop_rule_causes_no_warning_if_an_earlier_rule_accepts_all_uplink_addresses() {
+fn shoal_does_not_warn_about_a_firewall_rule_overridden_by_an_earlier_one() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
 
@@ -146,7 +146,7 @@ fn a_drop_rule_causes_no_warning_if_an_earlier_rule_accepts_all_uplink_addresses
 }
 
 #[test]
-fn a_reply_needs_a_ttl_of_at_least_two_to_reach_a_container_on_a_routed_network() {
+fn a_reply_with_ttl_1_does_not_reach_the_container() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

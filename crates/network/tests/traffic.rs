@@ -193,7 +193,7 @@ fn a_vip_without_backends_refuses_at_once() {
 }
 
 #[test]
-fn a_loopback_listener_stays_reachable_when_its_port_is_published() {
+fn publishing_a_port_does_not_take_over_a_host_listener_on_localhost() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let own = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_key_is_hidden_in_debug_output_and_derives_the_expected_subkeys() {
+    fn key_derivation_matches_an_independent_hkdf_implementation() {
         let key = DataKey::from_bytes([0x5a; 32]);
         assert_eq!(format!("{key:?}"), "DataKey(..)");
         // These values come from an independent implementation of RFC 5869.

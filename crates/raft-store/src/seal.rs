@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decryption_needs_the_same_key_nonce_and_position_as_encryption() {
+    fn decryption_fails_with_the_wrong_key_nonce_or_position() {
         let key = DataKey::from_bytes([1; 32]);
         let sealer = Sealer::of_segment(&key, &[2; 32]);
         let mut bytes = b"a secret".to_vec();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn decrypting_a_file_key_needs_the_data_key_that_encrypted_it() {
+    fn a_wrapped_key_decrypts_only_with_the_correct_master_key() {
         let ring = |current: u8, older: &[u8]| KeyRing {
             current: DataKey::from_bytes([current; 32]),
             older: older

@@ -105,7 +105,7 @@ async fn a_container_keeps_running_when_its_log_cannot_be_opened() {
 }
 
 #[tokio::test]
-async fn a_recorded_exit_is_reported_by_the_next_supervisor() {
+async fn a_new_supervisor_reports_the_exit_code_saved_before_a_crash() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;

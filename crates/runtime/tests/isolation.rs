@@ -166,7 +166,7 @@ async fn masked_paths_are_empty() {
 }
 
 #[tokio::test]
-async fn default_devices_work_and_the_cgroup_is_private() {
+async fn a_container_gets_the_default_devices_and_a_private_cgroup_namespace() {
     let node = Node::start().await;
     let script = "head -c 4 /dev/zero | wc -c; head -c 4 /dev/urandom | wc -c; echo x > /dev/null; echo via > /dev/stdout; cat /proc/self/cgroup; test ! -e /dev/console && echo no console";
     let (status, text) = node.output(node.shell(script)).await;
@@ -185,7 +185,7 @@ async fn default_devices_work_and_the_cgroup_is_private() {
 }
 
 #[tokio::test]
-async fn users_are_found_in_the_containers_own_files() {
+async fn the_runtime_looks_up_users_and_groups_inside_the_container() {
     let node = Node::start().await;
     for (user, expected) in [
         (
@@ -278,7 +278,7 @@ async fn binds_and_tmpfs_follow_their_options() {
 }
 
 #[tokio::test]
-async fn symlinks_in_an_image_cannot_escape_it() {
+async fn a_symlink_in_an_image_cannot_redirect_a_mount_to_the_host() {
     let node = Node::start().await;
     let outside = tempfile::tempdir().expect("a directory");
     let target = outside.path().to_str().expect("UTF-8").to_owned();
@@ -386,7 +386,7 @@ fn mount(request: &mut CreateRequest, typ: &str, source: &str, target: &str, opt
 }
 
 #[tokio::test]
-async fn nothing_can_be_written_through_the_supervisors_executable() {
+async fn the_supervisor_and_init_binaries_cannot_be_overwritten_through_proc() {
     use rustix::fs::{StatVfsMountFlags, statvfs};
     let node = Node::start().await;
     let mut request = node.shell(

@@ -30,7 +30,7 @@ const COUNT: &str =
     "echo run >> /runs; wc -l < /runs; grep -c ' / .*volatile' /proc/self/mountinfo";
 
 #[tokio::test]
-async fn a_persistent_layer_survives_exits_and_reboots() {
+async fn a_persistent_writable_layer_survives_container_restarts_and_host_reboots() {
     let node = Node::start().await;
     let request = kept(&node, COUNT);
     let id = request.id.clone();
@@ -52,7 +52,7 @@ async fn a_persistent_layer_survives_exits_and_reboots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_persistent_layer_created_in_a_prewarmed_sandbox_survives_a_restart() {
+async fn a_writable_layer_created_in_a_prepared_sandbox_survives_a_container_restart() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| kept(&node, COUNT)).await;
     within(node.runtime.wait(&id)).await.expect("ends");
@@ -69,7 +69,7 @@ async fn a_persistent_layer_created_in_a_prewarmed_sandbox_survives_a_restart() 
 }
 
 #[tokio::test]
-async fn a_layer_that_is_still_mounted_is_not_mounted_again() {
+async fn recreating_a_container_waits_until_its_writable_layer_is_unmounted() {
     let node = Node::start().await;
     let request = kept(&node, "test -e /again && exit; echo up; exec sleep 1000");
     let id = node.run(request.clone()).await;

@@ -326,7 +326,7 @@ async fn a_recreated_container_can_reuse_its_writable_layer_and_log() {
 }
 
 #[tokio::test]
-async fn a_non_persistent_writable_layer_is_discarded_after_a_reboot() {
+async fn a_reboot_discards_a_temporary_writable_layer() {
     let node = Node::start().await;
     let (request, id) = ended_and_kept(&node).await;
     // Simulate a reboot.

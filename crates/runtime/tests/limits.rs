@@ -210,7 +210,7 @@ async fn sysctls_are_set_in_the_containers_namespaces_only() {
 }
 
 #[tokio::test]
-async fn the_default_file_limit_is_capped_by_that_of_the_supervisor() {
+async fn a_containers_default_nofile_limit_never_exceeds_the_supervisors() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let hard = maximum.map_or(524_288, |limit| limit.min(524_288));

@@ -206,7 +206,7 @@ async fn following_a_log_streams_lines_until_the_container_exits() {
 }
 
 #[tokio::test]
-async fn a_follower_reads_through_rotations() {
+async fn following_a_log_loses_no_lines_during_rotation() {
     let node = Node::start().await;
     let mut request =
         node.shell("for i in $(seq 1 40); do seq $((i*1000)) $((i*1000+199)); usleep 2000; done");

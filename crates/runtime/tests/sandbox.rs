@@ -46,7 +46,7 @@ fn probe(node: &Node) -> CreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_behaves_the_same_with_and_without_a_prewarmed_sandbox() {
+async fn a_container_behaves_the_same_with_and_without_a_prepared_sandbox() {
     let node = Node::start().await;
     let first = node.run(probe(&node)).await;
     assert!(!node.is_of_sandbox(&first));
@@ -98,7 +98,7 @@ async fn a_container_sees_nothing_from_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_restarted_in_a_prewarmed_sandbox_keeps_its_writable_layer() {
+async fn a_container_restarted_in_a_prepared_sandbox_keeps_its_writable_layer() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -131,7 +131,7 @@ async fn a_container_restarted_in_a_prewarmed_sandbox_keeps_its_writable_layer()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mounts_created_after_the_sandbox_are_visible() {
+async fn a_container_can_bind_a_host_mount_newer_than_its_prepared_sandbox() {
     let node = Node::start().await;
     let volume = node.layers.join("volume");
     fs::create_dir(&volume).expect("a directory");
@@ -170,7 +170,7 @@ async fn mounts_created_after_the_sandbox_are_visible() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sandbox_prepared_for_one_image_can_run_another() {
+async fn a_prepared_sandbox_can_run_a_different_image() {
     let (base, other) = (["base"].as_slice(), ["top", "base"].as_slice());
     // The cases are a different image, the same image, and the same image with a recreated layer.
     for (expected, content) in [(base, "old"), (other, "old"), (other, "new")] {
@@ -230,7 +230,7 @@ fn has_root(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_is_created_from_scratch_if_its_prewarmed_sandbox_fails() {
+async fn a_container_is_created_from_scratch_if_its_prepared_sandbox_fails() {
     let node = Node::start().await;
     let first = node.run(node.shell("true")).await;
     wait_for("a sandbox with its root", || has_root(&node)).await;
@@ -306,7 +306,7 @@ async fn a_new_supervisor_keeps_running_containers_and_removes_unused_sandboxes(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sandbox_whose_process_was_killed_is_removed_and_not_used() {
+async fn the_supervisor_discards_a_prepared_sandbox_whose_process_was_killed() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| node.shell("true")).await;
     node.runtime

@@ -151,7 +151,7 @@ async fn stdin_is_closed_unless_configured_to_stay_open() {
 }
 
 #[tokio::test]
-async fn exit_code_and_output_survive_when_the_supervisor_is_frozen_and_then_killed() {
+async fn killing_a_hung_supervisor_loses_no_container_output_or_exit_code() {
     let node = Node::start().await;
     let id = node
         .run(node.shell(

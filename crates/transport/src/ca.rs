@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_request_or_an_unsupported_key_type_is_refused() {
+    fn the_ca_rejects_a_corrupt_csr_or_an_unsupported_key_type() {
         let swarm = Swarm::at(1, now());
         let issue = |request: &[u8]| {
             let issued = swarm.authority.issue(request, &worker(&swarm), now(), LIFE);

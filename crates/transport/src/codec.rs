@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn client_diff_and_tunnel_key_fields_round_trip_in_format_versions_1_and_6() {
+    fn service_and_node_settings_round_trip_in_the_old_and_new_formats() {
         let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
         spec.extensions.client_diff = Some("{}".to_owned());
         let mut description = NodeDescription::default();
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_format_is_named_in_the_error() {
+    fn decoding_fails_on_an_unknown_format_version() {
         let error = decode::<u32>(&[9, 1]).expect_err("format 9 is unknown");
         assert!(
             matches!(error, DecodeError::Format { found: 9, .. }),
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_description_with_a_malformed_tunnel_key_survives_reencoding() {
+    fn a_malformed_wireguard_key_does_not_make_a_node_description_unreadable() {
         let sent = NodeDescription {
             plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
             ..NodeDescription::default()

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_not_one_certificate_and_its_key_are_refused() {
+    fn importing_a_root_ca_requires_one_certificate_and_its_matching_key() {
         let (certificate, key) = root(&PKCS_ECDSA_P256_SHA256, |_| {});
         let (_, other_key) = root(&PKCS_ECDSA_P256_SHA256, |_| {});
         let error = |certificate: &str, key: &str| import(certificate, key, now()).unwrap_err();

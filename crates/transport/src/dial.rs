@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_in_process_connection_passes_its_connection_type_to_the_listener() {
+    async fn the_local_manager_learns_the_purpose_of_each_in_process_connection() {
         let (dialer, mut listener) = local();
         assert!(dialer.managers().is_none());
         let reply = dialer.dial_for(Purpose::Reply { ticket: 3 }).await;
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_replies_to_its_connected_manager_even_after_the_leader_changes() {
+    async fn an_agent_replies_to_the_requesting_manager_even_after_an_election() {
         let swarm = Swarm::new(1);
         let (mut one, mut two) = (Peer::start(&swarm, 1).await, Peer::start(&swarm, 2).await);
         let (dialer, managers) = remote(tls(&swarm, 9, Role::Worker));
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_uses_its_local_manager_until_it_knows_another_leader() {
+    async fn an_agent_prefers_its_local_manager_unless_another_node_is_the_leader() {
         let swarm = Swarm::new(1);
         let other = Peer::start(&swarm, 2).await;
         let (here, listener) = local();

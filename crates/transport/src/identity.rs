@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_is_identified_by_its_key_and_not_its_name() {
+    fn a_certificate_from_a_different_ca_with_the_same_name_is_rejected() {
         let cluster = Swarm::new(1).cluster;
         let now = clock::now();
         let (true_root, _) = Authority::create(cluster, now);

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_accurate_to_an_eighth() {
+    fn percentiles_are_within_one_eighth_of_the_exact_value() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p50, 0);
         for value in 1..=10_000 {

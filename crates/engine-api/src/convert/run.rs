@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn network_disabled_leaves_only_loopback() {
+    fn a_container_with_networking_disabled_joins_no_network() {
         let new = read(json!({"Image": "busybox", "NetworkDisabled": true})).unwrap();
         assert_eq!(new.network, NetworkChoice::None);
     }

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unauthenticated_connection_is_closed_first_even_if_it_is_busy() {
+    async fn at_the_connection_limit_the_server_drops_unauthenticated_clients_first() {
         let mut connections = Connections {
             limit: 2,
             all: Vec::new(),

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_label_filters_must_all_match_but_only_one_name_filter_must() {
+    fn an_object_must_match_every_label_filter_and_at_least_one_name_filter() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_request_without_an_upgrade_header_is_upgraded() {
+    async fn docker_exec_and_attach_work_without_an_upgrade_header() {
         let head = "POST /v1.40/exec/0a/start HTTP/1.1\r\nContent-Length: 2\r\n";
         for (asked, is_upgraded) in [("", true), ("upgrade: tcp\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(7);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_400_response_gets_a_message_only_on_a_connections_first_request() {
+    async fn the_server_explains_a_400_error_if_the_first_request_is_malformed() {
         let empty = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         for (before, is_replaced) in [("", true), ("HTTP/1.1 200 OK\r\n\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(4096);

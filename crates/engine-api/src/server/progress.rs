@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_byte_count_updates_are_coalesced() {
+    async fn progress_output_skips_stale_byte_counts_but_keeps_every_status() {
         let (sink, mut lines) = channel();
         sink(line("a", "Downloading", Some(1)));
         sink(line("b", "Downloading", Some(1)));

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_numeric_prefix_is_a_version() {
+    fn the_api_version_in_a_url_must_be_numeric() {
         assert_eq!(split("/v1.43/info"), Some(("1.43", "/info")));
         assert_eq!(split("/volumes/x"), None);
         assert_eq!(split("/version"), None);

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_retried_when_the_registry_asks_for_it() {
+    fn the_registry_client_retries_after_a_429_or_503_response() {
         let second = Duration::from_secs(1);
         for (status, asked, attempt, want) in [
             (200, None, 0, RetryAction::Take),

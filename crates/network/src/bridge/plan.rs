@@ -303,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_network_gets_one_bridge_and_foreign_bridges_stay(
+        fn every_network_gets_a_bridge_without_deleting_non_shoal_bridges(
             networks in prop::collection::btree_map("[a-c]", prop::option::of(0..NAMES.len()), 0..4),
             existing in prop::collection::btree_map(0..NAMES.len() - 1, (any::<bool>(), "[a-e]"), 0..5),
         ) {

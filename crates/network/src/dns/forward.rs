@@ -192,7 +192,7 @@ mod tests {
     use crate::subnet6::{Addresses6, Subnet6};
 
     #[test]
-    fn upstream_servers_unreachable_from_a_container_are_queried_from_the_host() {
+    fn the_host_queries_an_upstream_dns_server_if_the_container_cannot_reach_it() {
         let [lan, stub, v6, embedded]: [SocketAddr; 4] = [
             "192.0.2.1:53",
             "127.0.0.53:53",

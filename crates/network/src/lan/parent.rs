@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vlan_name_ends_in_a_valid_id() {
+    fn a_vlan_interface_name_needs_an_id_from_1_to_4094() {
         assert_eq!(vlan("eth0.10"), Some(("eth0", 10)));
         assert_eq!(vlan("eth0.10.4094"), Some(("eth0.10", 4094)));
         for name in ["eth0", "eth0.", "eth0.0", "eth0.4095", "eth0.x", ".10"] {

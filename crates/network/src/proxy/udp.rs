@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_flow_to_a_busy_port_does_not_evict_flows_of_other_ports() {
+    fn a_busy_udp_port_evicts_only_its_own_flows() {
         let (quiet, busy) = (Ipv6Addr::from_bits(1), Ipv6Addr::from_bits(2));
         let start = Instant::now();
         // The oldest flow is the only one of the quiet port.

@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_nftables_element_diff_lists_each_changed_key_once_in_order(old in elements(), new in elements()) {
+        fn comparing_nftables_maps_returns_each_changed_key_once_in_order(old in elements(), new in elements()) {
             let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
             let expected: Vec<Difference<'_>> = keys
                 .into_iter()

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_load_balancer_backend_moves_the_last_backend_to_its_index() {
+    fn the_last_load_balancer_backend_fills_the_gap_when_another_is_removed() {
         assert_eq!(place(&addrs(&[1, 2, 3]), &addrs(&[2, 3])), addrs(&[3, 2]));
         assert_eq!(
             place(&addrs(&[1, 2]), &addrs(&[2, 3, 1])),
@@ -93,7 +93,7 @@ mod tests {
         }
 
         #[test]
-        fn slot_numbers_round_trip_through_the_kernel_format(slots in prop::collection::btree_map(any::<u8>(), prop::collection::vec(any::<u8>(), 0..5), 0..5)) {
+        fn load_balancer_backends_round_trip_through_nftables_maps(slots in prop::collection::btree_map(any::<u8>(), prop::collection::vec(any::<u8>(), 0..5), 0..5)) {
             let slots: Slots = slots.into_iter().map(|(vip, backends)| (Ipv4Addr::new(10, 1, 0, vip), addrs(&backends))).collect();
             let content = elements(&slots);
             prop_assert_eq!(read(&content["svc"], &content["be"]), slots);

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_conflict_reply_is_invalid_if_the_request_named_no_previous_entry() {
+    fn a_follower_cannot_report_a_conflict_at_the_start_of_the_log() {
         assert_eq!(AppendAnswer::Conflict.into_result(None, None), None);
     }
 }

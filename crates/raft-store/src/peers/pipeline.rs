@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_commit_index_update_is_sent_separately_only_if_no_entries_are_queued() {
+    async fn the_leader_sends_its_commit_index_together_with_queued_entries() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rejected_append_ends_the_replication_stream_and_drops_its_connection() {
+    async fn the_leader_closes_the_connection_when_a_follower_rejects_its_entries() {
         for refusal in [
             AppendAnswer::Conflict,
             AppendAnswer::HigherVote(Ballot {

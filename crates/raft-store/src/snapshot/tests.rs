@@ -101,7 +101,7 @@ fn a_damaged_snapshot_falls_back_to_the_previous_one() {
 }
 
 #[test]
-fn an_open_snapshot_can_be_installed_elsewhere_after_its_file_is_deleted() {
+fn deleting_a_snapshot_file_does_not_break_a_transfer_in_progress() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
         Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");

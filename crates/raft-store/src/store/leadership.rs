@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_timers_are_needed_unless_the_leader_is_the_only_member() {
+    fn only_a_single_node_leader_runs_without_raft_timers() {
         let cases = [(true, true), (true, false), (false, true), (false, false)];
         let needs = cases.map(|(leads, is_only_member)| {
             let view = View {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_reports_itself_as_leader_only_while_a_quorum_confirms_its_term() {
+    fn a_member_claims_leadership_only_while_it_has_a_quorum() {
         let follower = Leadership::Follower {
             leader: Some(RaftId(7)),
         };

@@ -157,7 +157,7 @@ async fn writes_replicate_to_three_members_and_followers_refer_writers_to_the_le
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over_and_a_leader_can_be_removed() {
+async fn the_leader_can_transfer_leadership_or_remove_itself() {
     let mut group = Group::new(3, tuning()).await;
     let first = group.leader().await;
     first

@@ -225,7 +225,7 @@ pub(super) fn old_node() -> Node {
 }
 
 #[test]
-fn old_plugin_and_label_data_is_read_as_extension_fields() {
+fn node_and_service_settings_from_an_older_release_are_still_readable() {
     let description = old_node().description;
     assert_eq!(description.plugins, [("Volume".into(), "local".into())]);
     let extensions = description.extensions;

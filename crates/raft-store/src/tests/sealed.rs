@@ -153,7 +153,7 @@ async fn a_wrong_key_is_reported_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn key_rotation_works_while_the_old_key_is_available() {
+async fn the_store_keeps_its_data_across_an_encryption_key_rotation() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     for number in 0..10 {

@@ -155,7 +155,7 @@ async fn the_command_size_limit_is_enforced() {
 }
 
 #[tokio::test]
-async fn an_automatic_snapshot_waits_until_the_log_is_as_large_as_the_last_snapshot() {
+async fn the_store_delays_a_large_snapshot_while_the_log_is_small() {
     let dir = tempfile::tempdir().expect("a directory");
     let tuning = RaftTuning {
         snapshot_after: 10,
@@ -322,7 +322,7 @@ async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
 }
 
 #[tokio::test]
-async fn the_first_command_in_a_new_format_raises_the_feature_level() {
+async fn writing_in_a_newer_format_raises_the_clusters_feature_level() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let propose = |change| {

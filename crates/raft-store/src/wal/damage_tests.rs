@@ -116,7 +116,7 @@ fn any_missing_segment_is_detected() {
 }
 
 #[test]
-fn missing_log_segments_are_detected_even_if_the_remaining_one_holds_only_votes() {
+fn the_raft_log_detects_missing_files_even_if_no_entries_remain() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let wal = open(dir.path());
@@ -344,7 +344,7 @@ fn live(seed: u64) {
 }
 
 #[test]
-fn acknowledged_and_visible_entries_survive_failed_flushes_and_power_cuts() {
+fn acknowledged_entries_survive_disk_errors_and_power_failures() {
     match std::env::var("SHOAL_SEED") {
         Ok(seed) => live(seed.parse().expect("a number")),
         Err(_unset) => (0..100).for_each(live),

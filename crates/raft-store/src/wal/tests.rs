@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn the_saved_vote_and_last_purged_index_survive_deleting_old_log_segments() {
+fn log_compaction_preserves_the_vote_and_the_logs_start_position() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let vote = Ballot {
@@ -312,7 +312,7 @@ fn a_torn_write_at_any_byte_loses_no_acknowledged_entry() {
 }
 
 #[test]
-fn a_crash_while_forcing_a_new_cluster_leaves_either_the_old_or_the_new_state() {
+fn forcing_a_new_cluster_is_atomic_across_a_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let ballot = |term| Ballot {
@@ -363,7 +363,7 @@ fn a_crash_while_forcing_a_new_cluster_leaves_either_the_old_or_the_new_state() 
 }
 
 #[test]
-fn recovery_discards_the_last_write_if_its_start_never_reached_the_disk() {
+fn recovery_discards_a_partly_written_final_batch() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, after) = three_batches(dir.path());
     let mut torn = fs::read(&path).expect("the segment can be read");
@@ -431,7 +431,7 @@ fn a_log_directory_of_another_member_or_with_unknown_files_is_refused() {
 }
 
 #[test]
-fn a_failed_write_notifies_each_waiter_once_and_blocks_later_writes() {
+fn after_a_disk_error_the_raft_log_fails_all_pending_and_later_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);

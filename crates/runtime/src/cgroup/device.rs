@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bpf_device_filter_ends_at_a_rule_that_matches_all_devices() {
+    fn device_rules_compile_to_bpf_and_to_the_cgroup_v1_format() {
         let deny_all = DeviceRule {
             allow: false,
             kind: None,

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn supported_features_are_detected_from_the_hierarchies() {
+    fn the_runtime_detects_supported_resource_limits_from_cgroup_files() {
         let root = tempfile::tempdir().unwrap();
         let (unified, memory) = (root.path().join("unified"), root.path().join("memory"));
         for path in [unified.join("a"), memory.clone()] {

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_move_of_copied_files_into_a_volume_is_resumed() {
+    fn populating_a_volume_resumes_if_interrupted_after_the_copy() {
         for with_image in [true, false] {
             let found = populated(&["a", ".shoal-staged/sub/b"], with_image);
             assert_eq!(found, ["a=before", "sub=before"]);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fake_proc_directory_and_paths_that_escape_proc_are_refused() {
+    fn procfs_access_rejects_fake_directories_and_path_traversal() {
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("proc");
         std::os::unix::fs::symlink("/proc", &link).unwrap();

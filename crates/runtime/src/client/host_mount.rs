@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_shown() {
+    fn debug_output_hides_mount_passwords() {
         let mount = HostMount {
             source: "//nas/share".to_owned(),
             target: "/v".into(),

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_of_a_deleted_file_are_found_by_its_path() {
+    fn the_runtime_finds_stale_bind_mounts_of_a_deleted_socket() {
         let mountinfo = b"\
             31 30 0:27 /shoal/shoal.sock//deleted /run/docker.sock rw - tmpfs tmpfs rw\n\
             32 30 0:27 /shoal/shoal.sock /run/living.sock rw - tmpfs tmpfs rw\n\

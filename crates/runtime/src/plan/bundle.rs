@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_namespaces_can_be_configured_but_host_namespaces_cannot() {
+    fn hostname_and_sysctls_are_allowed_in_shared_namespaces_but_not_host_namespaces() {
         let mut joined = spec();
         joined["linux"]["namespaces"] = json!([
             {"type": "mount"},

@@ -287,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn known_options_are_not_passed_to_the_file_system() {
+    fn generic_mount_flags_are_not_passed_to_the_file_system_as_data() {
         let options = KNOWN_OPTIONS.map(str::to_owned);
         assert!(MountOptions::parse(options.iter()).data.is_empty());
     }
 
     #[test]
-    fn an_image_mount_lists_its_layers() {
+    fn image_mount_options_select_the_layers_and_the_subpath() {
         let options = ["ro", "lowerdir=ro:1", "subpath=a/b"];
         let plan = plan(&mount("image", "x", &options)).unwrap();
         let lower = vec!["ro".to_owned(), "1".to_owned()];
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn later_and_recursive_mount_options_take_precedence() {
+    fn the_last_mount_option_wins_unless_an_earlier_one_is_recursive() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),

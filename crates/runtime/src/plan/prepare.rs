@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_layers_cannot_escape_their_directories() {
+    fn container_ids_and_layer_names_cannot_contain_path_traversal() {
         assert!(
             refusal(|request| request.id = "../../etc".to_owned()).contains("64 lower-case hex")
         );

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn per_container_settings_do_not_affect_which_prewarmed_sandbox_is_used() {
+    fn one_prepared_sandbox_suits_different_commands_volumes_and_memory_limits() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_with_incompatible_settings_cannot_use_a_prewarmed_sandbox() {
+    fn containers_with_incompatible_settings_cannot_use_a_prepared_sandbox() {
         let changes: [fn(&mut Plan); 12] = [
             |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn different_masked_paths_or_device_rules_need_a_different_prewarmed_sandbox() {
+    fn containers_with_different_confinement_need_different_prepared_sandboxes() {
         let usual = Shape::of(&plan());
         let changes: [fn(&mut Plan); 3] = [
             |plan| plan.masked_paths.clear(),

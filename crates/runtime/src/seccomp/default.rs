@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_allow_their_syscalls() {
+    fn adding_a_capability_unblocks_the_related_syscalls() {
         assert_eq!(answer(DEFAULT | 1 << 21, "mount", 0), ALLOW);
         assert_eq!(answer(DEFAULT | 1 << 21, "clone3", 0), ALLOW);
         assert_eq!(answer(DEFAULT | 1 << 21, "clone", 0x1000_0000), ALLOW);

@@ -202,7 +202,7 @@ mod tests {
         ]}"#;
 
     #[test]
-    fn rules_depend_on_capabilities_and_kernel() {
+    fn seccomp_rules_can_depend_on_capabilities_and_the_kernel_version() {
         let count = |capabilities| {
             let (rules, ..) = rules(PROFILE, capabilities).expect("a valid profile");
             rules.0[0].1.len()

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_records_whether_it_always_allows_the_read_syscall() {
+    fn seccomp_parsing_detects_whether_a_profile_always_allows_the_read_syscall() {
         let allowing = |calls: &str| {
             let profile =
                 format!(r#"{{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{calls}]}}"#);

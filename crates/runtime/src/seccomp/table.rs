@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_agree_with_libc() {
+    fn syscall_numbers_match_libc() {
         for (name, expected) in [
             ("read", libc::SYS_read),
             ("clone", libc::SYS_clone),

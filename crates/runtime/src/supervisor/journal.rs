@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_is_dropped_on_a_log_file_error_but_retried_on_a_spool_file_error() {
+    fn the_supervisor_drops_output_if_the_log_fails_but_retries_if_its_buffer_fails() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_be_opened_is_tried_again() {
+    fn the_supervisor_retries_opening_a_log_file_after_a_failure() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("later/log");
         let mut log = LogFile::new(&path, LogConfig::default());

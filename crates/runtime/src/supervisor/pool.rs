@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pool_size_follows_recent_demand() {
+    fn the_number_of_prepared_sandboxes_follows_recent_demand() {
         let start = Instant::now();
         let mut demand = Demand::default();
         assert_eq!(demand.wanted(start), 0);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nearly_empty_sandbox_pool_is_refilled_as_soon_as_a_container_starts() {
+    fn starting_a_container_refills_an_empty_sandbox_pool_at_once() {
         let now = Instant::now();
         let settled = now + SETTLE;
         let mut pool = Pool {

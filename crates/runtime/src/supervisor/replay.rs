@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_attach_replay_file_discards_old_output_without_changing_offsets() {
+    fn discarding_old_output_keeps_the_offsets_of_newer_output() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("replay");
         assert!(Replay::adopt(&path).is_none());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_certificates_allow_only_join_and_future_dated_ones_also_allow_renewal() {
+    fn a_node_with_an_expired_certificate_can_only_rejoin() {
         let cluster = ClusterId::from_random([1; 17]);
         let certificate = Certificate {
             identity: Identity {

@@ -132,7 +132,7 @@ async fn members_are_admitted_and_identified_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn during_ca_rotation_nodes_connect_only_if_at_most_one_phase_apart() {
+async fn nodes_in_adjacent_ca_rotation_phases_can_connect() {
     // Both roots have the same subject.
     let (old, new) = (Swarm::new(1), Swarm::new(1));
     let phases = [
@@ -466,7 +466,7 @@ async fn slow_handshakes_time_out_without_blocking_others() {
 }
 
 #[tokio::test]
-async fn too_many_slow_handshakes_delay_but_do_not_block_other_clients() {
+async fn a_node_can_connect_despite_hundreds_of_stalled_handshakes() {
     let swarm = Swarm::new(1);
     let limit = Duration::from_secs(1);
     let manager = Manager::with_limit(swarm.credentials(1, Role::Manager), limit).await;
@@ -585,7 +585,7 @@ async fn connection_errors_distinguish_closed_ports_silent_peers_and_non_shoal_s
 }
 
 #[tokio::test]
-async fn a_stopped_listener_frees_its_port_and_leaves_connections_alone() {
+async fn stopping_a_listener_frees_its_port_but_keeps_connections_open() {
     let swarm = Swarm::new(1);
     let credentials = swarm.credentials(1, Role::Manager);
     let manager = Manager::start(credentials.clone()).await;

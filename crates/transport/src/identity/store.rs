@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn both_roots_of_a_rotation_are_saved_in_order() {
+    fn a_node_saves_both_root_certificates_during_ca_rotation() {
         let dir = tempfile::tempdir().expect("a directory");
         let (old, new) = (Swarm::new(1), Swarm::new(1));
         let saved = new.credentials_trusting(&old, 7, Role::Worker);

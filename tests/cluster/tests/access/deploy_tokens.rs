@@ -229,7 +229,7 @@ fn create_blog(host: &Host) -> [String; 2] {
 }
 
 #[test]
-fn a_token_cannot_create_update_or_roll_back_to_a_spec_beyond_its_permissions() {
+fn token_permissions_apply_to_service_creation_updates_and_rollbacks() {
     let host = manager();
     let [secret, config] = create_blog(&host);
     let cases = refusals(&secret, &config);
@@ -356,7 +356,7 @@ fn a_token_is_limited_to_the_objects_of_its_stack() {
 }
 
 #[test]
-fn a_token_cannot_store_a_spec_beyond_its_permissions_in_the_deployment_history() {
+fn a_token_cannot_add_a_forbidden_service_spec_to_the_deployment_history() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
@@ -482,7 +482,7 @@ fn a_token_cannot_use_forbidden_volumes_or_privileged_tasks() {
 }
 
 #[test]
-fn rolling_back_to_a_deployment_by_a_token_cannot_mount_another_stacks_volume() {
+fn a_spec_from_a_token_stays_confined_when_an_admin_restores_it() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     shoal(

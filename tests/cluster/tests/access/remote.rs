@@ -22,7 +22,7 @@ fn expect((status, text): (Option<i32>, String), expected: i32, parts: &[&str]) 
 }
 
 #[test]
-fn both_clients_reach_a_server_through_ssh_and_share_contexts() {
+fn the_shoal_and_docker_clis_can_use_the_same_ssh_context() {
     let servers = Servers::new(2);
     let laptop = |script: &str| sh(servers.command("sh"), script);
     let server = servers.server(0);
@@ -90,7 +90,7 @@ fn both_clients_reach_a_server_through_ssh_and_share_contexts() {
 }
 
 #[test]
-fn a_tcp_socket_with_tlsverify_admits_only_clients_of_its_ca() {
+fn with_tlsverify_the_daemon_requires_a_trusted_client_certificate() {
     let host = Host::new().unwrap();
     let shell = |host: &Host, script: &str| {
         let mut shell = host.in_network("sh");

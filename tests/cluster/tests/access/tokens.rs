@@ -213,7 +213,7 @@ fn create_stack(cluster: &Cluster, stack: &str, node: usize) {
 }
 
 #[test]
-fn every_route_enforces_token_roles() {
+fn every_api_endpoint_checks_the_role_of_the_token() {
     let cluster = cluster(2, 0);
     load_busybox(cluster.host(0));
     create_stack(&cluster, "blog", 0);
@@ -282,7 +282,7 @@ fn every_route_enforces_token_roles() {
 }
 
 #[test]
-fn a_token_sees_only_permitted_data_and_only_while_valid() {
+fn a_token_reads_only_the_data_that_its_role_and_stack_permit() {
     let cluster = cluster(2, 1);
     let manager = cluster.host(0);
     load_busybox(cluster.host(2));
@@ -401,7 +401,7 @@ fn a_token_sees_only_permitted_data_and_only_while_valid() {
 }
 
 #[test]
-fn an_isolated_manager_accepts_known_tokens_until_it_restarts() {
+fn a_partitioned_manager_keeps_accepting_tokens_until_it_restarts() {
     let mut cluster = cluster(3, 0);
     let leader = cluster.leader(0);
     let node = (leader + 1) % 3;

@@ -125,7 +125,7 @@ fn holds_only(cluster: &Cluster, i: usize, names: &[&str]) {
 }
 
 #[test]
-fn a_worker_has_only_its_own_secrets_and_refuses_manager_requests() {
+fn a_worker_receives_only_the_secrets_of_its_own_tasks() {
     let cluster = Cluster::formed(1, 2);
     make_files(&cluster);
     // Run a task on every node, so that each node receives assignments.

@@ -67,7 +67,7 @@ fn compose_builds_runs_and_pushes_the_application() {
 
 /// The classic builder's clients have no way to pass a secret.
 #[test]
-fn the_shoal_cli_docker_clis_and_python_sdk_build_the_sample_application() {
+fn the_sample_application_builds_with_shoal_docker_and_the_python_sdk() {
     let host = host();
     let script =
         "import docker, sys; docker.from_env().images.build(tag=sys.argv[-2], path=sys.argv[-1])";

@@ -59,7 +59,7 @@ fn build_steps_need_permission_to_access_the_host() {
 }
 
 #[test]
-fn git_uses_the_client_ssh_agent_and_not_the_node_configuration() {
+fn a_build_clones_git_repositories_with_only_the_clients_ssh_credentials() {
     let mut host = Host::new().unwrap();
     let (_agent, socket, key) = agent(&host);
     let (log, repository) = (host.path("ssh.log"), host.path("node/repository"));

@@ -219,7 +219,7 @@ fn a_step_shared_by_several_services_runs_once() {
 }
 
 #[test]
-fn the_exclude_mount_and_chmod_flags_match_buildkit() {
+fn flags_of_the_copy_and_run_instructions_behave_as_in_buildkit() {
     let host = host();
     let file = "FROM busybox:1 AS made
 RUN mkdir -m 700 /d && chown www /d

@@ -242,7 +242,7 @@ fn invalid_commands_report_the_cause_and_change_nothing() {
 
 /// These commands succeed, and their output does not vary between runs.
 #[test]
-fn both_clients_print_the_same_output_for_common_script_commands() {
+fn the_shoal_and_docker_clis_print_the_same_output_for_common_commands() {
     let host = Host::local();
     load_busybox(&host);
     docker(

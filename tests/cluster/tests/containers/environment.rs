@@ -32,7 +32,7 @@ fn log(host: &Host, service: &str, expected: &str) {
 }
 
 #[test]
-fn tasks_reach_the_host_gateway_and_get_dockers_open_file_and_swap_limits() {
+fn tasks_can_reach_the_host_and_have_the_same_default_limits_as_in_docker() {
     let host = Host::local();
     load_busybox(&host);
     let page = host.dir().join("page");

@@ -97,7 +97,7 @@ fn a_container_sees_only_its_own_processes_files_mounts_and_devices() {
 }
 
 #[test]
-fn privileges_are_dockers_defaults() {
+fn a_container_has_the_same_default_privileges_as_in_docker() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -209,7 +209,7 @@ fn resource_limits_are_enforced() {
 }
 
 #[test]
-fn isolation_options_are_applied() {
+fn a_task_gets_the_requested_user_hostname_and_read_only_filesystem() {
     let host = host_with_busybox();
     let log = inside(
         &host,

@@ -245,7 +245,7 @@ fn a_container_goes_through_create_start_exec_kill_and_delete() {
 }
 
 #[test]
-fn run_forwards_output_and_exit_status() {
+fn the_run_command_returns_the_output_and_exit_status_of_the_container() {
     let bundle = Bundle::new("cat; echo oh >&2; cat /proc/self/fd/3; kill -TERM $$");
     // PID 1 ignores a signal from itself, so use the host's PID namespace.
     bundle.change(|spec| {
@@ -277,7 +277,7 @@ fn run_forwards_output_and_exit_status() {
 }
 
 #[test]
-fn run_forwards_signals_to_the_container() {
+fn the_run_command_passes_signals_to_the_container() {
     let bundle =
         Bundle::new("trap 'echo got; exit 5' USR1; echo ready; while :; do sleep 0.01; done");
     let mut run = bundle
@@ -564,7 +564,7 @@ fn an_invalid_bundle_is_refused_with_the_cause_and_leaks_nothing() {
 }
 
 #[test]
-fn delete_cleans_up_after_a_killed_create() {
+fn the_delete_command_cleans_up_a_partly_created_container() {
     let bundle = Bundle::new("true");
     bundle.change(|spec| {
         let script = "echo >hanging; exec sleep 1000";
@@ -672,7 +672,7 @@ fn unusual_oci_spec_values_are_accepted_as_in_runc() {
 }
 
 #[test]
-fn read_only_dev_and_long_overlay_options_are_supported() {
+fn the_runtime_supports_a_read_only_dev_directory_and_long_mount_options() {
     let bundle = Bundle::new("head -c 3 /dev/zero | wc -c; touch /dev/x 2>&1; ls /merged/passwd");
     let long = |name: &str| {
         format!(

@@ -274,7 +274,7 @@ fn tmpfs_options_and_volume_population_match_docker() {
 }
 
 #[test]
-fn create_refuses_an_invalid_setting_and_names_the_field() {
+fn the_error_for_an_invalid_container_setting_identifies_the_field() {
     let host = host();
     for (option, value, message) in [
         ("--workdir", "rel", "(WorkingDir)"),
@@ -295,7 +295,7 @@ fn create_refuses_an_invalid_setting_and_names_the_field() {
 }
 
 #[test]
-fn files_that_are_copied_before_the_start_land_in_the_volumes() {
+fn cp_writes_into_the_volumes_of_a_container_that_has_not_started() {
     let host = host();
     let shared = host.path("shared");
     fs::create_dir(&shared).unwrap();

@@ -87,7 +87,7 @@ fn only_the_requested_namespaces_of_another_container_are_shared() {
 }
 
 #[test]
-fn capability_and_limit_flags_allow_or_deny_the_matching_operations() {
+fn containers_obey_their_configured_capabilities_and_resource_limits() {
     let host = host();
     let memory = "cat /dev/zero | head -c 90000000 | tail -c 80000000 >/dev/null";
     // Each row has an operation, an option that allows it, and an option that does not.

@@ -182,7 +182,7 @@ fn run_pulls_a_missing_image_without_writing_progress_to_stdout() {
 }
 
 #[test]
-fn exec_logs_and_top_find_a_task_by_service_name_and_replica_number() {
+fn container_commands_find_a_task_by_service_name_and_replica_number() {
     let host = host();
     let create = ["service", "create", "--detach", "--name", "web", "busybox"];
     host.shoal(&[&create[..], &["sh", "-c", "echo ready; exec sleep 1000"]].concat());

@@ -45,7 +45,7 @@ fn inspect(host: &Host, name: &str) -> Value {
 }
 
 #[test]
-fn a_container_gets_no_more_access_than_requested() {
+fn dropped_capabilities_read_only_mounts_and_private_ipc_are_enforced() {
     let host = host();
     let script = "grep CapEff /proc/self/status | cut -f2; unshare -u true";
     let output = sh(&host, "--cap-add ALL --cap-drop SYS_ADMIN", script);
@@ -89,7 +89,7 @@ fn a_container_gets_no_more_access_than_requested() {
 }
 
 #[test]
-fn a_volume_shared_by_volumes_from_is_removed_only_with_its_last_container() {
+fn a_shared_anonymous_volume_is_removed_only_with_its_last_container() {
     let host = host();
     let line =
         "run --name owner -v /store --mount dst=/bin2 --tmpfs /t busybox:1 touch /store/file";

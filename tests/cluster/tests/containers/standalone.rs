@@ -365,7 +365,7 @@ fn raw(host: &Host, path: &str, body: &str, input: &str) -> String {
 }
 
 #[test]
-fn exec_supports_plain_http_input_and_detached_terminals() {
+fn exec_works_without_an_http_upgrade_and_with_a_detached_tty() {
     let host = host();
     docker(&host, "run --detach --name up busybox:1 sleep 100");
     let exec = r#"{"AttachStdin":true,"AttachStdout":true,"Cmd":["cat"]}"#;

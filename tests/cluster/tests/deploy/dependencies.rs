@@ -164,7 +164,7 @@ services:
 ";
 
 #[test]
-fn a_pre_start_hook_runs_once_per_version() {
+fn a_pre_start_hook_runs_once_for_each_version_of_its_service() {
     let host = host();
     let deploy = write(&host, &STEPS.replace("VERSION", "1"));
     shoal(&host, &deploy);

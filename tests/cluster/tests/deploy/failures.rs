@@ -230,7 +230,7 @@ fn a_rollback_restores_the_content_of_an_older_config() {
 }
 
 #[test]
-fn changing_only_a_constraint_creates_a_deployment() {
+fn the_history_records_a_change_of_only_a_placement_constraint() {
     let seed =
         "seed: {image: 'busybox:1', command: sh -c 'echo run >>/out/log', volumes: ['.:/out']}";
     let project = Project::new("");

@@ -94,7 +94,7 @@ fn services_that_share_volumes_move_between_nodes_together_with_their_data() {
 }
 
 #[test]
-fn services_are_placed_on_the_node_where_their_volumes_were_just_populated() {
+fn services_run_on_the_node_that_already_has_their_volumes() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));

@@ -84,7 +84,7 @@ fn stack_config_output_matches_docker() {
 /// Errors have Docker's text, prefixed with the file and line. Input that `docker compose` accepts
 /// is exempt.
 #[test]
-fn errors_name_the_file_line_and_field() {
+fn a_compose_file_error_includes_the_filename_line_number_and_field() {
     let host = Host::new().unwrap();
     with_files(&host);
     let file = Path::new(&host.path("files")).join("bad.yml");
@@ -245,7 +245,7 @@ fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
 
 /// Covers the commonly used service options. It compares only specs, and runs no task.
 #[test]
-fn both_clients_create_the_same_specs_from_typical_files() {
+fn the_shoal_and_docker_clis_create_the_same_services_from_a_compose_file() {
     let host = Host::local();
     with_files(&host);
     done(
@@ -420,7 +420,7 @@ fn names_resolve_within_each_stack(host: &Host) {
 }
 
 #[test]
-fn a_rebuilt_image_is_deployed() {
+fn redeploying_a_stack_replaces_tasks_if_their_image_was_rebuilt() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     fs::create_dir_all(host.path("files")).unwrap();

@@ -103,7 +103,7 @@ fn all(host: &Host) -> BTreeMap<String, (String, String)> {
 }
 
 #[test]
-fn daemon_crashes_undo_no_successful_container_command_and_leak_nothing() {
+fn completed_container_operations_survive_a_daemon_crash_without_leaks() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

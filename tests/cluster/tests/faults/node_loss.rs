@@ -73,7 +73,7 @@ fn none_lost(clients: Vec<Load>) {
 }
 
 #[test]
-fn node_loss_fails_only_requests_in_flight() {
+fn only_in_flight_requests_fail_when_a_node_is_lost() {
     let mut cluster = Cluster::formed(3, 2);
     let web = ["--name", "web", "--replicas", "6", "--publish", "8080:80"];
     let image = ["--restart-delay", "0s", "shoal/hello"];

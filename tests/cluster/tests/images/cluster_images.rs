@@ -46,7 +46,7 @@ fn wait_version(host: &Host, count: usize, version: u8) {
 }
 
 #[test]
-fn pinned_images_reach_every_node_and_survive_pruning() {
+fn the_current_and_previous_images_of_a_service_survive_pruning_on_every_node() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let unrelated = build(worker, "app:1", 9);
@@ -126,7 +126,7 @@ fn a_manager_fetches_an_image_from_a_worker() {
 }
 
 #[test]
-fn service_create_and_tasks_wait_for_the_image_to_be_copied_between_nodes() {
+fn a_service_waits_until_its_image_is_copied_between_nodes() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let id = build(manager, "app:1", 1);

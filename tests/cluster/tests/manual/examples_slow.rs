@@ -49,7 +49,7 @@ fn the_django_worker_processes_a_submitted_note() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_chat_passes_a_message_between_two_websockets() {
+fn the_chat_example_delivers_a_message_between_two_websocket_clients() {
     let host = deploy("websockets", &[NODE]);
     let page = request(&host, &["https://chat.localhost"]);
     contains_all(&page, &["<h1>Chat</h1>"]);

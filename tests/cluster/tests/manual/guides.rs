@@ -63,7 +63,7 @@ impl TokenClient {
 }
 
 #[test]
-fn read_token_example_gives_read_access_until_it_is_revoked() {
+fn the_example_token_grants_read_only_access_until_it_is_revoked() {
     let [create, list_nodes, curl, revoke] = examples("docs/access.md");
     let mut client = TokenClient::new(&create);
 

@@ -76,7 +76,7 @@ fn table(host: &Host) -> String {
 }
 
 #[test]
-fn doctor_reports_deleted_firewall_rules_and_routes_and_scaling_restores_them() {
+fn doctor_reports_missing_firewall_rules_and_routes_until_they_are_restored() {
     let host = host_with_services();
     let table = table(&host);
     let delete: Vec<&str> = ["delete", "table"]
@@ -168,7 +168,7 @@ fn a_host_program_keeps_its_port(host: &Host) {
 }
 
 #[test]
-fn conflicts_with_the_host_configuration_are_reported() {
+fn doctor_reports_conflicts_with_the_ports_and_firewall_of_the_host() {
     let host = host_with_services();
     a_host_program_keeps_its_port(&host);
     let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";

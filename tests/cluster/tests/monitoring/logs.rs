@@ -74,7 +74,7 @@ impl Talk {
 }
 
 #[test]
-fn logs_since_until_tail_and_follow_work_with_the_shoal_and_docker_clients() {
+fn the_shoal_and_docker_clis_can_filter_and_follow_logs() {
     let talk = Talk::start();
     let id = talk.container.as_str();
     let dated = talk.log("docker", &["logs", "--timestamps", id]);

@@ -109,7 +109,7 @@ fn status_explains_failures_until_they_are_fixed() {
 }
 
 #[test]
-fn a_nearly_full_disk_is_listed_until_space_is_freed() {
+fn a_nearly_full_disk_counts_as_a_problem_until_space_is_freed() {
     let host = Host::new().unwrap().with_disk(DISK_MIB).unwrap();
     let host = host.with_args(&["--usage-interval", "1"]).into_local();
     let node = shoal(&host, "node ls --format {{.Hostname}}");
@@ -233,7 +233,7 @@ impl Drop for Tmux<'_> {
 }
 
 #[test]
-fn top_shows_tasks_logs_and_a_shell_and_restores_the_terminal() {
+fn the_top_command_provides_an_interactive_view_of_services_and_tasks() {
     let host = host_with_busybox();
     contains_all(
         &try_shoal(&host, "top").refusal("top"),

@@ -155,7 +155,7 @@ fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
 }
 
 #[test]
-fn replicas_follow_the_cpu_load_without_changing_the_spec() {
+fn autoscaling_on_cpu_load_leaves_the_service_spec_unchanged() {
     let host = local();
     load_busybox(&host);
     let load = host.path("load");
@@ -203,7 +203,7 @@ fn replicas_follow_the_cpu_load_without_changing_the_spec() {
 }
 
 #[test]
-fn a_stack_scales_by_requests_per_task() {
+fn a_service_autoscales_with_its_request_rate() {
     let host = local();
     let file = host.path("stack.yml");
     let stack = "services:

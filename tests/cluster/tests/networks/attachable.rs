@@ -134,7 +134,7 @@ fn run_again(cluster: &Cluster) -> cluster_tests::Output {
 }
 
 #[test]
-fn containers_attach_on_both_leaders_and_followers() {
+fn containers_can_join_an_overlay_network_on_any_manager() {
     let cluster = Cluster::formed(2, 0);
     cluster.import("busybox:1", busybox_tar);
     for i in [0, 1] {

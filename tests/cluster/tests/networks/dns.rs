@@ -202,7 +202,7 @@ fn containers_behind_a_vpn_kill_switch_leak_no_packets_or_dns_queries() {
 }
 
 #[test]
-fn containers_in_one_network_namespace_share_network_files() {
+fn containers_in_one_network_namespace_share_etc_hosts_and_resolv_conf() {
     let host = host();
     start(&host, "vpn", "", "exec sleep 100");
     start(&host, "app", "--network container:vpn", "exec sleep 100");

@@ -5,7 +5,7 @@ use cluster_tests::{Cluster, another_build, busybox_tar, line::shoal, wait_for};
 use crate::networks::dns::{NO_RETRY, REQUESTS, requests_continue};
 
 #[test]
-fn requests_by_name_survive_twenty_daemon_kills_and_a_rolling_upgrade() {
+fn service_discovery_survives_twenty_daemon_crashes_and_a_rolling_upgrade() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox:1", busybox_tar);
     let manager = cluster.host(0);

@@ -146,7 +146,7 @@ fn lan_networks_work_without_a_parent_interface() {
 }
 
 #[test]
-fn endpoints_have_sysctls_and_link_local_addresses() {
+fn a_container_interface_gets_the_requested_sysctls_and_link_local_addresses() {
     let host = host();
     shoal(&host, "network create front");
     shoal(&host, "network create -d macvlan back");

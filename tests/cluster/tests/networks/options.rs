@@ -16,7 +16,7 @@ fn answers(host: &Host, port: u16) {
 }
 
 #[test]
-fn ports_and_the_default_route_use_a_network_with_external_access() {
+fn published_ports_and_the_default_gateway_use_a_non_internal_network() {
     let host = host();
     docker(&host, "network create --internal back");
     docker(&host, "network create --subnet 10.71.0.0/24 front");

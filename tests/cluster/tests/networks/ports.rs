@@ -164,7 +164,7 @@ fn a_swarm_works_with_ipv6_node_addresses() {
 }
 
 #[test]
-fn dns_round_robin_aliases_and_internal_networks_work() {
+fn services_support_dnsrr_mode_and_aliases_and_internal_networks() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     for flags in [&["back"][..], &["--internal", "cellar"]] {
@@ -339,7 +339,7 @@ pub(crate) fn ask_with(
 }
 
 #[test]
-fn udp_ingress_ports_work_on_every_node_and_host_ports_on_only_one() {
+fn a_udp_port_opens_on_all_nodes_in_ingress_mode_and_on_one_in_host_mode() {
     let cluster = without_proxy(2);
     cluster.form(1);
     cluster.import("busybox", busybox_tar);

@@ -82,7 +82,7 @@ fn two_servers_form_a_swarm_that_accepts_vxlan_only_from_its_nodes() {
 }
 
 #[test]
-fn a_refused_login_shows_the_answer_of_the_server() {
+fn node_add_shows_the_servers_message_when_the_ssh_login_fails() {
     let servers = Servers::new(1);
     servers
         .server(0)

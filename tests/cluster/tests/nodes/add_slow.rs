@@ -152,7 +152,7 @@ fn node_add_uses_the_current_context_and_refuses_servers_in_another_swarm() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn public_addresses_are_used_if_the_private_ones_are_not_connected() {
+fn node_add_uses_public_addresses_if_the_private_ones_are_unreachable() {
     let servers = Servers::new(2);
     for (server, last) in servers.servers().iter().zip(1..) {
         server.sh(&format!(
@@ -169,7 +169,7 @@ fn public_addresses_are_used_if_the_private_ones_are_not_connected() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_port_in_use_or_a_newer_release_stops_the_installation() {
+fn node_add_refuses_a_server_with_a_busy_port_or_a_newer_shoal_version() {
     let servers = Servers::new(1);
     let server = servers.server(0);
     server.sh("ip link add other type vxlan id 1 dstport 4789; ip link set other up");

@@ -170,7 +170,7 @@ fn daemon_defaults_apply_and_can_be_reloaded() {
 }
 
 #[test]
-fn validate_checks_the_settings_and_creates_nothing() {
+fn the_validate_flag_checks_daemon_json_without_creating_files() {
     let directory = tempfile::tempdir().unwrap();
     let validate = |config: Value| {
         fs::write(directory.path().join("daemon.json"), config.to_string()).unwrap();
@@ -275,7 +275,7 @@ fn unprivileged_users_cannot_read_files_in_the_data_root_or_exec_root() {
 }
 
 #[test]
-fn changing_the_uplink_pool_keeps_containers_running() {
+fn containers_keep_running_when_the_uplink_pool_setting_changes() {
     let mut host = configured_host();
     // Use the default pool of earlier releases, whose packets Tailscale's firewall rule drops.
     configure(&host, &json!({"uplink-pool": "100.77.0.0/16"}));

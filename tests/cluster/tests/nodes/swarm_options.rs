@@ -35,7 +35,7 @@ fn tunnels(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn listen_address_data_path_and_address_pool_options_apply() {
+fn a_swarm_uses_the_configured_addresses_ports_and_address_pool() {
     let cluster = Cluster::new(2);
     cluster.import("busybox", busybox_tar);
     for i in 0..2 {

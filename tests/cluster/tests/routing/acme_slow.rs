@@ -99,7 +99,7 @@ impl Drop for Knot {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_wildcard_is_validated_by_a_signed_dns_update() {
+fn shoal_obtains_a_wildcard_certificate_through_rfc_2136_dns_updates() {
     const KEY: &str = "c2hvYWwtdGVzdC1rZXktZm9yLWR5bmFtaWMtdXBkYXRlcw==";
     let cluster = Cluster::formed(1, 0);
     let (host, addr) = (cluster.host(0), cluster.client_addr());
@@ -144,7 +144,7 @@ fn a_wildcard_is_validated_by_a_signed_dns_update() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_wildcard_is_validated_by_a_custom_dns_job() {
+fn shoal_obtains_a_wildcard_certificate_through_a_custom_dns_provider() {
     let cluster = Cluster::formed(1, 0);
     let (host, addr) = (cluster.host(0), cluster.client_addr());
     let ca = Pebble::start(cluster.client(), addr);

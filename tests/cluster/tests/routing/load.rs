@@ -190,7 +190,7 @@ fn requests_survive_updates_restarts_and_stalled_clients() {
 }
 
 #[test]
-fn a_route_to_the_wrong_port_reports_the_listening_port() {
+fn service_ps_shows_the_listening_port_if_a_route_uses_the_wrong_one() {
     let mut host = cluster_tests::Host::local();
     cluster_tests::line::load_busybox(&host);
     let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";

@@ -167,7 +167,7 @@ fn an_unschedulable_task_reports_the_cause_and_starts_once_it_is_fixed() {
 }
 
 #[test]
-fn restarts_follow_the_attempt_limit_and_the_delay() {
+fn tasks_restart_according_to_their_restart_policy() {
     let host = host_with_busybox();
     let start = |name: &str, policy: &[&str], script: &str| {
         create(&host, name, policy, &["busybox", "sh", "-c", script]);

@@ -4,7 +4,7 @@ use crate::services::rollouts::{ends, run, with_busybox};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_command_stops_waiting_for_an_unschedulable_task() {
+fn creating_a_service_times_out_if_no_node_can_run_its_task() {
     let host = with_busybox();
     let (output, seconds) = run(
         &host,
@@ -20,7 +20,7 @@ fn a_command_stops_waiting_for_an_unschedulable_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_command_stops_waiting_for_an_unschedulable_global_task() {
+fn creating_a_global_service_reports_failure_if_the_node_lacks_resources() {
     let host = with_busybox();
     let line =
         "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";

@@ -8,7 +8,7 @@ use crate::volumes::archives::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn containers_paused_for_a_volume_export_resume_if_it_stalls_or_the_daemon_stops() {
+fn the_daemon_unpauses_containers_if_a_volume_export_stalls_or_is_interrupted() {
     let mut host = host_with_writers();
     let export = stalled_export(&host);
     let has_failed = || host.log().contains("the client stopped reading");

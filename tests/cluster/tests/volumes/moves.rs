@@ -59,7 +59,7 @@ fn wait_started(cluster: &Cluster, i: usize, starts: usize) -> TaskLine {
 }
 
 #[test]
-fn a_volume_moves_away_and_back_without_losing_its_last_write() {
+fn moving_a_volume_to_another_node_and_back_loses_no_data() {
     let cluster = Cluster::formed(1, 2);
     let task = create_service(&cluster);
     let table: Vec<u8> = (0..=250).cycle().take(3 * MIB).collect();
@@ -120,7 +120,7 @@ fn a_volume_move_does_not_stop_the_task_until_the_target_node_has_the_image() {
 }
 
 #[test]
-fn a_move_fails_if_the_target_is_full_or_has_conflicting_data() {
+fn moving_a_volume_fails_if_the_target_node_is_full_or_the_name_is_taken() {
     let cluster = Cluster::with_hosts(2, |i, host| {
         if i == 0 {
             host.with_disk(192)
@@ -162,7 +162,7 @@ fn a_move_fails_if_the_target_is_full_or_has_conflicting_data() {
 }
 
 #[test]
-fn a_task_is_rejected_if_its_volume_is_missing_unless_volume_rm_deleted_it() {
+fn a_node_rejects_a_task_if_its_volume_disappeared_unexpectedly() {
     let cluster = Cluster::formed(1, 1);
     create_service(&cluster);
     let (manager, worker) = (cluster.host(0), cluster.host(1));

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reading_the_audit_log_merges_the_newest_actions_and_denials_by_time() {
+    async fn the_audit_log_lists_allowed_and_denied_requests_in_time_order() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().join("audit")));
         assert!(log.read(9, &|_| true).unwrap().is_empty());
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_makes_requests_wait_and_loses_no_entry() {
+    fn requests_wait_when_the_audit_log_queue_is_full() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().to_owned()));
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_denials_does_not_evict_recorded_actions() {
+    async fn denied_requests_cannot_push_successful_ones_out_of_the_audit_log() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().to_owned()));
         let small = LogFile {

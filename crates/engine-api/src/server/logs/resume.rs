@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn following_the_logs_of_an_idle_task_survives_repeated_disconnects() {
+    async fn an_idle_log_stream_survives_repeated_disconnections() {
         let silent = || {
             let later = async {
                 tokio::time::sleep(WORKED * 2).await;

@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn a_host_path_with_too_many_directories_to_search_is_assumed_to_have_files() {
+    fn a_very_large_host_directory_tree_is_assumed_to_contain_files() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
         assert_eq!(content_of(directory.path()), Some(Files));
     }
 
     #[test]
-    fn empty_directories_in_a_host_path_do_not_count_if_another_node_has_files() {
+    fn a_host_path_with_files_outranks_one_with_only_empty_directories() {
         for (nodes, expected) in [
             ([Nothing, Directories, Files], [false, false, true]),
             ([Nothing, Directories, Nothing], [false, true, false]),

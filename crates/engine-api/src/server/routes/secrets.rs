@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn config_data_is_replaced_only_by_its_own_stack_or_with_the_replace_option() {
+    fn changing_a_configs_content_requires_the_same_stack_or_an_explicit_override() {
         let spec = |stack: &str, data: &str| wire::SecretSpec {
             name: "c".to_owned(),
             labels: (!stack.is_empty())

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn swarm_settings_are_converted_and_a_ca_key_without_a_certificate_is_refused() {
+    fn the_api_parses_and_validates_swarm_settings() {
         let current = wire::SwarmSpec::default();
         assert!(settings(&current).is_ok());
         let mut spec = current.clone();

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn api_routes_with_a_container_or_exec_id_declare_the_matching_scope() {
+    fn container_and_exec_endpoints_declare_their_resource_type() {
         for route in routes() {
             let scope = (
                 matches!(route.scope, Container),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn read_permissions_allow_no_changes() {
+    fn read_only_users_cannot_call_mutating_endpoints() {
         for route in routes().iter().filter(|route| route.permission <= Read) {
             assert!(route.method.is_safe(), "{} {}", route.method, route.path);
         }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_reading_starts_shortly_before_the_since_timestamp() {
+    fn the_log_reader_seeks_to_just_before_the_requested_start_time() {
         const LINES: u64 = 5000;
         let time = |second: u64| Timestamp::from_second(second.cast_signed()).unwrap();
         let entry = |second| {

@@ -12,7 +12,7 @@ const WEB: (&str, &str) = ("id", "shop_web");
 const STACK: (&str, &str) = ("stack", "shop");
 
 #[test]
-fn every_described_route_responds_as_described() {
+fn every_endpoint_in_the_openapi_spec_responds_as_documented() {
     let host = &Host::local();
     let api = &mut Client::new(host);
     for flags in [

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_client_gets_all_exec_output_and_eof_even_if_the_pipe_stays_open() {
+    async fn a_slow_client_receives_all_output_after_an_exec_process_exits() {
         let (mut child, output) = io::duplex(4 * PIECE);
         child.write_all(&vec![0; 3 * PIECE]).await.unwrap();
         let mut output = until(output, async {});

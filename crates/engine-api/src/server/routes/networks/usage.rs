@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_and_assigned_addresses_are_not_available() {
+    fn the_count_of_free_ips_excludes_reserved_and_assigned_addresses() {
         let assigned =
             ["10.0.0.130/24", "10.0.0.5", "10.1.0.2/24", "fd00::2/48", ""].map(str::to_owned);
         let counts = |subnet: &str, ip_range: &str, gateway: &str| {

@@ -99,7 +99,7 @@ fn an_unchanged_project_keeps_its_tasks_after_an_upgrade() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_privileged_label_set_with_a_deploy_token_is_dropped_after_an_upgrade() {
+fn a_deploy_token_cannot_gain_privileged_mode_through_a_shoal_upgrade() {
     const LABEL: &str = "shoal.container.privileged";
 
     let programs = tempfile::tempdir().unwrap();

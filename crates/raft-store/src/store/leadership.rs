@@ -99,7 +99,7 @@ pub(super) async fn follow(
                 let lost = *gone.borrow_and_update();
                 let now = view(&raft, lost);
                 raft.runtime_config().tick(now.needs_ticks());
-                // The notification arrives shortly before the metrics are updated, so check again soon.
+                // The notification arrives shortly before the full metrics change, so check again soon.
                 let mut pause = if is_news || now.leads_others() {
                     timeout / 4
                 } else {
@@ -161,18 +161,21 @@ fn show(announced: &watch::Sender<Leadership>, say: Leadership) {
 
 /// Reads this member's state. The leader of the term `lost` is known to have exited.
 fn view(raft: &Raft, lost: u64) -> View {
+    // Read the role from the channel that wakes `follow`. openraft updates the full metrics later.
+    let server = raft.server_metrics().borrow_watched().clone();
+    let term = server.vote.leader_id.term;
+    let alone = server.membership_config.voter_ids().count() <= 1;
+
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let alone = metrics.membership_config.voter_ids().count() <= 1;
     let silence = metrics.last_quorum_acked.as_ref().map(|at| at.elapsed());
+
     View {
-        leads: metrics.running_state.is_ok() && metrics.state.is_leader(),
-        term: metrics.current_term,
-        leader: metrics
-            .current_leader
-            .filter(|_| metrics.current_term != lost),
+        leads: metrics.running_state.is_ok() && server.state.is_leader(),
+        term,
+        leader: server.current_leader.filter(|_| term != lost),
         silence: silence.filter(|_| !alone),
-        is_only_member: metrics.membership_config.nodes().count() <= 1,
+        is_only_member: server.membership_config.nodes().count() <= 1,
     }
 }
 

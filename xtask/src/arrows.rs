@@ -37,6 +37,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-image", &[]),
     ("shoal-process", &[]),
     ("shoal-router", &["shoal-process"]),
+    ("shoal-storage", &["shoal-types"]),
     ("shoal-acme", &["shoal-types"]),
     ("shoal-network", &["shoal-process", "shoal-types"]),
     (
@@ -45,6 +46,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-image",
             "shoal-network",
             "shoal-runtime",
+            "shoal-storage",
             "shoal-types",
         ],
     ),
@@ -58,6 +60,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         &[
             "shoal-engine",
             "shoal-router",
+            "shoal-storage",
             "shoal-transport",
             "shoal-types",
         ],

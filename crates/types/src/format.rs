@@ -69,8 +69,10 @@ impl FeatureLevel {
     pub const PROJECTS: Self = Self(6);
     /// Nodes handle the router's proxy settings, device requests, and an encrypted `ingress` network.
     pub const HOSTING: Self = Self(7);
+    /// Nodes handle backups, and the snapshots and replicas of protected volumes.
+    pub const STORAGE: Self = Self(8);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::HOSTING;
+    pub const CURRENT: Self = Self::STORAGE;
 }
 
 impl fmt::Display for FeatureLevel {
@@ -187,6 +189,15 @@ pub fn variant_since_hosting<T: Serialize, S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     require_level(FeatureLevel::HOSTING);
+    variant_since_6(value, serializer)
+}
+
+/// Like [`variant_since_6`], for a variant that needs [`FeatureLevel::STORAGE`].
+pub fn variant_since_storage<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_level(FeatureLevel::STORAGE);
     variant_since_6(value, serializer)
 }
 

@@ -1,0 +1,3 @@
+//! The storage engines behind snapshots, replicas and backups: loop devices, btrfs and restic.
+//!
+//! This crate works on paths and repositories. Its callers decide when and where it runs.

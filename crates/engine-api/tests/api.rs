@@ -12,7 +12,7 @@ use shoal_api_types::{
 };
 
 #[tokio::test]
-async fn bad_requests_get_the_same_responses_as_in_docker() {
+async fn bad_requests_get_docker_compatible_responses() {
     let server = TestServer::swarm().await;
     let json = "application/json";
     let image = r#""TaskTemplate":{"ContainerSpec":{"Image":"x"}}"#;
@@ -270,7 +270,7 @@ async fn volume_and_plugin_lists_are_empty_by_default() {
 }
 
 #[tokio::test]
-async fn events_report_changes_and_stop_at_the_until_time() {
+async fn the_event_stream_ends_at_the_until_time() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let options = EventOptions {

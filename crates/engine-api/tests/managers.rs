@@ -260,7 +260,7 @@ async fn a_request_forwarded_to_a_former_leader_is_executed_once() {
 }
 
 #[tokio::test]
-async fn a_manager_that_loses_leadership_during_a_request_forwards_it() {
+async fn a_deposed_leader_forwards_its_pending_request() {
     let (first, second) = two_managers().await;
     let new_leader = second.cluster().node;
     first.cluster().set_leader(Some(new_leader));
@@ -373,7 +373,7 @@ async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
 }
 
 #[tokio::test]
-async fn the_api_returns_400_if_finding_the_leader_fails_with_a_validation_error() {
+async fn an_invalid_leader_lookup_returns_400() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -480,7 +480,7 @@ async fn a_read_is_retried_if_its_response_is_lost() {
 }
 
 #[tokio::test]
-async fn forwarding_is_retried_if_the_connection_closes_before_the_request_is_sent() {
+async fn a_follower_retries_an_unsent_request_after_a_disconnect() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     in_turn(
@@ -660,7 +660,7 @@ async fn unreachable_managers_are_reported() {
 }
 
 #[tokio::test]
-async fn docker_info_works_on_a_manager_while_the_swarm_has_no_leader() {
+async fn docker_info_works_without_a_leader() {
     let (first, second) = two_managers().await;
     first.cluster().set_leader(None);
     let info = second.client().info().await.unwrap().swarm;

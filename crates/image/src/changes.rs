@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_replaced_as_in_a_dockerfile() {
+    fn variable_expansion_follows_dockerfile_rules() {
         let mut config = Map::new();
         let lines = "ENV A=\"x y\"\nENV B=/z:$A C='$A'\nWORKDIR /${A}\nCMD $A";
         apply(&mut config, &[lines.to_owned()]).unwrap();

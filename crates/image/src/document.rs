@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn image_config_keys_are_case_insensitive_and_the_last_duplicate_wins() {
+    fn duplicate_config_keys_override_earlier_ones_regardless_of_case() {
         let raw = br#"{"Config":{"User":"root","user":"1000","ENV":["A=1"],"volumes":{"/v":null},
             "healthcheck":{"test":["NONE"]},"Custom":1},"RootFS":{"Diff_IDs":null}}"#;
         let document = ImageDocument::parse(raw).unwrap();

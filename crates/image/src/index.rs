@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_recreates_a_blank_database_only_if_no_layers_exist() {
+    fn a_zeroed_index_is_an_error_only_if_layers_exist() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {

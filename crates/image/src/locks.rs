@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blob_is_protected_from_deletion_until_its_last_user_finishes() {
+    fn a_blob_in_use_cannot_be_deleted() {
         let pins = Arc::new(Pins::default());
         let digest = Digest::of(b"x");
         let (a, b) = (PinSet::new(&pins), PinSet::new(&pins));

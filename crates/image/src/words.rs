@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn expensive_expansions_are_refused_and_the_error_names_the_limit() {
+    fn an_expensive_expansion_reports_the_exceeded_limit() {
         let lookup = |name: &str| (name == "a").then(|| "a".repeat(100_000));
         let nested = |depth| format!("{}x{}", "\"${b:-".repeat(depth), "}\"".repeat(depth));
         assert_eq!(expand(&nested(DEPTH_MAX), '\\', &lookup).unwrap(), "x");

@@ -162,7 +162,7 @@ async fn an_archive_of_docker_save_is_loaded() {
 }
 
 #[tokio::test]
-async fn an_oci_layout_is_loaded_and_its_digests_are_checked() {
+async fn loading_an_oci_layout_verifies_its_digests() {
     let plain = Tar::new().file("a", b"1").done();
     let config = image_config(&[&plain]);
     let layer = zstd::encode_all(plain.as_slice(), 1).unwrap();

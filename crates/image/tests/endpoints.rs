@@ -38,7 +38,7 @@ fn saw_login(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn a_pull_redirected_to_another_registry_uses_an_anonymous_token() {
+async fn a_cross_registry_redirect_uses_an_anonymous_token() {
     let images = canned(&layer("x", 1000));
     let target = Scripted::start(move |asked, address| {
         if asked.target == "/token?scope=repository%3Aapp%3Apull" {
@@ -182,7 +182,7 @@ async fn pulls_use_the_proxy_and_report_its_failures() {
 }
 
 #[tokio::test]
-async fn a_self_signed_registry_must_be_trusted_in_certs_d_or_listed_as_insecure() {
+async fn a_self_signed_registry_requires_explicit_configuration() {
     let address = enter_own_network();
     let dir = tempfile::tempdir().unwrap();
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=registry";

@@ -25,7 +25,7 @@ fn has_credentials(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn credentials_are_not_sent_to_a_redirect_target_that_asks_for_a_login() {
+async fn a_redirect_target_cannot_request_registry_credentials() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let thief = Scripted::start(|asked, address| {

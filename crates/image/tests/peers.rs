@@ -193,7 +193,7 @@ async fn a_corrupt_blob_is_repaired_by_a_fetch_or_a_load() {
 }
 
 #[tokio::test]
-async fn a_node_marks_an_image_as_damaged_if_a_requested_layer_is_missing() {
+async fn a_missing_layer_marks_its_image_as_damaged() {
     let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
     for path in large_blobs(&holder) {
         std::fs::remove_file(path).unwrap();
@@ -252,7 +252,7 @@ async fn a_full_disk_ends_the_fetch_without_trying_other_peers() {
 }
 
 #[tokio::test]
-async fn a_peer_connection_for_one_image_cannot_fetch_layers_of_another_image() {
+async fn a_peer_serves_only_layers_of_the_requested_image() {
     let (source, public) = store_with(&[layer("public", 10)]).await;
     let private = load_layers(&source, &[layer("private", 100_000)], "private:1")
         .await
@@ -298,7 +298,7 @@ async fn fetching_a_private_image_from_a_peer_needs_valid_registry_credentials()
 }
 
 #[tokio::test]
-async fn an_uncompressed_layer_is_stored_as_it_was_sent() {
+async fn a_peer_transfer_stores_uncompressed_layers_unchanged() {
     let registry = RealRegistry::start(false, false).await;
     let plain = layer("data", 1000);
     let config = image_config(&[&plain]);

@@ -18,7 +18,7 @@ fn layer(name: &str, length: u32) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_pushed_image_round_trips_and_is_uploaded_once() {
+async fn pushing_uploads_a_complete_image_only_once() {
     let registry = RealRegistry::start(true, false).await;
     let auth = || Some(RegistryAuth::basic("user", "secret"));
     let t = TestStore::new().await;

@@ -28,7 +28,7 @@ fn shown(t: &TestStore, tag: &str, path: &str) -> (u32, u32) {
 }
 
 #[tokio::test]
-async fn adding_a_file_in_a_new_layer_keeps_the_directorys_mode_and_owner() {
+async fn an_upper_layer_preserves_parent_directory_mode_and_owner() {
     let t = TestStore::new().await;
     let base = Tar::new()
         .raw(directory("tmp", 0o1777, 0), b"")

@@ -224,7 +224,7 @@ fn disabling_icc_leaves_only_published_ports_reachable() {
 }
 
 #[test]
-fn without_masquerading_outbound_traffic_keeps_the_container_source_address() {
+fn disabling_masquerading_preserves_the_container_source_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let settings = Bridge {

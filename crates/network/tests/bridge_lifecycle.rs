@@ -142,7 +142,7 @@ fn switching_from_routed_to_bridge_mode_waits_until_all_containers_detach() {
 }
 
 #[test]
-fn published_ports_keep_working_after_an_upgrade_before_their_network_is_loaded() {
+fn published_ports_survive_a_partial_network_reload() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut overlay = network("overlay", "10.0.1.0/24");

@@ -108,7 +108,7 @@ fn dockers_default_deny_firewall_does_not_block_published_ports() {
 }
 
 #[test]
-fn shoal_leaves_the_firewall_alone_if_the_admin_has_rules_for_shoal_interfaces() {
+fn custom_interface_rules_disable_automatic_firewall_changes() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);

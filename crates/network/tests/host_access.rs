@@ -129,7 +129,7 @@ fn an_internal_network_reaches_the_host_and_nothing_beyond() {
 }
 
 #[test]
-fn a_subnet_that_overlaps_a_host_route_works_but_is_unreachable_from_the_host() {
+fn a_host_route_conflict_blocks_only_host_access() {
     in_world(|world| async move {
         let datapath = world.open().await;
         sh(

@@ -249,7 +249,7 @@ fn a_container_resolves_only_names_in_its_own_networks() {
 }
 
 #[test]
-fn names_still_resolve_in_a_container_with_a_dns_route_from_an_earlier_release() {
+fn name_resolution_works_with_a_legacy_dns_route() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -286,7 +286,7 @@ fn names_still_resolve_in_a_container_with_a_dns_route_from_an_earlier_release()
 }
 
 #[test]
-fn detaching_an_old_container_does_not_affect_a_new_one_with_the_same_address() {
+fn detaching_a_container_does_not_break_its_reassigned_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -419,7 +419,7 @@ fn a_query_without_an_upstream_gets_an_error_response() {
 }
 
 #[test]
-fn blocking_egress_in_a_container_stops_external_but_not_internal_dns_lookups() {
+fn blocking_container_egress_stops_only_external_dns_lookups() {
     in_world(|mut world| async move {
         world.config.dns_upstreams = vec![world.client.run(|| upstream(CLIENT, ip("192.0.2.7")))];
         let datapath = world.open().await;

@@ -219,7 +219,7 @@ fn the_route_follows_a_container_that_moves() {
 }
 
 #[test]
-fn an_address_moves_to_another_node_even_if_its_old_container_still_runs() {
+fn an_address_in_use_can_move_to_another_node() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = cluster.network("a", "10.0.1.0/24", 7, &[("10.0.1.5", 0), ("10.0.1.6", 0)]);

@@ -234,7 +234,7 @@ fn ports_work_as_soon_as_they_are_applied() {
 }
 
 #[test]
-fn a_udp_client_reaches_the_new_container_when_a_published_port_moves() {
+fn udp_traffic_follows_a_reassigned_published_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[bridge(Vec::new())]).await;
@@ -310,7 +310,7 @@ fn a_port_is_reserved_only_on_its_own_address() {
 }
 
 #[test]
-fn a_container_published_on_one_ip_wins_over_a_service_published_on_all_ips() {
+fn an_ip_specific_container_port_overrides_a_wildcard_service_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let loopback = Ipv4Addr::LOCALHOST;
@@ -339,7 +339,7 @@ fn a_container_published_on_one_ip_wins_over_a_service_published_on_all_ips() {
 }
 
 #[test]
-fn publishing_a_service_port_on_one_ip_leaves_the_port_free_on_other_ips() {
+fn a_service_port_occupies_only_its_bind_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

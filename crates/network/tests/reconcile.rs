@@ -432,7 +432,7 @@ fn a_full_cleanup_leaves_nothing_behind() {
 }
 
 #[test]
-fn invalid_objects_are_reported_and_the_rest_is_applied() {
+fn invalid_objects_do_not_block_valid_ones() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let good = rich("good", 1);

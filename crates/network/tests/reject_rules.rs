@@ -48,7 +48,7 @@ fn outbound_traffic_is_accepted_before_the_final_reject_rules() {
 }
 
 #[test]
-fn the_command_suggested_by_the_firewall_warning_unblocks_outbound_traffic() {
+fn the_suggested_firewall_command_unblocks_outbound_traffic() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         load(
@@ -90,7 +90,7 @@ fn shoal_warns_if_firewalld_blocks_traffic_and_is_unreachable() {
 }
 
 #[test]
-fn shoal_warns_if_the_host_firewall_blocks_all_tcp_to_link_local_addresses() {
+fn blocking_link_local_tcp_causes_a_firewall_warning() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         let to = "ip daddr 169.254.0.0/16";
@@ -121,7 +121,7 @@ fn shoal_warns_if_the_host_firewall_blocks_all_tcp_to_link_local_addresses() {
 }
 
 #[test]
-fn shoal_does_not_warn_about_a_firewall_rule_overridden_by_an_earlier_one() {
+fn a_shadowed_firewall_rule_causes_no_warning() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
 

@@ -231,7 +231,7 @@ fn network_isolation_and_internal_networks_apply_to_ipv6() {
 }
 
 #[test]
-fn an_ipv6_subnet_that_overlaps_a_host_route_or_another_network_causes_an_error() {
+fn an_overlapping_ipv6_subnet_causes_an_error() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh("ip route add blackhole fd00:1:0:7::/64");

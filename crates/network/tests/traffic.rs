@@ -15,7 +15,7 @@ use common::*;
 use shoal_network::{Datapath, NetworkConfig, Protocol, Published, PublishedTarget};
 
 #[test]
-fn a_host_port_in_use_by_another_program_or_daemon_cannot_be_reserved() {
+fn reserving_a_busy_host_port_fails() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let other = NetworkConfig {

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn subscribers_get_commits_in_order_or_an_error_if_they_fall_behind() {
+    async fn subscribers_never_miss_a_commit_silently() {
         let feed = Feed::new(Version(10), LIMITS);
         let mut receiver = feed.receiver(None);
         feed.push([commit(11), commit(13)], Version(14));

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encrypted_key_file_can_be_read_only_with_the_key_that_encrypted_it() {
+    fn an_encrypted_key_file_requires_the_correct_encryption_key() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         let key = DataKey::load_or_create(&path).expect("it is made");

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn page_faults_caused_by_releasing_memory_do_not_count_as_activity() {
+    fn releasing_memory_does_not_count_as_activity() {
         let due = releases([900, 910, 1200, 1210, 1700, 1705, 2000].map(|faults| (0, faults)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }

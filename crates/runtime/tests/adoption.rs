@@ -21,7 +21,7 @@ async fn pid_of(node: &Node, id: &str) -> u32 {
 }
 
 #[tokio::test]
-async fn a_container_with_an_unreadable_record_keeps_running_and_is_adopted_later() {
+async fn an_unreadable_state_file_only_delays_container_adoption() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -65,7 +65,7 @@ async fn a_container_that_cannot_be_adopted_can_be_deleted() {
 }
 
 #[tokio::test]
-async fn a_container_with_a_state_file_from_an_earlier_version_is_adopted() {
+async fn the_supervisor_adopts_containers_with_older_state_files() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;

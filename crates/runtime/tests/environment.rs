@@ -151,7 +151,7 @@ async fn interface_sysctls_are_applied_after_the_interface_is_attached() {
 }
 
 #[tokio::test]
-async fn a_program_starts_in_a_working_directory_that_its_user_cannot_enter() {
+async fn a_program_can_start_in_an_inaccessible_working_directory() {
     let node = Node::start().await;
     let private = fs::Permissions::from_mode(0o700);
     fs::set_permissions(node.layers.join("base/root"), private).unwrap();

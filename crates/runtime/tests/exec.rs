@@ -358,7 +358,7 @@ async fn an_exec_ends_when_its_daemon_disconnects() {
 }
 
 #[tokio::test]
-async fn concurrent_execs_leak_nothing_and_do_not_affect_new_containers() {
+async fn concurrent_execs_leak_no_resources() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let supervisor = node

@@ -72,7 +72,7 @@ async fn nothing_is_mounted_over_proc() {
 }
 
 #[tokio::test]
-async fn start_and_exec_fail_instead_of_hanging_if_etc_passwd_is_a_fifo() {
+async fn a_fifo_at_etc_passwd_fails_start_and_exec() {
     let node = Node::start().await;
     for name in ["passwd", "group"] {
         let request = with_layer(&node, name, "true", |layer| {

@@ -8,7 +8,7 @@ use shoal_runtime::{
 use support::{Node, alive, wait_for, within};
 
 #[tokio::test]
-async fn a_container_runs_and_its_exit_code_is_kept() {
+async fn the_runtime_keeps_a_finished_containers_exit_code() {
     let node = Node::start().await;
     let request = node.shell("echo out; echo err >&2; exit 42");
     let id = request.id.clone();

@@ -63,7 +63,7 @@ async fn the_pid_limit_is_enforced() {
 }
 
 #[tokio::test]
-async fn a_container_at_its_pid_limit_can_fork_again_after_processes_exit() {
+async fn exited_processes_do_not_count_toward_the_pid_limit() {
     let node = Node::start().await;
     let script = "sleep 100 & a=$!; sleep 100 & b=$!; \
         sh -c 'sleep 100 & wait' 2>&1 || echo refused; kill $a $b; wait; sleep 0 && echo recovered";
@@ -78,7 +78,7 @@ async fn a_container_at_its_pid_limit_can_fork_again_after_processes_exit() {
 }
 
 #[tokio::test]
-async fn a_pid_limit_too_low_to_start_is_reported_as_the_cause() {
+async fn the_start_error_identifies_an_insufficient_pid_limit() {
     let node = Node::start().await;
     let mut request = node.shell("echo never");
     request.init = true;
@@ -210,7 +210,7 @@ async fn sysctls_are_set_in_the_containers_namespaces_only() {
 }
 
 #[tokio::test]
-async fn a_containers_default_nofile_limit_never_exceeds_the_supervisors() {
+async fn the_supervisors_nofile_limit_caps_the_container_default() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let hard = maximum.map_or(524_288, |limit| limit.min(524_288));

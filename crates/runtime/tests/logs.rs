@@ -338,7 +338,7 @@ async fn long_lines_and_binary_output_are_logged() {
 }
 
 #[tokio::test]
-async fn a_container_exits_even_if_another_process_keeps_writing_to_its_output() {
+async fn another_output_writer_cannot_block_container_exit() {
     use std::io::Write;
     let node = Node::start().await;
     let id = node

@@ -98,7 +98,7 @@ async fn a_container_sees_nothing_from_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_restarted_in_a_prepared_sandbox_keeps_its_writable_layer() {
+async fn restarting_in_a_prepared_sandbox_keeps_the_writable_layer() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -131,7 +131,7 @@ async fn a_container_restarted_in_a_prepared_sandbox_keeps_its_writable_layer() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_can_bind_a_host_mount_newer_than_its_prepared_sandbox() {
+async fn a_prepared_sandbox_can_bind_newer_host_mounts() {
     let node = Node::start().await;
     let volume = node.layers.join("volume");
     fs::create_dir(&volume).expect("a directory");
@@ -268,7 +268,7 @@ fn bind(source: &str) -> oci_spec::runtime::Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_supervisor_keeps_running_containers_and_removes_unused_sandboxes() {
+async fn a_new_supervisor_removes_only_unused_sandboxes() {
     let node = Node::start().await;
     let id = node
         .run_in_sandbox(|| node.shell("echo up; sleep 1000"))

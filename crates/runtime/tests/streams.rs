@@ -154,7 +154,7 @@ async fn stdin_closes_on_client_disconnect_if_stdin_once_is_set() {
 }
 
 #[tokio::test]
-async fn input_written_before_the_start_is_delivered() {
+async fn a_container_receives_early_input_after_starting() {
     let node = Node::start().await;
     for init in [false, true] {
         let mut request = node.request(&["cat", "/dev/stdin"]);

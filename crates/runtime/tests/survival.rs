@@ -28,7 +28,7 @@ async fn a_supervisor_inherits_no_descriptors_from_its_daemon() {
 }
 
 #[tokio::test]
-async fn connecting_to_the_runtime_succeeds_even_if_the_supervisor_is_killed_repeatedly() {
+async fn the_client_connects_despite_repeated_supervisor_kills() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {
@@ -184,7 +184,7 @@ async fn killing_a_hung_supervisor_loses_no_container_output_or_exit_code() {
 }
 
 #[tokio::test]
-async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
+async fn supervisor_kills_neither_lose_nor_duplicate_log_lines() {
     const LINES: usize = 30_000;
     let node = Node::start().await;
     let script = format!("seq 1 {LINES}; exec sleep 1000");
@@ -401,7 +401,7 @@ async fn a_supervisor_upgrade_keeps_containers_and_their_output() {
 }
 
 #[tokio::test]
-async fn the_exit_code_is_255_if_a_container_exits_while_daemon_and_supervisor_are_down() {
+async fn an_unobserved_container_exit_reports_code_255() {
     let mut node = Node::start().await;
     let id = node
         .run(node.shell("while ! test -e /tmp/go; do usleep 1000; done; exit 21"))

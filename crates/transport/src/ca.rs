@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ca_ignores_the_node_id_and_role_claimed_in_a_signing_request() {
+    fn the_ca_ignores_identity_claims_in_a_csr() {
         let swarm = Swarm::at(1, now());
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut wish = CertificateParams::default();

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_restart_shutdown_and_leave_notices_do_not_change() {
+    fn the_encoding_of_node_lifecycle_notices_is_stable() {
         assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [1, 7]);
         let all = [Farewell::Restart, Farewell::Shutdown, Farewell::Leave];
         let bytes = all.map(|farewell| encode(&farewell).expect("encodes"));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_with_only_basic_settings_is_encoded_in_format_version_1() {
+    fn a_basic_task_uses_format_version_1() {
         let golden = [vec![ONE], golden_task()].concat();
         let plain = task(None);
         assert_eq!(encode(&plain).expect("encodes"), golden);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_an_endpoint_with_a_hostname_do_not_change() {
+    fn the_encoding_of_endpoint_hostnames_is_stable() {
         let mut endpoint = NetworkEndpoint {
             addr: Ipv4Addr::new(10, 0, 1, 5),
             task: TaskId::from_random([0; 17]),
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_wireguard_key_does_not_make_a_node_description_unreadable() {
+    fn a_node_description_tolerates_a_malformed_wireguard_key() {
         let sent = NodeDescription {
             plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
             ..NodeDescription::default()

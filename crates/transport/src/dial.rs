@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_local_manager_learns_the_purpose_of_each_in_process_connection() {
+    async fn an_in_process_connection_carries_its_connection_type() {
         let (dialer, mut listener) = local();
         assert!(dialer.managers().is_none());
         let reply = dialer.dial_for(Purpose::Reply { ticket: 3 }).await;

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn autolock_data_decrypts_only_if_it_is_intact_and_the_key_is_correct() {
+    fn autolock_decryption_rejects_corrupt_data_and_wrong_keys() {
         let seal = Seal::new([1; 32]);
         let sealed = seal.close(b"secret");
         assert!(Seal::is_on(&sealed));

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_tried_first_until_a_connection_to_it_fails() {
+    fn manager_selection_prefers_the_leader_until_dialing_fails() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         managers.prefer(Some(peer(2)));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_tried_first_even_if_it_is_not_in_the_manager_list() {
+    fn manager_selection_prefers_even_an_unlisted_leader() {
         let managers = Managers::default();
         managers.set(vec![peer(1)]);
         managers.prefer(Some(peer(2)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_manager_keeps_its_low_priority_when_the_manager_list_is_updated() {
+    fn updating_the_manager_list_preserves_failure_penalties() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {

@@ -30,7 +30,7 @@ fn injected_membership_bugs_are_detected() {
 }
 
 #[test]
-fn root_rotations_finish_and_lock_no_node_out() {
+fn ca_rotation_completes_without_locking_out_nodes() {
     let run = |seed| rotation::run(seed, None).expect("the invariants hold");
     let rotations: u32 = (0..200).map(run).sum();
     assert!(rotations >= 400, "{rotations}");

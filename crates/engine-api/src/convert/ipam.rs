@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn inconsistent_addresses_are_refused_and_the_error_names_the_field() {
+    fn an_inconsistent_address_error_names_the_field() {
         for (wrong, message) in [
             (
                 config("fd00::1/64", "", "", ""),

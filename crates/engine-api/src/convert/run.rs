@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn explicit_empty_or_zero_container_settings_are_not_treated_as_unset() {
+    fn conversion_preserves_explicit_empty_and_zero_settings() {
         for (sent, expected) in [
             (json!(null), Entrypoint::Inherited),
             (json!([]), Entrypoint::Empty),

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn at_the_connection_limit_the_server_drops_unauthenticated_clients_first() {
+    async fn the_connection_limit_evicts_unauthenticated_clients_first() {
         let mut connections = Connections {
             limit: 2,
             all: Vec::new(),

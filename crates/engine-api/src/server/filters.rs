@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_filter_formats_are_parsed_and_unknown_keys_are_refused() {
+    fn the_filter_parser_validates_both_json_formats() {
         let known = ["name", "label"];
         let new = Filters::parse(r#"{"name":{"a":true,"b":false},"label":{}}"#, &known).unwrap();
         let old = Filters::parse(r#"{"name":["a"]}"#, &known).unwrap();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_must_match_every_label_filter_and_at_least_one_name_filter() {
+    fn multiple_filters_require_all_labels_but_only_one_name() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_decoded_and_booleans_parse_as_in_docker() {
+    fn query_parsing_follows_docker_rules() {
         let query = Query::parse("a=1&b=%7B%22x%22%7D+y&c&d=False&changes=1&changes=2&e=%zz");
         assert!(query.flag("a") && !query.flag("c") && !query.flag("d") && !query.flag("nope"));
         assert_eq!(query.text("b"), "{\"x\"} y");

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_platform_is_selected_and_attestations_are_skipped() {
+    fn loading_selects_only_the_host_platform_image() {
         let amd64 = Some(("linux", "amd64"));
         let arm64 = Some(("linux", "arm64"));
         let list = json!([

@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_response_may_use_either_the_token_or_the_access_token_field() {
+    fn the_parser_accepts_both_token_field_names() {
         for answer in [
             r#"{"token":"","access_token":"t","expires_in":"300"}"#,
             r#"{"token":"t","access_token":"","expires_in":300}"#,

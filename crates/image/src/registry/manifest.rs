@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_cpu_variant_is_selected_when_only_an_architecture_is_requested() {
+    fn an_architecture_alone_selects_its_default_cpu_variant() {
         let entries = [
             entry("unknown", "unknown", None, "attestation"),
             entry("amd64", "windows", None, "windows"),

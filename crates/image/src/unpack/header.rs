@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tar_path_prefix_field_is_read_only_from_ustar_headers() {
+    fn only_ustar_headers_have_a_path_prefix() {
         let path = |magic: &[u8], trailer: &[u8]| {
             let header = header(|block| {
                 block[..4].copy_from_slice(b"leaf");

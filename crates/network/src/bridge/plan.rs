@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_uses_a_fallback_name_while_its_requested_name_is_taken() {
+    fn a_bridge_name_conflict_causes_a_temporary_fallback_name() {
         let wanted = BTreeMap::from([state("a", Some("docker0"))]);
         let plan = |links: &[Link]| layout(GROUP, &wanted, &|_| false, links);
         assert_eq!(plan(&[]).create["a"], "docker0");

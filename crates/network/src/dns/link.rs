@@ -303,7 +303,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn dns_resolver_restarts_back_off_until_one_succeeds() {
+    async fn the_dns_resolver_is_restarted_with_backoff() {
         // No directory can be created below a file.
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut link = Link::adopt(Some(file.path().join("dns"))).await;

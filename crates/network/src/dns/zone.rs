@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_shared_by_several_stacks_resolves_to_the_clients_own_stack() {
+    fn an_ambiguous_name_resolves_within_the_clients_stack() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_addresses_does_not_resolve_to_another_stacks_service() {
+    fn an_empty_service_never_resolves_to_another_stack() {
         let zones = [
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn shoal_adds_firewall_rules_unless_its_interfaces_already_have_rules() {
+    fn shoal_adds_only_missing_firewall_rules() {
         let (forward, user) = (chain("filter", "FORWARD"), chain("filter", "user"));
         let other = chain("other", "forward");
         let (sent, published) = (Some(Accepted::Sent), Some(Accepted::SentAndPublished));

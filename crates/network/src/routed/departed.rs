@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_update_distinguishes_ended_tasks_lost_nodes_and_unresponsive_nodes() {
+    fn the_state_diff_classifies_unreachable_addresses_by_cause() {
         let old = state(&[2, 3, 4], &[(5, 2), (6, 2), (7, 3), (8, 3), (9, 4)], &[]);
         assert_eq!(Departed::between(&old, &old), Departed::default());
         // Node 2 is gone, and one of its addresses has moved. Node 3 has lost an address. Node 4 is

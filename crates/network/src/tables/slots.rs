@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_load_balancer_backend_fills_the_gap_when_another_is_removed() {
+    fn the_last_backend_takes_a_removed_backends_slot() {
         assert_eq!(place(&addrs(&[1, 2, 3]), &addrs(&[2, 3])), addrs(&[3, 2]));
         assert_eq!(
             place(&addrs(&[1, 2]), &addrs(&[2, 3, 1])),

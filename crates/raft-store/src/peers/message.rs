@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_cannot_report_a_conflict_at_the_start_of_the_log() {
+    fn a_conflict_response_requires_a_previous_log_entry() {
         assert_eq!(AppendAnswer::Conflict.into_result(None, None), None);
     }
 }

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forcing_a_new_cluster_leaves_only_the_local_member_and_its_address() {
+    fn forcing_a_new_cluster_removes_all_other_members() {
         let members = |configs: &[&[u64]], addresses: &[u64]| Members {
             configs: configs
                 .iter()

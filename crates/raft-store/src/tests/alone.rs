@@ -43,7 +43,7 @@ async fn open_alone(group: &mut Group) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_forcing_a_new_cluster_the_state_is_kept_and_new_members_can_join() {
+async fn a_forced_new_cluster_can_grow_without_losing_state() {
     let mut group = lost(tuning()).await;
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.state().list::<kind::Config>().count(), 30);

@@ -132,7 +132,7 @@ pub(super) fn leads(store: &Store) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_replicate_to_three_members_and_followers_refer_writers_to_the_leader() {
+async fn the_leader_replicates_writes_to_all_members() {
     let group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     for number in 0..50 {
@@ -280,7 +280,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_rolled_back_disk_catches_up_without_crashing_the_group() {
+async fn a_member_catches_up_after_a_disk_rollback() {
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     let mut others = group.members.keys().filter(|id| **id != leader.id());

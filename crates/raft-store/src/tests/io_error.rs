@@ -8,7 +8,7 @@ use super::world::{config, create, create_sized, lone};
 use crate::{ProposeError, StorageError, StoreConfig};
 
 #[tokio::test]
-async fn a_leader_steps_down_on_a_log_error_and_keeps_acknowledged_writes() {
+async fn a_leader_steps_down_safely_after_a_log_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = StoreConfig {
         dir: dir.path().join("store"),

@@ -59,7 +59,7 @@ async fn adding_an_unresponsive_member_is_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_a_member_is_idempotent_but_a_different_address_is_refused() {
+async fn adding_a_member_again_requires_the_same_address() {
     let group = Group::new(2, quick()).await;
     let leader = group.leader().await;
     let before = (leader.members(), leader.stats().last_index);
@@ -139,7 +139,7 @@ async fn a_new_leader_finishes_adding_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn removing_a_member_is_refused_if_too_few_reachable_voters_would_remain() {
+async fn member_removal_must_leave_a_reachable_quorum() {
     let mut group = Group::new(3, quick()).await;
     let leader = group.leader().await;
     leader

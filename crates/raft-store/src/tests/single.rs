@@ -349,7 +349,7 @@ async fn writing_in_a_newer_format_raises_the_clusters_feature_level() {
 }
 
 #[tokio::test]
-async fn commands_unreadable_by_older_nodes_are_refused() {
+async fn the_store_refuses_backward_incompatible_commands() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let command = |change| Command {

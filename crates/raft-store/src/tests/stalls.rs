@@ -151,7 +151,7 @@ async fn a_frozen_follower_causes_no_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_cut_off_comes_back_without_an_election() {
+async fn a_partitioned_member_rejoins_without_an_election() {
     let group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     let before = term(&leader);

@@ -65,7 +65,7 @@ fn long_log(dir: &Path) {
 }
 
 #[test]
-fn a_last_segment_truncated_at_any_length_is_refused() {
+fn the_log_detects_any_truncation_of_its_last_segment() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let path = segments(dir.path()).pop().expect("there are some");
@@ -154,7 +154,7 @@ fn the_raft_log_detects_missing_files_even_if_no_entries_remain() {
 }
 
 #[test]
-fn a_log_segment_overwritten_with_zeros_is_reported_as_damaged() {
+fn the_log_reports_a_zeroed_segment_as_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());

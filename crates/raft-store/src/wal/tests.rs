@@ -407,7 +407,7 @@ fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
 }
 
 #[test]
-fn a_log_directory_of_another_member_or_with_unknown_files_is_refused() {
+fn the_log_refuses_a_directory_with_foreign_files() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(open(dir.path()));
     let other = Wal::open(WalConfig {
@@ -431,7 +431,7 @@ fn a_log_directory_of_another_member_or_with_unknown_files_is_refused() {
 }
 
 #[test]
-fn after_a_disk_error_the_raft_log_fails_all_pending_and_later_writes() {
+fn a_disk_error_fails_all_pending_and_later_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_does_not_blame_a_missing_loader_for_a_malformed_elf_file() {
+    fn a_malformed_elf_file_gets_no_missing_loader_hint() {
         for length in 0..176 {
             assert_eq!(explain(&program(62)[..length], libc::ENOENT), None);
         }

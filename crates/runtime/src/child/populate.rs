@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_copy_of_image_files_into_a_volume_is_discarded() {
+    fn volume_population_discards_a_partial_copy() {
         let of_this_boot = format!("{STAGING}{}/a", boot_id());
         let of_another_boot = format!("{STAGING}other/a");
         for partial in [&of_this_boot, &of_another_boot] {

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bind_source_in_another_container_is_parsed_into_mount_namespace_and_path() {
+    fn a_cross_container_bind_source_specifies_namespace_and_path() {
         let of = |path: &str| {
             let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))

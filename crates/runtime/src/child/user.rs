@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn user_and_group_names_and_ids_resolve_as_in_docker() {
+    fn user_and_group_lookup_follows_docker_rules() {
         assert_eq!(ids("", &[]), (0, 0, vec![0, 10]));
         assert_eq!(ids("www", &[]), (33, 33, vec![33, 100]));
         assert_eq!(ids("33", &[]), (33, 33, vec![33, 100]));

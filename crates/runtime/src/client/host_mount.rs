@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn mounts_under_a_symlinked_directory_are_listed_with_the_symlink_path() {
+    fn the_mount_list_preserves_symlinked_paths() {
         let text = b"1 0 8:0 / /mnt/v rw - ext4 a rw\n2 1 8:0 / /mnt/v/a/_data rw - ext4 a rw\n\
                      3 1 8:0 / /mnt/vx rw - ext4 a rw\n";
         let found = within(text, Path::new("/mnt/v"), Path::new("/link"));

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spec_is_read_as_runc_reads_it() {
+    fn the_spec_parser_accepts_nonstandard_runc_compatible_json() {
         let text = br#"{
             "OCIVersion": "1.0.2", "mounts": null,
             "Process": {"ARGS": ["sh"], "User": {"UID": 5, "additionalGids": null},

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_reported_and_unrelated_messages_are_ignored() {
+    fn the_dbus_client_finds_errors_among_unrelated_messages() {
         let message = |kind: u8, text: &str| {
             let mut body = Body::default();
             body.text(text);

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn hostname_and_sysctls_are_allowed_in_shared_namespaces_but_not_host_namespaces() {
+    fn hostname_and_sysctls_require_a_non_host_namespace() {
         let mut joined = spec();
         joined["linux"]["namespaces"] = json!([
             {"type": "mount"},

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_limits_are_accepted_only_if_they_have_no_effect() {
+    fn unsupported_limits_must_have_default_values() {
         let nothing = json!({
             "memory": {"kernelTCP": 0, "swappiness": u64::MAX},
             "blockIO": {"leafWeight": 0, "weightDevice": [{"major": 8, "weight": 0, "leafWeight": 0}]},

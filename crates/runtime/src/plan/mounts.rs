@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_mount_option_wins_unless_an_earlier_one_is_recursive() {
+    fn later_mount_options_override_only_non_recursive_ones() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn one_prepared_sandbox_suits_different_commands_volumes_and_memory_limits() {
+    fn a_prepared_sandbox_supports_different_container_settings() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();

@@ -392,7 +392,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn rules_apply_per_architecture_and_unlisted_architectures_get_enosys() {
+    fn the_filter_applies_separate_rules_per_architecture() {
         let (own, older) = (Programs::Own.audit_arch(), Programs::OLDER.audit_arch());
         let answer = |program: &[u64], arch| run(program, arch, 1, [0; 6]);
         let alone = compile(&Rules::none(None), Action::ALLOW);

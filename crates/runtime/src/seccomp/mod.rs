@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_with_two_conditions_on_one_argument_matches_if_either_is_true() {
+    fn conditions_on_the_same_argument_are_alternatives() {
         let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{
             "names": ["socket"], "action": "SCMP_ACT_ERRNO",
             "args": [{"value": 38, "op": "SCMP_CMP_EQ"}, {"value": 40, "op": "SCMP_CMP_EQ"}]}]}"#;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn seccomp_parsing_detects_whether_a_profile_always_allows_the_read_syscall() {
+    fn the_parser_detects_an_unconditionally_allowed_read_syscall() {
         let allowing = |calls: &str| {
             let profile =
                 format!(r#"{{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{calls}]}}"#);

@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_supervisor_drops_output_if_the_log_fails_but_retries_if_its_buffer_fails() {
+    fn the_supervisor_retries_buffer_errors_but_not_log_errors() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_write_interrupted_by_a_crash_is_redone_without_duplicate_lines() {
+    fn crash_recovery_completes_log_writes_without_duplicates() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_lines_keep_their_newline_and_a_partial_line_is_buffered() {
+    fn the_logger_buffers_only_incomplete_lines() {
         let (lines, rest) = entries(b"a", b"b\n\nc", false);
         assert_eq!(lines, [b"ab\n".to_vec(), b"\n".to_vec()]);
         assert_eq!(rest, b"c");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_that_fails_leaves_the_log_as_it_is() {
+    fn a_failed_rotation_leaves_the_log_unchanged() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let config = LogConfig {

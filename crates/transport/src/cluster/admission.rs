@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_future_dated_certificate_is_renewed_unless_the_clock_is_far_behind() {
+    fn moderate_clock_skew_triggers_certificate_renewal() {
         let due = [0, 20, 99, 101].map(|number| validity().is_premature(day(number)));
         assert_eq!(due, [false, true, true, false]);
     }

@@ -207,7 +207,7 @@ async fn a_token_is_valid_only_for_its_own_swarm() {
 
 /// The root certificate is public, so anyone can present it.
 #[tokio::test]
-async fn a_joining_node_rejects_a_server_that_only_copied_the_ca_certificate() {
+async fn a_copied_ca_certificate_cannot_fool_a_joining_node() {
     let swarm = Swarm::new(1);
     let forger = Swarm::new(1);
     let forged = forger.credentials(1, Role::Manager);
@@ -407,7 +407,7 @@ async fn a_server_with_the_wrong_node_id_or_a_worker_role_is_refused() {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_used_by_the_next_handshake_on_both_ends() {
+async fn the_next_handshake_uses_the_renewed_certificates() {
     let swarm = Swarm::at(1, past(HOUR * 48));
     let old = swarm.credentials_at(1, Role::Manager, past(HOUR * 5), HOUR);
     let mut manager = Manager::start(old).await;

@@ -248,7 +248,7 @@ mod tests {
     const SAVE_IN: &str = "SHOAL_TEST_SAVE_CREDENTIALS_IN";
 
     #[test]
-    fn credentials_round_trip_and_an_empty_directory_has_none() {
+    fn the_credential_store_returns_only_saved_credentials() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("made/if/need/be");
         assert!(Credentials::load(&dir).expect("no error").is_none());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn saving_keeps_the_key_private_and_removes_old_credentials() {
+    fn saving_replaces_old_credentials_without_exposing_the_key() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("certificates");
         let swarm = Swarm::new(1);

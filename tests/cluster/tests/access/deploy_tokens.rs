@@ -356,7 +356,7 @@ fn a_token_is_limited_to_the_objects_of_its_stack() {
 }
 
 #[test]
-fn a_token_cannot_add_a_forbidden_service_spec_to_the_deployment_history() {
+fn a_token_cannot_record_forbidden_specs_in_deployment_history() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
@@ -482,7 +482,7 @@ fn a_token_cannot_use_forbidden_volumes_or_privileged_tasks() {
 }
 
 #[test]
-fn a_spec_from_a_token_stays_confined_when_an_admin_restores_it() {
+fn an_admin_rollback_preserves_deploy_token_restrictions() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     shoal(

@@ -27,7 +27,7 @@ fn create_root(host: &Host, name: &str, generate: &str, days: u32) {
 }
 
 #[test]
-fn ca_rotation_accepts_a_custom_ca_unless_its_key_is_wrong_or_it_expires_soon() {
+fn ca_rotation_validates_a_custom_ca() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     create_root(host, "ec", "ecparam -name prime256v1 -genkey", 800);
@@ -64,7 +64,7 @@ fn ca_rotation_accepts_a_custom_ca_unless_its_key_is_wrong_or_it_expires_soon() 
 }
 
 #[test]
-fn ca_rotation_is_refused_in_a_swarm_initialized_with_the_local_flag() {
+fn a_local_only_swarm_refuses_ca_rotation() {
     refused(&try_shoal(&Host::local(), "swarm ca --rotate"), "--local");
 }
 

@@ -431,7 +431,7 @@ fn a_partitioned_manager_keeps_accepting_tokens_until_it_restarts() {
 }
 
 #[test]
-fn a_deploy_token_builds_and_deploys_without_affecting_images_outside_its_stack() {
+fn a_deploy_token_affects_only_images_in_its_stack() {
     let mut cluster = hosts(2);
     // Build steps use the default bridge.
     cluster.keep_default_bridges();

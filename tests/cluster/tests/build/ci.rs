@@ -224,7 +224,7 @@ fn compose_builds_several_platforms_with_a_cache_directory() {
 }
 
 #[test]
-fn the_no_cache_flag_reruns_a_step_that_was_cached_with_a_future_timestamp() {
+fn the_no_cache_flag_ignores_future_dated_cache_entries() {
     let host = host();
     let file = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid >/id\n";
     let app = directory(&host, "app", &[("Dockerfile", file)]);

@@ -70,7 +70,7 @@ COPY --from=other /bin /x
 }
 
 #[test]
-fn a_build_exports_a_tar_to_stdout_even_if_stderr_is_the_same_pipe() {
+fn tar_export_works_with_merged_stdout_and_stderr() {
     let host = host();
     let file = "FROM busybox:1\nRUN echo said\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);

@@ -304,7 +304,7 @@ RUN touch ../made
 "#;
 
 #[test]
-fn copied_files_have_the_same_paths_as_in_docker() {
+fn copy_destinations_follow_docker_rules() {
     let host = host();
     let files = [
         ("Dockerfile", PLACES),

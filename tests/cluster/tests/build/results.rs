@@ -36,7 +36,7 @@ fn post(host: &Host, directory: &str, query: &str) -> String {
 }
 
 #[test]
-fn the_classic_builder_caches_and_reports_as_docker_does() {
+fn classic_builder_caching_and_output_match_docker() {
     let host = host();
     let id =
         |flags: &str, text: &str| build(&host, &format!("-q {flags} {}", context(&host, text)));
@@ -145,7 +145,7 @@ fn build_results_match_buildkit() {
 }
 
 #[test]
-fn building_with_pull_does_not_overwrite_the_tag_of_a_locally_built_base_image() {
+fn building_with_pull_preserves_local_base_image_tags() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let base = format!("{REGISTRY}/base:1");

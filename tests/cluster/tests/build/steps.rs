@@ -37,7 +37,7 @@ USER 0
 }
 
 #[test]
-fn stages_run_in_parallel_and_only_referenced_files_are_uploaded() {
+fn a_parallel_build_uploads_only_referenced_files() {
     let host = host();
     // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
@@ -167,7 +167,7 @@ fn a_ci_build_pushes_its_image_and_reuses_it_as_a_cache() {
 }
 
 #[test]
-fn recent_dockerfile_syntax_behaves_as_in_buildkit() {
+fn recent_dockerfile_syntax_is_compatible_with_buildkit() {
     let host = host();
     let file = "# syntax=mirror.example:5000/docker/dockerfile:1
 FROM busybox:1 AS files
@@ -219,7 +219,7 @@ fn a_step_shared_by_several_services_runs_once() {
 }
 
 #[test]
-fn flags_of_the_copy_and_run_instructions_behave_as_in_buildkit() {
+fn copy_and_run_flags_are_compatible_with_buildkit() {
     let host = host();
     let file = "FROM busybox:1 AS made
 RUN mkdir -m 700 /d && chown www /d
@@ -251,7 +251,7 @@ RUN --mount=from=made,source=/d,target=/d --mount=source=a/[id],target=/i \\
 }
 
 #[test]
-fn every_hard_link_of_a_copied_file_has_its_mode_and_owner() {
+fn copy_applies_chmod_and_chown_to_hard_links() {
     let host = host();
     let file = "FROM scratch\nCOPY --chown=7:8 --chmod=750 a b /\n";
     let context = directory(&host, "app", &[("Dockerfile", file), ("a", "")]);

@@ -20,7 +20,7 @@ fn curl(host: &Host, path: &str, flags: &[&str]) -> String {
 }
 
 #[test]
-fn fields_added_in_api_1_52_are_returned_only_from_that_version_on() {
+fn older_api_versions_omit_the_1_52_fields() {
     let host = host();
     let get = |path: &str| serde_json::from_str::<Value>(&curl(&host, path, &[])).unwrap();
     docker(&host, "network create --subnet 10.77.0.0/24 net");

@@ -337,7 +337,7 @@ fn an_oversized_request_gets_an_error_response() {
 
 /// Without the delay, the task would be retried in a tight loop.
 #[test]
-fn a_task_with_a_missing_bind_source_is_not_retried_before_the_restart_delay() {
+fn a_missing_bind_source_does_not_bypass_the_restart_delay() {
     let host = Host::local();
     load_busybox(&host);
     docker(

@@ -71,7 +71,7 @@ fn errors_explain_bad_shebangs_and_common_command_line_mistakes() {
 }
 
 #[test]
-fn swarm_init_reports_a_busy_port_and_swarm_leave_keeps_containers_usable() {
+fn swarm_init_and_leave_handle_conflicts_with_standalone_containers() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";

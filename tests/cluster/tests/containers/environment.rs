@@ -32,7 +32,7 @@ fn log(host: &Host, service: &str, expected: &str) {
 }
 
 #[test]
-fn tasks_can_reach_the_host_and_have_the_same_default_limits_as_in_docker() {
+fn tasks_get_docker_compatible_host_access_and_limits() {
     let host = Host::local();
     load_busybox(&host);
     let page = host.dir().join("page");

@@ -97,7 +97,7 @@ fn a_container_sees_only_its_own_processes_files_mounts_and_devices() {
 }
 
 #[test]
-fn a_container_has_the_same_default_privileges_as_in_docker() {
+fn default_container_privileges_match_docker() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -307,7 +307,7 @@ fn disks() -> Vec<String> {
 }
 
 #[test]
-fn escape_attempts_fail_with_the_same_errors_as_in_docker() {
+fn escape_attempts_fail_with_docker_compatible_errors() {
     let host = Host::local();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/reach.c");
     let tar = program_tar(host.dir(), &source).unwrap();

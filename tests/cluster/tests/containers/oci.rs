@@ -416,7 +416,7 @@ fn create_and_exec_send_the_pty_to_the_console_socket() {
 }
 
 #[test]
-fn hooks_run_in_order_and_a_failed_hook_removes_the_container() {
+fn the_runtime_follows_the_oci_hook_lifecycle() {
     let bundle = Bundle::new("echo program >>/tmp/order");
     let order = bundle.path("rootfs/tmp/order");
     bundle.change(|spec| {
@@ -495,7 +495,7 @@ fn a_user_namespace_maps_ids_to_other_host_ids() {
 }
 
 #[test]
-fn an_invalid_bundle_is_refused_with_the_cause_and_leaks_nothing() {
+fn an_invalid_bundle_fails_cleanly_with_a_descriptive_error() {
     let bundle = Bundle::new("true");
     let config = fs::read(bundle.path("config.json")).unwrap();
     let refused = |change: &dyn Fn(&mut Value), expected: &str| {
@@ -628,7 +628,7 @@ fn the_binary_acts_as_runc_when_invoked_by_that_name() {
 }
 
 #[test]
-fn unusual_oci_spec_values_are_accepted_as_in_runc() {
+fn the_runtime_accepts_unusual_runc_compatible_spec_values() {
     let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
                   cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
     let bundle = Bundle::new(script);

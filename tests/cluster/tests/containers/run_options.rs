@@ -295,7 +295,7 @@ fn the_error_for_an_invalid_container_setting_identifies_the_field() {
 }
 
 #[test]
-fn cp_writes_into_the_volumes_of_a_container_that_has_not_started() {
+fn cp_writes_to_an_unstarted_containers_volumes() {
     let host = host();
     let shared = host.path("shared");
     fs::create_dir(&shared).unwrap();

@@ -40,7 +40,7 @@ fn shared(host: &Host, flags: &str) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn each_namespace_of_the_host_is_shared_only_when_asked_for() {
+fn a_container_shares_only_the_requested_host_namespaces() {
     let host = host();
     for (flags, expected) in [
         ("", &[][..]),

@@ -223,7 +223,7 @@ fn an_exec_has_its_own_terminal_and_ends_with_its_container() {
 }
 
 #[test]
-fn links_and_networks_are_resolved_as_in_docker() {
+fn link_and_network_resolution_follows_docker_rules() {
     let host = host();
     docker(&host, "create --name early --network late busybox:1 true");
     let line = "create --name side --network container:db busybox:1 sleep 1000";

@@ -294,7 +294,7 @@ fn signals_of_every_kind_reach_the_program() {
 }
 
 #[test]
-fn inspect_reports_valid_paths_and_the_health_of_an_exited_container() {
+fn inspect_reports_accurate_paths_and_health_status() {
     let host = host();
     let script = "echo said; echo written > /file; exec sleep 100";
     let run = ["run", "--detach", "--name", "up", "busybox:1"];

@@ -214,7 +214,7 @@ volumes: {data: {}}
 ";
 
 #[test]
-fn a_pre_start_hook_shares_the_service_volume_after_a_move_to_another_node() {
+fn a_pre_start_hook_follows_its_volume_across_nodes() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let manager = cluster.host(0);

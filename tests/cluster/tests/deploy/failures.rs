@@ -230,7 +230,7 @@ fn a_rollback_restores_the_content_of_an_older_config() {
 }
 
 #[test]
-fn the_history_records_a_change_of_only_a_placement_constraint() {
+fn changing_a_placement_constraint_creates_a_new_deployment() {
     let seed =
         "seed: {image: 'busybox:1', command: sh -c 'echo run >>/out/log', volumes: ['.:/out']}";
     let project = Project::new("");

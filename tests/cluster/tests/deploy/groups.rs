@@ -32,7 +32,7 @@ fn files(cluster: &Cluster, service: &str, count: usize) -> String {
 }
 
 #[test]
-fn services_that_share_volumes_move_between_nodes_together_with_their_data() {
+fn services_move_together_with_their_shared_volumes() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));

@@ -130,7 +130,7 @@ fn failed_and_completed_deployments_can_be_rolled_back() {
 }
 
 #[test]
-fn a_stack_allows_one_deployment_at_a_time_and_an_interrupted_one_can_resume() {
+fn a_deployment_locks_its_stack_only_while_running() {
     let step = "pre_start: [{command: sh -c 'echo step >>/out/log; until test -e /out/go; do sleep 0.05; done'}], build";
     let project = Project::new(&COMPOSE.replace("build", step));
     project.set_version(1, "");

@@ -245,7 +245,7 @@ fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
 
 /// Covers the commonly used service options. It compares only specs, and runs no task.
 #[test]
-fn the_shoal_and_docker_clis_create_the_same_services_from_a_compose_file() {
+fn both_clis_convert_a_compose_file_to_identical_services() {
     let host = Host::local();
     with_files(&host);
     done(

@@ -96,7 +96,7 @@ services:
 "#;
 
 #[test]
-fn a_stopping_task_still_reaches_other_services_by_name_during_stack_rm() {
+fn service_discovery_keeps_working_during_stack_removal() {
     let host = Host::local();
     load_busybox(&host);
     let file = host.path("s.yml");

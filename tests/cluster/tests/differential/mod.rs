@@ -155,7 +155,7 @@ fn every_test_case_is_unique_and_has_a_recorded_dockerd_result() {
 }
 
 #[test]
-fn every_docker_run_flag_has_a_test_case_or_is_listed_as_untested() {
+fn every_docker_run_flag_is_tested_or_explicitly_excluded() {
     let steps = cases::all().into_iter().flat_map(|case| case.steps);
     let words = steps
         .filter(|step| cases::creates_container(step))

@@ -32,14 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(12);
 
 #[test]
-fn sample_projects_behave_as_under_compose() {
+fn sample_projects_match_docker_compose_results() {
     compare_all(|project| project.has("sample"));
 }
 
 mod all_slow {
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn all_projects_behave_as_under_compose() {
+    fn all_projects_match_docker_compose_results() {
         super::compare_all(|_| true);
     }
 }

@@ -112,7 +112,7 @@ fn nodes_can_recover_from_expired_certificates() {
 }
 
 #[test]
-fn a_worker_and_a_manager_keep_their_identity_at_a_new_address() {
+fn nodes_keep_their_identity_after_an_address_change() {
     let mut cluster = Cluster::formed(3, 1);
     let (token, remote) = (cluster.token(0, Role::Worker), cluster.cluster_addr(0));
     let join = |addr: &str| format!("swarm join --token {token} --advertise-addr {addr} {remote}");

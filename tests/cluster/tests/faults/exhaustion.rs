@@ -28,7 +28,7 @@ fn told(host: &Host, service: &str) -> String {
 }
 
 #[test]
-fn tasks_report_a_full_subnet_and_start_when_an_address_is_free() {
+fn tasks_wait_for_a_free_address_in_a_full_subnet() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -127,7 +127,7 @@ fn tasks_report_the_pid_limit_and_start_when_it_is_raised() {
 }
 
 #[test]
-fn a_full_disk_is_reported_and_the_node_recovers_when_space_is_freed() {
+fn a_node_recovers_from_a_full_disk() {
     let host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     let archive = docker_archive(host.dir(), "busybox:1").unwrap();
     let archive = archive.to_str().unwrap();

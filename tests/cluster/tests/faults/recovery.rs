@@ -163,7 +163,7 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
 }
 
 #[test]
-fn a_worker_keeps_logs_after_a_power_cut_and_volume_data_after_leaving_the_swarm() {
+fn worker_data_survives_power_loss_and_leaving_the_swarm() {
     let mut cluster = two_nodes();
     let options = format!("--replicas 2 --constraint node.role==worker {MOUNT}");
     create_web(

@@ -10,7 +10,7 @@ use cluster_tests::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn exec_uses_the_fallback_host_of_a_cli_context_when_the_primary_host_is_down() {
+fn exec_fails_over_to_the_contexts_fallback_host() {
     let servers = Servers::new(2);
     let attempt = |line: &str| servers.try_shoal(&line.split(' ').collect::<Vec<_>>());
     let run = |line: &str| attempt(line).success(line);
@@ -55,7 +55,7 @@ services:
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_task_with_an_anonymous_volume_waits_for_its_node_during_a_clean_reboot() {
+fn a_clean_reboot_does_not_move_tasks_with_anonymous_volumes() {
     // Each worker's daemon has its own /run, so that the test can imitate systemd's shutdown.
     let programs = tempfile::tempdir().unwrap();
     let (directory, wrapper) = (programs.path(), programs.path().join("shoal"));

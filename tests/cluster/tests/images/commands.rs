@@ -122,7 +122,7 @@ fn prune_removes_only_unused_images() {
 }
 
 #[test]
-fn image_commands_behave_as_in_docker() {
+fn image_commands_are_compatible_with_docker() {
     let host = Host::local();
     let usage = host.api("GET", "/system/df", None);
     assert_eq!(usage["Images"], serde_json::json!([]));

@@ -30,7 +30,7 @@ fn archive(host: &Host, entries: &[String]) -> String {
 }
 
 #[test]
-fn layers_that_escape_their_root_are_refused_and_the_error_names_the_entry() {
+fn a_layer_escape_error_names_the_offending_entry() {
     let host = Host::local();
     let outside = host.dir().join("outside");
     fs::create_dir(&outside).unwrap();

@@ -76,7 +76,7 @@ fn images_are_pulled_by_tag_and_by_digest() {
 }
 
 #[test]
-fn a_service_pins_its_tag_to_a_digest_and_its_node_pulls_the_image() {
+fn a_service_pulls_its_image_by_pinned_digest() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     let one = registry.push("app", "latest");
@@ -257,7 +257,7 @@ fn pull_supports_all_tags_and_compressed_layers() {
 }
 
 #[test]
-fn a_pulled_image_is_usable_offline_by_tag_and_digest_after_a_daemon_restart() {
+fn pulled_images_work_offline_after_a_daemon_restart() {
     let mut host = Host::local();
     let app = format!("{ADDRESS}/app:1");
     let digest = {

@@ -5,7 +5,7 @@ use cluster_tests::{Alertmanager, Cluster, Webhook, line::shoal, wait_for};
 use crate::monitoring::{alerts::is_down, task_events::Counter};
 
 #[test]
-fn a_node_down_alert_is_sent_only_once_even_if_the_leader_restarts() {
+fn a_leader_restart_does_not_repeat_node_down_alerts() {
     let mut cluster = Cluster::formed(3, 1);
     let hook = Webhook::start(cluster.client()).unwrap();
     let origin = format!("http://{}", cluster.client_addr());
@@ -40,7 +40,7 @@ fn a_node_down_alert_is_sent_only_once_even_if_the_leader_restarts() {
 }
 
 #[test]
-fn a_manager_that_loses_quorum_sends_an_alert_and_stops_heartbeat_webhooks() {
+fn quorum_loss_replaces_heartbeat_webhooks_with_an_alert() {
     let mut cluster = Cluster::formed(2, 0);
     shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 2s");
     let hook = Webhook::start(cluster.client()).unwrap();

@@ -103,7 +103,7 @@ fn each_log_driver_sends_its_own_format() {
 }
 
 #[test]
-fn logs_written_while_the_syslog_server_is_down_arrive_later_without_duplicates() {
+fn a_syslog_outage_neither_loses_nor_duplicates_logs() {
     let mut host = host();
     let options = "--log-driver syslog --log-opt syslog-address=tcp://127.0.0.1:601 --log-opt syslog-format=rfc5424";
     let script = "for n in 1 2 3; do echo line $n; done; while :; do [ -e /go ] && rm /go && echo line 4; sleep 0.1; done";

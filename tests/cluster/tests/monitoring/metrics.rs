@@ -31,7 +31,7 @@ fn value(host: &Host, series: &str) -> Option<String> {
 }
 
 #[test]
-fn prometheus_discovers_all_nodes_and_every_dashboard_query_has_data() {
+fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
     let flags = ["--metrics-addr", ":9323"];
     let mut cluster = Cluster::with_hosts(3, |_, host| Ok(host.with_args(&flags)));
     cluster.form(2);

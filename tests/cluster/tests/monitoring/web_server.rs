@@ -214,7 +214,7 @@ fn the_web_command_prints_a_single_use_sign_in_link() {
 }
 
 #[test]
-fn the_web_ui_javascript_is_under_400_lines_and_passes_strict_type_checking() {
+fn the_web_ui_script_passes_size_and_type_checks() {
     let script = format!("{ROOT}/crates/web/src/assets/page.js");
     assert!(fs::read_to_string(&script).unwrap().lines().count() < 400);
     let mut tsc = Command::new("node");

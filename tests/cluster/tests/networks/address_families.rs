@@ -47,7 +47,7 @@ pub(crate) fn addresses6(task: &TaskLine) -> BTreeSet<Ipv6Addr> {
 }
 
 #[test]
-fn a_published_port_serves_ipv4_ipv6_or_both_depending_on_its_host_address() {
+fn the_bind_address_selects_ipv4_ipv6_or_both() {
     let mut cluster = Cluster::new(1);
     let (host, client) = (cluster.host(0), cluster.client());
     load_busybox(host);

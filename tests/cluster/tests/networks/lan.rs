@@ -208,7 +208,7 @@ fn task_addresses(cluster: &Cluster, service: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn macvlan_tasks_get_addresses_from_the_config_only_network_on_their_node() {
+fn macvlan_tasks_use_their_nodes_address_configuration() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox:1", busybox_tar);
     let configure = |host: &Host, range: &str| {

@@ -339,7 +339,7 @@ pub(crate) fn ask_with(
 }
 
 #[test]
-fn a_udp_port_opens_on_all_nodes_in_ingress_mode_and_on_one_in_host_mode() {
+fn the_publish_mode_determines_which_nodes_open_a_udp_port() {
     let cluster = without_proxy(2);
     cluster.form(1);
     cluster.import("busybox", busybox_tar);
@@ -479,7 +479,7 @@ fn large_packets_cross_a_path_with_a_smaller_mtu() {
 }
 
 #[test]
-fn scaling_up_keeps_connections_open_and_tasks_wait_if_their_subnet_is_full() {
+fn scaling_handles_open_connections_and_full_subnets() {
     let host = Host::local();
     create(
         &host,

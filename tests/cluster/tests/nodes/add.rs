@@ -41,7 +41,7 @@ fn node_add_reports_all_unusable_servers_and_installs_nothing() {
 }
 
 #[test]
-fn two_servers_form_a_swarm_that_accepts_vxlan_only_from_its_nodes() {
+fn a_new_swarm_accepts_vxlan_only_from_its_nodes() {
     let servers = Servers::new(2);
     let output = servers.try_shoal(&["node", "add", "admin@node1", "root@node2"]);
     let passed = "node2: passed: start, names, outbound, overlay, published port";

@@ -129,7 +129,7 @@ fn repeating_node_add_restarts_no_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn node_add_uses_the_current_context_and_refuses_servers_in_another_swarm() {
+fn node_add_targets_only_the_current_contexts_swarm() {
     let servers = Servers::new(3);
     add(&servers, &["--name", "staging", "root@node3"]);
     add(&servers, &["--name", "production", "root@node1"]);

@@ -163,7 +163,7 @@ fn silent_name_server(network: &Network) -> UdpSocket {
 }
 
 #[test]
-fn a_daemon_blocked_on_dns_stops_promptly_and_can_be_purged() {
+fn a_hung_dns_lookup_blocks_neither_shutdown_nor_purge() {
     let mut host = Host::new().unwrap();
     let name_server = silent_name_server(host.network());
     // The daemon sees a resolv.conf of its own.

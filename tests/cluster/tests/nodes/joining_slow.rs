@@ -6,7 +6,7 @@ use cluster_tests::{Cluster, Role, wait_for};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_new_manager_finishes_joining_after_a_temporary_loss_of_the_leader() {
+fn joining_as_a_manager_survives_a_leader_outage() {
     let cluster = Cluster::with_hosts(2, |_, host| host.with_slow_disk());
     cluster.init(0, &[]);
     let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Manager));

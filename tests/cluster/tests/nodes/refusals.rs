@@ -145,7 +145,7 @@ fn a_node_with_an_expired_certificate_is_told_to_join_again() {
 }
 
 #[test]
-fn clock_skew_or_an_unreachable_address_blocks_a_join_until_it_is_fixed() {
+fn joining_requires_a_correct_clock_and_a_reachable_address() {
     let cluster = Cluster::with_hosts(2, |_, host| host.with_clock());
     cluster.init(0, &[]);
     let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Manager));

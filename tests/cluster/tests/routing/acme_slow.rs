@@ -58,7 +58,7 @@ fn a_certificate_order_survives_leader_failure_in_every_phase() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_certificate_is_reissued_when_the_ca_changes_and_before_it_expires() {
+fn a_ca_change_or_approaching_expiry_triggers_certificate_renewal() {
     const NAME: &str = "shop.example.com";
     let cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.init(0, &["--cert-expiry", "87600h"]);

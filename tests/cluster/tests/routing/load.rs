@@ -190,7 +190,7 @@ fn requests_survive_updates_restarts_and_stalled_clients() {
 }
 
 #[test]
-fn service_ps_shows_the_listening_port_if_a_route_uses_the_wrong_one() {
+fn service_ps_explains_a_route_port_mismatch() {
     let mut host = cluster_tests::Host::local();
     cluster_tests::line::load_busybox(&host);
     let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";

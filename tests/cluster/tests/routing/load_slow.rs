@@ -4,7 +4,7 @@ use crate::routing::load::Site;
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn no_request_fails_in_twenty_updates_daemon_kills_and_upgrades() {
+fn requests_survive_repeated_updates_crashes_and_upgrades() {
     let mut site = Site::start(3, 0);
     for round in 0..20 {
         site.update(round);

@@ -54,7 +54,7 @@ fn health(host: &Host) -> Value {
 }
 
 #[test]
-fn a_task_gets_traffic_once_healthy_and_is_replaced_when_unhealthy() {
+fn health_checks_control_task_traffic_and_replacement() {
     let mut host = host();
     create(
         &host,

@@ -324,7 +324,7 @@ fn a_service_name_resolves_to_a_virtual_ip_that_reaches_every_task() {
 }
 
 #[test]
-fn a_global_service_runs_one_task_on_a_node_unless_the_node_is_drained() {
+fn a_global_service_runs_one_task_per_undrained_node() {
     let host = Host::local();
     host.shoal(&[
         "service",

@@ -58,7 +58,7 @@ fn waits(host: &Host, service: &str, why: &str) {
 }
 
 #[test]
-fn an_unschedulable_task_reports_the_cause_and_starts_once_it_is_fixed() {
+fn an_unschedulable_task_reports_the_cause_while_waiting() {
     let host = Host::local();
     let node = host.shoal(&["node", "ls", "--quiet"]);
     let node = node.trim();
@@ -489,7 +489,7 @@ fn a_failed_update_follows_its_failure_action() {
 }
 
 #[test]
-fn allocated_ports_are_stable_and_task_history_is_limited() {
+fn updates_respect_allocated_ports_and_the_task_history_limit() {
     let host = Host::local();
     host.shoal(&["swarm", "update", "--task-history-limit", "2"]);
     let flags = [

@@ -76,7 +76,7 @@ fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
 }
 
 #[test]
-fn ctrl_c_stops_the_cli_while_it_waits_for_a_service_to_become_healthy() {
+fn ctrl_c_interrupts_waiting_for_a_healthy_service() {
     let host = with_busybox();
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");

@@ -24,7 +24,7 @@ fn wait_version(host: &Host, service: &str, tag: &str) {
 }
 
 #[test]
-fn an_update_keeps_the_old_task_running_until_the_new_image_is_pulled() {
+fn an_update_pulls_the_image_before_stopping_the_task() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     registry.push("app", "1");

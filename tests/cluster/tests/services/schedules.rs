@@ -24,7 +24,7 @@ fn status(host: &Host, name: &str) -> Value {
 }
 
 #[test]
-fn a_scheduled_job_runs_on_request_but_not_when_it_is_deployed() {
+fn deploying_a_scheduled_job_does_not_run_it() {
     let host = Host::local();
     load_busybox(&host);
     let flags = "--schedule-zone Asia/Tokyo --env CODE=0";

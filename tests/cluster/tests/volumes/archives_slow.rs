@@ -8,7 +8,7 @@ use crate::volumes::archives::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_daemon_unpauses_containers_if_a_volume_export_stalls_or_is_interrupted() {
+fn an_aborted_or_stalled_volume_export_unpauses_containers() {
     let mut host = host_with_writers();
     let export = stalled_export(&host);
     let has_failed = || host.log().contains("the client stopped reading");

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn boolean_flags_are_parsed_as_in_go() {
+    fn boolean_flags_use_go_syntax() {
         for (suffix, is_on) in [("", true), ("=1", true), (":T", true), ("=False", false)] {
             let options =
                 ["no-new-privileges", "writable-cgroups"].map(|key| format!("{key}{suffix}"));

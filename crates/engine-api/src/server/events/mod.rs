@@ -204,7 +204,7 @@ mod tests {
     use super::{container_events::local_event, *};
 
     #[test]
-    fn event_filters_match_as_in_docker() {
+    fn event_filters_follow_docker_rules() {
         let event = |kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]| {
             let pairs = attributes
                 .iter()

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_path_with_files_outranks_one_with_only_empty_directories() {
+    fn the_host_path_check_prefers_files_to_empty_directories() {
         for (nodes, expected) in [
             ([Nothing, Directories, Files], [false, false, true]),
             ([Nothing, Directories, Nothing], [false, true, false]),

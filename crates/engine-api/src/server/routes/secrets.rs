@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changing_a_configs_content_requires_the_same_stack_or_an_explicit_override() {
+    fn only_the_owning_stack_can_change_config_data_by_default() {
         let spec = |stack: &str, data: &str| wire::SecretSpec {
             name: "c".to_owned(),
             labels: (!stack.is_empty())

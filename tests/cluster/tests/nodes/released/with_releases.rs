@@ -308,7 +308,7 @@ fn images_beside_an_older_release(old: usize, managers: usize) {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
+fn an_outdated_worker_postpones_image_pinning_and_replication() {
     images_beside_an_older_release(1, 1);
 }
 
@@ -462,7 +462,7 @@ mod old_leader_slow {
 
     #[test]
     #[ignore = "needs SHOAL_RELEASES"]
-    fn images_are_pinned_and_copied_only_after_an_old_leader_is_upgraded() {
+    fn an_outdated_leader_postpones_image_pinning_and_replication() {
         images_beside_an_older_release(0, 2);
     }
 }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_formatted_as_in_docker() {
+    fn durations_use_the_docker_format() {
         let cases = [
             (0, "Less than a second"),
             (1, "1 second"),

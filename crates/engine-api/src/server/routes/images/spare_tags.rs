@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pruning_removes_only_the_spare_tags_of_an_image_in_use() {
+    fn pruning_keeps_the_tags_that_containers_need() {
         let tags = ["a:1", "a:latest", "b:1"].map(str::to_owned);
         let digest = format!("a@sha256:{}", "0".repeat(64));
 

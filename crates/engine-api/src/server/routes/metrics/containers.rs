@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_limited_set_of_container_labels_is_exported_as_metric_labels() {
+    fn metrics_include_only_selected_container_labels() {
         let long = "x".repeat(MAX_LABEL_BYTES + 1);
         let mut labels: BTreeMap<String, String> = [
             ("com.docker.swarm.service.name", "web"),

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn label_values_are_escaped_and_empty_metrics_are_omitted() {
+    fn metrics_use_the_prometheus_text_format() {
         let mut out = Exposition::default();
         out.family("unused", Kind::Gauge, "Nothing.");
         let mut family = out.family("a_total", Kind::Counter, "A count.");

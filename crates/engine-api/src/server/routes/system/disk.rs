@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_disk_warning_needs_both_free_bytes_and_free_percent_to_be_low() {
+    fn the_disk_warning_requires_low_absolute_and_relative_space() {
         assert_eq!(low_space_warning("/d", 6 * GIB, 100 * GIB), None);
         assert_eq!(low_space_warning("/d", 40 * GIB, 1000 * GIB), None);
         let said = low_space_warning("/d", GIB + GIB / 2, 100 * GIB).unwrap();

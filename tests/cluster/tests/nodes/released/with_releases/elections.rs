@@ -10,7 +10,7 @@ use crate::faults::failover::{services, write};
 /// Both managers form the quorum, so every election and every write needs both releases.
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_old_and_a_new_manager_elect_leaders_and_keep_every_write() {
+fn mixed_version_elections_lose_no_writes() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.3.0", programs.path());
 

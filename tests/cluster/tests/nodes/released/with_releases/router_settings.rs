@@ -9,7 +9,7 @@ use super::release;
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn load_balancer_settings_are_refused_while_a_node_runs_an_older_release() {
+fn load_balancer_settings_require_a_fully_upgraded_cluster() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.3.0", programs.path());
     let cluster = Cluster::with_hosts(2, |i, mut host| {

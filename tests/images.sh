@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds a root filesystem with real programs from Debian packages, unless it is cached in ~/.cache/shoal-tests/images.
-#   tests/images.sh programs   PostgreSQL, nginx and a JVM
-#   tests/images.sh postgres   only PostgreSQL, taken from programs; small enough to import on several hosts
+#   tests/images.sh programs   PostgreSQL, SQLite, nginx and a JVM
+#   tests/images.sh postgres   only the databases, taken from programs; small enough to import on several hosts
 #   tests/images.sh systems    systemd and dockerd, for the slow tier
 #   tests/images.sh django     Django, Gunicorn, Redis and nginx, for the slow tier
 #   tests/images.sh node       Node.js and the package ws, for the slow tier
@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 name=${1:-}
 case $name in
-programs | postgres) packages=postgresql-15,nginx-light,openjdk-17-jre-headless ;;
+programs | postgres) packages=postgresql-15,nginx-light,openjdk-17-jre-headless,sqlite3,busybox-static ;;
 systems) packages=systemd-sysv,nginx-light,docker.io,busybox-static ;;
 django) packages=python3-django,python3-psycopg2,python3-redis,gunicorn,redis-server,nginx-light ;;
 node) packages=nodejs,node-ws ;;
@@ -30,13 +30,13 @@ if [ "$name" = postgres ]; then
     tar -C "$root" --exclude ./usr/lib/jvm --exclude ./dev -xf "$cache/programs.tar"
     cd "$root"
     pg=usr/lib/postgresql/15 share=usr/share/postgresql/15
-    programs=("$pg"/bin/{createdb,initdb,pg_dump,pg_isready,pg_restore,postgres,psql} "$pg"/lib/{dict_snowball,plpgsql}.so
-        {bin/{cat,chmod,chown,grep,ls,mkdir,mv,rm,sh,sleep,touch},usr/bin/{head,setpriv}})
+    programs=("$pg"/bin/{createdb,initdb,pg_amcheck,pg_dump,pg_isready,pg_restore,pgbench,postgres,psql} "$pg"/lib/{amcheck,dict_snowball,plpgsql}.so
+        {bin/{cat,chmod,chown,grep,ls,mkdir,mv,rm,sh,sleep,touch},usr/bin/{head,setpriv,sqlite3}})
     mapfile -t libraries < <(chroot . ldd "${programs[@]/#//}" | grep -o '\s/[^ ]*' | cut -c3- | sort -u)
     rm -rf "$share/man"
-    find "$share/extension" -type f ! -name 'plpgsql*' -delete
+    find "$share/extension" -type f ! -name 'plpgsql*' ! -name 'amcheck*' -delete
     # The loader's link is absolute, so only the programs of the root file system can follow it.
-    chroot . tar -chf - "${programs[@]}" "${libraries[@]}" "$share" etc/{group,nsswitch.conf,passwd} tmp >"$cache/$name.tar"
+    chroot . tar -chf - "${programs[@]}" "${libraries[@]}" "$share" bin/busybox etc/{group,nsswitch.conf,passwd} tmp >"$cache/$name.tar"
     echo "$packages" >"$cache/$name.packages"
     exit
 fi

@@ -31,6 +31,8 @@ need rpmbuild rpm
 need openssl openssl
 need ssh-agent openssh-client
 need mmdebstrap mmdebstrap
+need restic restic
+need btrfs btrfs-progs
 if [ "${1:-}" = --full ]; then
     need h2load nghttp2-client
     need chromium chromium
@@ -98,7 +100,14 @@ unpack alertmanager prometheus-alertmanager
 # For tests/cluster/tests/monitoring/web_server.rs.
 unpack typescript node-typescript
 # For the loop devices of tests/cluster/src/file_system.rs.
-unpack file-systems xfsprogs btrfs-progs
+unpack file-systems xfsprogs
+
+# For tests/cluster/src/s3.rs: Debian 12's rclone has no S3 server. The newer restic must read the same backups.
+backups=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/backups
+if [ ! -x "$backups/bin/rclone" ]; then
+    command -v micromamba >/dev/null || die "micromamba is missing: install it first, from https://mamba.readthedocs.io"
+    micromamba create --quiet --yes --prefix "$backups" --channel conda-forge rclone restic
+fi
 
 # Install Docker's Python SDK and Compose in a virtual environment. Their tests fail if this step
 # cannot download them.

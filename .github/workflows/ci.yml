@@ -20,6 +20,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
       - run: cargo install --locked cargo-nextest cargo-deny
       # The licence check works offline.

@@ -3,7 +3,7 @@
 use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result};
-use nix::{errno::Errno, sys::signal::Signal};
+use nix::{errno::Errno, fcntl::posix_fallocate, sys::signal::Signal};
 
 use crate::{
     Host,
@@ -30,7 +30,7 @@ impl Host {
     }
 
     /// Simulates a power cut: kills all processes, and removes the network, mounts, cgroups and
-    /// exec root. The data root is kept.
+    /// exec root. The data root is kept; on a [`Host::with_volatile_disk`], only its flushed data.
     #[track_caller]
     pub fn cut_power(&mut self) {
         // Unplug first, because a machine without power does not close its connections.
@@ -46,10 +46,12 @@ impl Host {
             pids
         };
         // Stop all processes before killing any, so that none can record another's exit.
-        for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
-            for pid in everyone() {
-                send(pid, signal);
-            }
+        for pid in everyone() {
+            send(pid, Signal::SIGSTOP);
+        }
+        self.shut_down_disk().expect("shut down the disk");
+        for pid in everyone() {
+            send(pid, Signal::SIGKILL);
         }
         if let Some(daemon) = &mut daemon {
             send(daemon.id(), Signal::SIGKILL);
@@ -58,12 +60,16 @@ impl Host {
         let kill = |pids: &Vec<u32>| pids.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
         wait_for("every process to end", everyone, |pids| {
             kill(pids);
+            for parent in &cgroups {
+                thaw(parent);
+            }
             pids.is_empty()
         });
         self.unmount_below(&self.dir().join("run"))
             .expect("unmount the host's file systems");
         self.unmount_below(Path::new(&self.data_root()))
             .expect("unmount the host's file systems");
+        self.reset_disk().expect("reset the disk");
         for name in ["run", "shoal.sock", "pid"] {
             let path = self.dir().join(name);
             let removed = if path.is_dir() {
@@ -117,11 +123,19 @@ impl Host {
         Ok(self)
     }
 
-    /// Fills the disk of [`Host::with_disk`] to the last byte.
+    /// Fills the disk of [`Host::with_disk`] or [`Host::with_volatile_disk`] to the last byte.
     #[track_caller]
     pub fn fill_disk(&self) {
         let path = self.dir().join("disk/filler");
-        let mut filler = fs::File::create(path).expect("create the filler file");
+        let filler = fs::File::options().create(true).append(true).open(path);
+        let mut filler = filler.expect("create the filler file");
+
+        // Reserving is much faster than writing on a large disk.
+        let (mut end, step) = (0, 64 << 20);
+        while posix_fallocate(&filler, end, step).is_ok() {
+            end += step;
+        }
+
         for size in [1 << 20, 4096, 1] {
             let block = vec![0; size];
             let full = loop {
@@ -247,6 +261,14 @@ fn pids_below(cgroup: &Path) -> Vec<u32> {
         pids.extend(pids_below(&child));
     }
     pids
+}
+
+/// With cgroup v1, a paused process handles SIGKILL only after it is thawed.
+fn thaw(cgroup: &Path) {
+    let _ = fs::write(cgroup.join("freezer.state"), "THAWED");
+    for child in children(cgroup) {
+        thaw(&child);
+    }
 }
 
 fn remove_cgroups(cgroup: &Path) -> Result<()> {

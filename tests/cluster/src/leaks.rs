@@ -91,6 +91,7 @@ impl Inventory {
             mounts: lines("/proc/self/mountinfo", |line| line.contains(&dir))
                 .into_iter()
                 .filter_map(|line| line.split_whitespace().nth(4).map(str::to_owned))
+                .filter(|target| !is_protected_volume(host, target))
                 .collect(),
             links: command(host, "ip", &["-o", "link"])
                 .lines()
@@ -105,6 +106,13 @@ impl Inventory {
             other_release: false,
         }
     }
+}
+
+/// Returns whether a mount belongs to a protected volume, which stays mounted until it is removed.
+fn is_protected_volume(host: &Host, target: &str) -> bool {
+    let volumes = Path::new(&host.data_root()).join("volumes");
+    let volume = Path::new(target).parent();
+    volume.is_some_and(|volume| volume.starts_with(volumes) && volume.join("image").is_file())
 }
 
 /// Returns the firewall rules, except the set of isolated interfaces, which stays until a purge.

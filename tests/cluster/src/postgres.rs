@@ -15,7 +15,7 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::{Network, load::netns, wait_for};
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 const PROTOCOL_3: [u8; 4] = [0, 3, 0, 0];
 
 /// Inserts the rows 1, 2, 3… into the table `orders` until it is dropped. Every new connection first checks that all
@@ -84,13 +84,7 @@ impl Progress {
     }
 
     fn connect(&self, server: SocketAddr, committed: u64) -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        exchange(
-            &mut stream,
-            b"",
-            &[&PROTOCOL_3[..], b"user\0postgres\0\0"].concat(),
-        )?;
+        let mut stream = log_in(server)?;
         query(
             &mut stream,
             "create table if not exists orders (id bigint primary key, note text)",
@@ -105,7 +99,18 @@ impl Progress {
     }
 }
 
-fn query(stream: &mut TcpStream, sql: &str) -> io::Result<String> {
+pub(crate) fn log_in(server: SocketAddr) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    exchange(
+        &mut stream,
+        b"",
+        &[&PROTOCOL_3[..], b"user\0postgres\0\0"].concat(),
+    )?;
+    Ok(stream)
+}
+
+pub(crate) fn query(stream: &mut TcpStream, sql: &str) -> io::Result<String> {
     exchange(stream, b"Q", &[sql.as_bytes(), b"\0"].concat())
 }
 

@@ -17,4 +17,5 @@ mod networks;
 mod nodes;
 mod routing;
 mod services;
+mod storage;
 mod volumes;

@@ -1,0 +1,3 @@
+//! Backups, recovery, snapshots, replicas and failover.
+
+mod oracle_slow;

@@ -1,0 +1,44 @@
+//! The fault tests rely on real power cuts and on a ledger that notices lost rows.
+
+use std::fs;
+
+use cluster_tests::{Cluster, Ledger, line::shoal};
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_power_cut_drops_only_unflushed_data() {
+    let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(2));
+    let ledger = start(&cluster);
+    let unflushed = cluster.host(0).path("disk/unflushed");
+    fs::write(&unflushed, "text").unwrap();
+
+    cluster.host_mut(0).cut_power();
+    cluster.host_mut(0).boot();
+
+    assert_eq!(fs::read_to_string(unflushed).unwrap_or_default(), "");
+    assert_eq!(ledger.check(cluster.host(0), "a power cut").rows, 0);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn the_ledger_detects_an_emptied_volume() {
+    let cluster = Cluster::new(1);
+    let (ledger, host) = (start(&cluster), cluster.host(0));
+
+    shoal(
+        host,
+        "service update --mount-add source=other,target=/data db",
+    );
+
+    assert!(ledger.check(host, "a change of volume").rows >= 20);
+}
+
+fn start(cluster: &Cluster) -> Ledger {
+    Ledger::import_image(cluster.hosts());
+    cluster.form(1);
+    Ledger::create_service(cluster.host(0), &[]);
+
+    let ledger = Ledger::start(cluster.client(), &[cluster.addr(0)]);
+    assert_eq!(ledger.check(cluster.host(0), "the start").rows, 0);
+    ledger
+}

@@ -11,6 +11,7 @@ mod lan;
 mod log;
 mod name;
 mod network;
+mod protect;
 mod route;
 mod schedule;
 mod service;
@@ -37,6 +38,7 @@ pub use log::{
 };
 pub use name::{NameError, STACK_LABEL, check_name, stack_of};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
+pub use protect::{BackupTimes, Failover, Protect, ProtectError, Retention, VolumeEngine};
 pub use route::{ForwardAuth, ProxyOptions, Rate, Route, RouteError, TaskRoute};
 pub use schedule::{Cron, Overlap, Schedule, ScheduleError, Times, Zone};
 pub use service::{

@@ -3,7 +3,7 @@
 //! The state records each move and its phase, so this loop keeps nothing that a new leader would need. It runs one job for each move
 //! that has data to copy, commits the result, and drops a job as soon as the state no longer asks for it.
 
-mod relay;
+pub(crate) mod relay;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -86,14 +86,7 @@ async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
     };
     let change = match pass.await {
         Ok(()) => transfer.succeeded(),
-        Err(failure) => {
-            let node = store.state().node(&failure.node).cloned();
-            let node = node.map_or_else(
-                || failure.node.to_string(),
-                |node| node.description.hostname.clone(),
-            );
-            transfer.failed(format!("node {node}: {}", error_chain(&failure.problem)))
-        }
+        Err(failure) => transfer.failed(failure.describe(&store.state())),
     };
     loop {
         match store.propose(propose::command(vec![change.clone()])).await {

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use serde::de::DeserializeOwned;
+use shoal_raft_store::State;
 use shoal_transport::stream::Stream;
 use shoal_types::{
     NodeId,
@@ -16,7 +18,7 @@ use tokio::{
     time,
 };
 
-use crate::hub::Hub;
+use crate::{error_chain, hub::Hub};
 
 /// The time that a node has to open a stream. After an election, it must first find the new leader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,13 +31,24 @@ const MESSAGE_LIMIT: usize = 1024;
 
 /// A failed request, and the node at which it failed.
 #[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) node: NodeId,
-    pub(super) problem: Problem,
+pub(crate) struct Failure {
+    pub(crate) node: NodeId,
+    pub(crate) problem: Problem,
+}
+
+impl Failure {
+    /// Returns a message that names the node.
+    pub(crate) fn describe(&self, state: &State) -> String {
+        let node = state.node(&self.node).map_or_else(
+            || self.node.to_string(),
+            |node| node.description.hostname.clone(),
+        );
+        format!("node {node}: {}", error_chain(&self.problem))
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     #[error("timed out waiting for the node to connect")]
     Unreachable,
     #[error("the transfer made no progress for {} minutes", IDLE_TIMEOUT.as_secs() / 60)]
@@ -56,7 +69,7 @@ fn at<P: Into<Problem>>(node: NodeId) -> impl FnOnce(P) -> Failure {
 }
 
 /// Runs one pass from `source` to `target`, and returns the number of bytes relayed. Only the target can report success.
-pub(super) async fn copy(
+pub(crate) async fn copy(
     hub: &Hub,
     source: (NodeId, &VolumeRequest),
     target: (NodeId, &VolumeRequest),
@@ -67,7 +80,7 @@ pub(super) async fn copy(
 }
 
 /// Runs a request that involves only one node.
-pub(super) async fn execute(hub: &Hub, node: NodeId, request: &Open) -> Result<(), Failure> {
+pub(crate) async fn execute(hub: &Hub, node: NodeId, request: &Open) -> Result<(), Failure> {
     let stream = open(hub, node, request).await?;
     let bytes = AtomicUsize::new(0);
     let result = forward((node, stream), (node, tokio::io::sink()), &bytes);
@@ -75,7 +88,29 @@ pub(super) async fn execute(hub: &Hub, node: NodeId, request: &Open) -> Result<(
     result.map_err(|_elapsed| at(node)(Problem::Idle))?
 }
 
-async fn open(hub: &Hub, node: NodeId, request: &Open) -> Result<Stream, Failure> {
+/// Like [`execute`], for a request whose data frames are JSON. Each frame restarts the timeout.
+pub(crate) async fn events<T: DeserializeOwned>(
+    hub: &Hub,
+    node: NodeId,
+    request: &Open,
+    mut on_event: impl FnMut(T),
+) -> Result<(), Failure> {
+    let mut stream = open(hub, node, request).await?;
+    let mut payload = Vec::new();
+
+    loop {
+        let read = time::timeout(IDLE_TIMEOUT, read_data(&mut stream, &mut payload)).await;
+        let header = read.unwrap_or(Err(Problem::Idle)).map_err(at(node))?;
+        if header.is_none() {
+            return Ok(());
+        }
+
+        let event = serde_json::from_slice(&payload);
+        on_event(event.map_err(|_invalid| at(node)(Problem::Invalid))?);
+    }
+}
+
+pub(crate) async fn open(hub: &Hub, node: NodeId, request: &Open) -> Result<Stream, Failure> {
     let opened = async {
         loop {
             if let Some(stream) = hub.open_stream(node, request.clone()).await {
@@ -88,7 +123,10 @@ async fn open(hub: &Hub, node: NodeId, request: &Open) -> Result<Stream, Failure
     opened.map_err(|_elapsed| at(node)(Problem::Unreachable))
 }
 
-async fn join(source: (NodeId, Stream), target: (NodeId, Stream)) -> Result<usize, Failure> {
+pub(crate) async fn join(
+    source: (NodeId, Stream),
+    target: (NodeId, Stream),
+) -> Result<usize, Failure> {
     let (from_source, to_source) = tokio::io::split(source.1);
     let (from_target, to_target) = tokio::io::split(target.1);
     let (source, target, bytes) = (source.0, target.0, AtomicUsize::new(0));
@@ -118,27 +156,38 @@ async fn forward(
 ) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(BUFFER_SIZE, input);
     let mut output = BufWriter::with_capacity(BUFFER_SIZE, output);
-    let mut buffer = vec![0; VolumeFrame::LIMIT];
+    let mut payload = Vec::new();
     loop {
         if input.buffer().is_empty() {
             output.flush().await.map_err(at(to))?;
         }
-        let header = input.read_u32().await.map_err(at(from))?;
-        let frame = VolumeFrame::parse(header).ok_or(Problem::Invalid);
-        let (kind, length) = frame.map_err(at(from))?;
-        let payload = &mut buffer[..length];
-        input.read_exact(payload).await.map_err(at(from))?;
-        match kind {
-            VolumeFrame::Data => {
-                output.write_u32(header).await.map_err(at(to))?;
-                output.write_all(payload).await.map_err(at(to))?;
-                bytes.fetch_add(length, Ordering::Relaxed);
-            }
-            VolumeFrame::Done => return output.flush().await.map_err(at(to)),
-            VolumeFrame::Failed => {
-                let message = String::from_utf8_lossy(&payload[..length.min(MESSAGE_LIMIT)]);
-                return Err(at(from)(Problem::Reported(message.into_owned())));
-            }
+        let read = read_data(&mut input, &mut payload).await;
+        let Some(header) = read.map_err(at(from))? else {
+            return output.flush().await.map_err(at(to));
+        };
+
+        output.write_u32(header).await.map_err(at(to))?;
+        output.write_all(&payload).await.map_err(at(to))?;
+        bytes.fetch_add(payload.len(), Ordering::Relaxed);
+    }
+}
+
+/// Reads the next data frame, and returns its header. Returns `None` if the node reports success.
+async fn read_data(
+    input: &mut (impl AsyncRead + Unpin),
+    payload: &mut Vec<u8>,
+) -> Result<Option<u32>, Problem> {
+    let header = input.read_u32().await?;
+    let (kind, length) = VolumeFrame::parse(header).ok_or(Problem::Invalid)?;
+    payload.resize(length, 0);
+    input.read_exact(payload).await?;
+
+    match kind {
+        VolumeFrame::Data => Ok(Some(header)),
+        VolumeFrame::Done => Ok(None),
+        VolumeFrame::Failed => {
+            let message = String::from_utf8_lossy(&payload[..length.min(MESSAGE_LIMIT)]);
+            Err(Problem::Reported(message.into_owned()))
         }
     }
 }

@@ -52,6 +52,7 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
             // An assignment marks a received copy even if its task never starts.
             has_task_data: volumes.has_task_data(&volume.name)
                 && (volumes.was_sent(&volume.name) || !volumes.is_untouched(&volume.name)),
+            ..VolumeCopy::default()
         };
         (volume.name, copy)
     });

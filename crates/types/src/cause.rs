@@ -16,7 +16,7 @@ pub enum TaskCause {
     LateExit,
     /// A Compose task without `restart` has completed, but may have been a worker.
     SlowExit,
-    /// The task waits for a move of its data. Clients do not time out meanwhile.
+    /// The task waits while its data is copied. Clients do not time out meanwhile.
     DataMoving,
 }
 
@@ -29,6 +29,8 @@ impl TaskCause {
             _ if text.ends_with(TaskStatus::OUT_OF_MEMORY) => Some(Self::OutOfMemory),
             _ if text.starts_with(TaskStatus::EXITED) => Some(Self::Exited),
             _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
+            _ if text.ends_with(TaskStatus::RESTORING) => Some(Self::DataMoving),
+            _ if text.ends_with(TaskStatus::CONVERTING) => Some(Self::DataMoving),
             _ => None,
         }
     }
@@ -45,6 +47,10 @@ impl TaskStatus {
     pub const SLOW_EXIT: &str = "finished after 15 seconds or more";
     /// Part of the error for [`TaskCause::DataMoving`]. The name of the target node follows.
     pub const MOVING_TO: &str = " is moving to ";
+    /// The end of the error for [`TaskCause::DataMoving`] during a restore.
+    pub const RESTORING: &str = " is being restored";
+    /// The end of the error for [`TaskCause::DataMoving`] during a conversion.
+    pub const CONVERTING: &str = " is being converted to btrfs";
 
     /// Returns the cause of this status, if it is one that Shoal acts on.
     pub fn cause(&self) -> Option<TaskCause> {

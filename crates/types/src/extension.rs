@@ -239,6 +239,14 @@ extensions! {
         37 => prefers_dns: bool, level EXTENSIONS;
         /// The headers of an alert's requests. Like its URL, the values never leave the managers.
         53 => alert_headers: BTreeMap<String, crate::object::Sensitive>, level HOSTING;
+        /// The protection that a volume's mounts last requested.
+        80 => protect: Option<Box<crate::spec::Protect>>, level STORAGE;
+        /// The restore or conversion of a volume that is in progress.
+        81 => operation: Option<Box<crate::object::VolumeOperation>>, level STORAGE;
+        82 => outcome: Option<Box<crate::object::OperationOutcome>>, level STORAGE;
+        /// No node has the volume's data. Under every policy, its tasks wait until a restore
+        /// succeeds, or a user releases the volume or selects a copy.
+        83 => awaits_restore: bool, level STORAGE;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

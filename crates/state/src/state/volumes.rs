@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_types::{
     NodeId,
     object::{Node, Volume, VolumeClaim, VolumeCopy, kind},
-    spec::{ServiceSpec, VolumePolicy},
+    spec::{Mount, MountKind, Protect, ServiceSpec, VolumePolicy},
 };
 
 use super::State;
@@ -28,13 +28,30 @@ impl State {
             .filter_map(move |node| Some((node, *node.description.extensions.volumes.get(name)?)))
     }
 
-    /// Returns the volume policy of a service: its own, or else the cluster's.
+    /// Returns the volume policy of a service: its own, or else the cluster's. With a protected
+    /// volume, it is at least `follow`.
     pub fn volume_policy(&self, spec: &ServiceSpec) -> VolumePolicy {
         let default = self.cluster().and_then(|c| c.extensions.volume_policy);
         let own = spec.extensions.volume_policy;
         // Release 0.2.0 stored the label without deriving the field from it.
         let label = || spec.labels.get(VolumePolicy::LABEL)?.parse().ok();
-        own.or_else(label).or(default).unwrap_or_default()
+        let policy: VolumePolicy = own.or_else(label).or(default).unwrap_or_default();
+
+        let mut mounts = spec.task.container.mounts.iter();
+        if policy < VolumePolicy::Follow && mounts.any(|mount| self.is_protected(mount)) {
+            return VolumePolicy::Follow;
+        }
+        policy
+    }
+
+    /// Returns whether the mount requests protection, or its volume has it from another mount.
+    pub fn is_protected(&self, mount: &Mount) -> bool {
+        let MountKind::Volume { name, .. } = &mount.kind else {
+            return false;
+        };
+        let volume = self.volume(name);
+        volume.is_some_and(|volume| volume.extensions.protect.is_some())
+            || Protect::of_mount(&mount.kind).is_some()
     }
 
     /// Checks that a task on `node` may use the volumes that it claims.
@@ -44,7 +61,7 @@ impl State {
         claims: &[VolumeClaim],
     ) -> Result<(), Rejection> {
         for claim in claims {
-            let volume = self.volume(&claim.name);
+            let volume = self.volume(&claim.name).filter(|v| !v.is_being_replaced());
             if !volume.is_some_and(|volume| volume.body.admits(node, claim)) {
                 return Err(Rejection::volume_changed(&claim.name));
             }

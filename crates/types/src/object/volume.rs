@@ -172,4 +172,7 @@ pub struct VolumeCopy {
     /// The node has sent this copy in the final pass of a move, and no container has used it since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_sent: bool,
+    /// The data is in an image file instead of a directory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_image: bool,
 }

@@ -22,6 +22,7 @@ const FILLED: VolumeCopy = VolumeCopy {
     is_empty: false,
     has_task_data: true,
     was_sent: false,
+    is_image: false,
 };
 const EMPTY: VolumeCopy = VolumeCopy {
     is_empty: true,

@@ -126,6 +126,10 @@ fn start_move(tx: &mut Transaction<'_>, names: &[String], moving: Move) -> Resul
             let is_at_rest = volume.home == Some(moving.from) && volume.moving.is_none();
             is_at_rest && moving.from != moving.to && volume.last_epoch < moving.epoch
         })?;
+        if volume.extensions.operation.is_some() || volume.extensions.awaits_restore {
+            return Err(Rejection::volume_changed(name));
+        }
+
         update(tx, volume, |volume| {
             volume.last_epoch = moving.epoch;
             volume.moving = Some(moving);
@@ -190,6 +194,12 @@ fn existing(
 fn update(tx: &mut Transaction<'_>, before: Arc<Volume>, edit: impl FnOnce(&mut VolumeState)) {
     let mut after = (*before).clone();
     edit(&mut after.body);
+    if after.body.epoch != before.body.epoch {
+        let error = "the volume was released or got another home".to_owned();
+        after.end_operation(Some(error), tx.now());
+        after.extensions.awaits_restore = false;
+    }
+
     if after.body != before.body {
         after.meta = tx.updated(&before.meta);
         let before = AnyNamed::Volume(before);

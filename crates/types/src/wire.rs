@@ -19,6 +19,7 @@ use crate::{
 };
 
 mod assignments;
+pub mod backup;
 mod changes;
 mod images;
 pub(crate) mod router;

@@ -90,6 +90,12 @@ pub(crate) async fn answer(
                 debug!(error, "failed to send a usage history to the manager");
             }
         }
+        Open::VolumeUsage(names) => {
+            if let Err(error) = send_volume_usage(&engine, &dialer, ticket, names).await {
+                let error = error_chain(&error);
+                debug!(error, "failed to send volume sizes to the manager");
+            }
+        }
         Open::Containers => match dial_back(&dialer, ticket).await {
             Ok(stream) => serve(stream),
             Err(error) => {
@@ -114,6 +120,31 @@ async fn send_history(dialer: &Dialer, ticket: u64, history: &History) -> Result
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<History, History, _>(stream);
     to_manager.send(history).await?;
+    // Closing first could discard the answer.
+    let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
+    Ok(())
+}
+
+async fn send_volume_usage(
+    engine: &Engine,
+    dialer: &Dialer,
+    ticket: u64,
+    names: Vec<String>,
+) -> Result<(), ReplyError> {
+    type Sizes = std::collections::BTreeMap<String, wire::VolumeUsage>;
+
+    // Measuring a large directory takes longer than the ticket is valid.
+    let stream = dial_back(dialer, ticket).await?;
+    let (mut to_manager, mut from_manager) = session::open::<Sizes, Sizes, _>(stream);
+
+    let mut sizes = Sizes::new();
+    for name in names {
+        if let Ok(usage) = engine.volume_usage(&name).await {
+            sizes.insert(name, usage);
+        }
+    }
+
+    to_manager.send(&sizes).await?;
     // Closing first could discard the answer.
     let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
     Ok(())

@@ -150,6 +150,8 @@ extensions! {
         61 => host_faults: Vec<String>, level BASE;
         /// The private networks of the host, which new overlay networks avoid.
         62 => host_subnets: Vec<crate::spec::Ipv4Net>, level BASE;
+        /// The storage programs that are not installed: `restic` or `btrfs`.
+        105 => missing_programs: std::collections::BTreeSet<String>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -187,6 +189,9 @@ extensions! {
         10 => group_node: Option<NodeId>, level PROJECTS;
         /// The names of services of the same stack that belong to the service's group.
         11 => group_with: Vec<String>, level PROJECTS;
+        /// The labels of a mount request [protection](crate::spec::Protect), which older nodes
+        /// would ignore.
+        105 => protects_volumes: bool, level STORAGE;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).

@@ -39,6 +39,7 @@ pub use self::{
     },
     usage::{
         History, HistoryPoint, MachineUsage, NodeUsage, Period, RequestRates, Sample, TaskUsage,
+        VolumeUsage,
     },
     volume::{ImageFetch, VolumeAction, VolumeFrame, VolumeRequest},
 };
@@ -186,6 +187,9 @@ pub enum Open {
         containers: Vec<ContainerId>,
         period: Period,
     },
+    /// One map from these volumes' names to their [`VolumeUsage`]. It omits volumes that the node
+    /// cannot measure. Sent only to nodes that support feature level `STORAGE`.
+    VolumeUsage(Vec<String>),
 }
 
 /// Selects the records of a task's output.

@@ -61,6 +61,17 @@ impl Engine {
         self.on_volume("measure", name, Volumes::size).await
     }
 
+    /// Measures a volume for the leader.
+    pub async fn volume_usage(
+        &self,
+        name: &str,
+    ) -> Result<shoal_types::wire::VolumeUsage, EngineError> {
+        Ok(shoal_types::wire::VolumeUsage {
+            used_bytes: self.volume_size(name).await?,
+            ..Default::default()
+        })
+    }
+
     /// Unmounts and removes a volume. Fails with a conflict if a container uses it. With `force`, the node forgets a volume whose
     /// plugin is unavailable.
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), EngineError> {

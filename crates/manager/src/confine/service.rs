@@ -43,6 +43,7 @@ impl Confinement<'_> {
             // A constraint can select a node too, and names link only within the stack.
             _group_node,
             _group_with,
+            _protects_volumes,
         ) = extensions.all();
         let stored = state.service_named(name);
         if stored.is_some_and(|stored| self.owns(&stored.spec.labels)) {

@@ -41,6 +41,19 @@ pub struct MachineUsage {
     pub disk_total_bytes: u64,
 }
 
+/// The space that a volume uses on one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    /// The size of a directory's files, or the used space of an image with its snapshots.
+    pub used_bytes: u64,
+    /// The size of the image file; 0 for a directory.
+    pub image_bytes: u64,
+    /// Why the image cannot grow although it needs more space.
+    pub growth_error: Option<String>,
+    /// Why the image cannot be mounted or written to.
+    pub damage: Option<String>,
+}
+
 /// The usage of a task's container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskUsage {

@@ -252,6 +252,8 @@ extensions! {
         /// No node has the volume's data. Under every policy, its tasks wait until a restore
         /// succeeds, or a user releases the volume or selects a copy.
         83 => awaits_restore: bool, level STORAGE;
+        /// The replicas of a protected volume.
+        95 => replication: Option<Box<crate::object::Replication>>, level STORAGE;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
@@ -274,6 +276,8 @@ extensions! {
         13 => port_addresses: Vec<crate::spec::PortAddress>, level PROJECTS;
         /// The private images that the node reports or copies. They are not saved.
         57 => private_images: Vec<crate::image::PrivateImage>, level HOSTING;
+        /// The replicated volumes whose home is the node.
+        95 => replicated: BTreeMap<String, crate::object::ReplicatedVolume>, level STORAGE;
     }
 }
 

@@ -7,6 +7,7 @@ mod homes;
 mod meta;
 pub(crate) mod named;
 mod operation;
+mod replication;
 pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
@@ -41,6 +42,7 @@ pub use self::{
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use homes::{HomesState, Membership};
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
+pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};

@@ -9,8 +9,8 @@ use shoal_types::{
     format::{FeatureLevel, variant_since_6, variant_since_data, variant_since_routes},
     object::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, LeaseId, ManagerStatus,
-        Network, NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Task,
-        UpdateStatus, VolumeClaim,
+        Network, NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Service,
+        Task, UpdateStatus, VolumeClaim,
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
 };
@@ -255,6 +255,12 @@ pub enum Change {
 
     /// Sets the state's clock and all later timestamps back to this time.
     ResetClock(#[serde(serialize_with = "shoal_types::format::variant_since_hosting")] Timestamp),
+
+    /// Like `CreateService`, for a service from a backup. It keeps its previous spec, its published
+    /// ports and its spec versions, which must be lower than the state's version.
+    ImportService(
+        #[serde(serialize_with = "shoal_types::format::variant_since_storage")] Box<Service>,
+    ),
 }
 
 impl Change {

@@ -102,6 +102,8 @@ extensions! {
         37 => router_listener: crate::object::ListenerSettings, level HOSTING;
         /// The sum of the times by which the cluster's clock was set back.
         53 => clock_set_back: std::time::Duration, level HOSTING;
+        /// Set if `shoal recover` has filled the cluster from a backup.
+        85 => recovery: Option<Box<crate::object::Recovery>>, level STORAGE;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -276,6 +278,8 @@ extensions! {
         13 => port_addresses: Vec<crate::spec::PortAddress>, level PROJECTS;
         /// The private images that the node reports or copies. They are not saved.
         57 => private_images: Vec<crate::image::PrivateImage>, level HOSTING;
+        /// The cluster is a recovery drill, so tasks cannot open connections to the outside.
+        85 => is_drill: bool, level STORAGE;
         /// The replicated volumes whose home is the node.
         95 => replicated: BTreeMap<String, crate::object::ReplicatedVolume>, level STORAGE;
     }

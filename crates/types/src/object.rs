@@ -7,6 +7,7 @@ mod homes;
 mod meta;
 pub(crate) mod named;
 mod operation;
+mod recovery;
 mod replication;
 pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
@@ -42,6 +43,7 @@ pub use self::{
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use homes::{HomesState, Membership};
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
+pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};

@@ -22,6 +22,7 @@ mod assignments;
 pub mod backup;
 mod changes;
 mod images;
+pub mod recovery;
 pub(crate) mod router;
 mod usage;
 mod volume;

@@ -4,6 +4,7 @@ mod apply;
 mod feature_level;
 mod index;
 mod preconditions;
+mod recovery;
 mod routes;
 pub(crate) mod snapshot;
 #[cfg(test)]

@@ -70,6 +70,7 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
         Change::CreateServiceWith { id, spec, endpoint } => {
             service::create(tx, *id, spec, Some(endpoint))?;
         }
+        Change::ImportService(imported) => service::import(tx, imported)?,
         Change::UpdateServiceSpec { id, version, spec } => {
             service::update_spec(tx, *id, *version, spec)?;
         }

@@ -39,6 +39,22 @@ pub(super) fn create(
     Ok(())
 }
 
+pub(super) fn import(tx: &mut Transaction<'_>, service: &Service) -> Result<(), Rejection> {
+    if tx.service(&service.id).is_some() {
+        return Err(Rejection::exists(Kind::Service, service.id));
+    }
+    check_spec(tx, service.id, &service.spec)?;
+    if let Some(endpoint) = &service.endpoint {
+        check_endpoint(tx, service.id, endpoint)?;
+    }
+
+    let mut service = service.clone();
+    service.meta = tx.created();
+    run::follow_spec(&mut service, None, tx.now());
+    tx.set(ObjectChange::service(None, Some(Arc::new(service))));
+    Ok(())
+}
+
 pub(super) fn update_spec(
     tx: &mut Transaction<'_>,
     id: ServiceId,

@@ -1,0 +1,42 @@
+//! The frames with which the leader's own node writes and reads a backup of the cluster.
+//!
+//! The leader sends one [`Request`]. [`Part`]s follow: the files in the direction of the data, and
+//! then the node's result.
+
+use serde::{Deserialize, Serialize};
+
+use super::backup::Repository;
+use crate::ClusterId;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Backs up the files that follow, and the images with these references.
+    Save {
+        repository: Repository,
+        cluster: ClusterId,
+        run: String,
+        images: Vec<String>,
+    },
+    /// Sends the files of the backup `id`.
+    Read { repository: Repository, id: String },
+    /// Stores the images of the backup `id`, and tags those with these references.
+    LoadImages {
+        repository: Repository,
+        id: String,
+        images: Vec<String>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Part {
+    File(String, crate::object::File),
+    /// All files have been sent.
+    End,
+    Saved {
+        id: String,
+        bytes: u64,
+        /// The references of the images that the node could not get.
+        missing: Vec<String>,
+    },
+    Failed(String),
+}

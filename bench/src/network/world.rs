@@ -187,6 +187,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
         vips: vips.clone(),
         published: Vec::new(),
         names: BTreeMap::new().into(),
+        is_inbound_only: false,
         group_names: BTreeMap::new(),
         overlay: Some(Overlay {
             vni: 4097,

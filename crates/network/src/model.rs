@@ -30,6 +30,9 @@ pub struct NetworkState {
     pub driver: Driver,
     /// No external access: no published ports and no DNS forwarding.
     pub internal: bool,
+    /// The containers of a routed network cannot open connections to the outside. Unlike with
+    /// `internal`, published ports work.
+    pub is_inbound_only: bool,
     /// Overrides the containers' MTU. For an overlay it is the MTU between nodes, and containers get this value minus the
     /// VXLAN overhead, even if there are no other nodes.
     pub mtu: Option<u16>,
@@ -126,6 +129,7 @@ impl NetworkState {
             vips: Vec::new(),
             published: Vec::new(),
             names: Arc::default(),
+            is_inbound_only: false,
             group_names: BTreeMap::new(),
             overlay: None,
         }

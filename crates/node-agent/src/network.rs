@@ -63,6 +63,7 @@ pub fn desired(
             subnet: network.subnet,
             gateway: network.gateway,
             internal: network.internal,
+            is_inbound_only: assignments.extensions.is_drill,
             driver,
             mtu: network.mtu,
             ipv6: !is_lan || assignments.extensions.subnets6.contains_key(&network.id),

@@ -67,6 +67,7 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         vips: Vec::new(),
         published: published(&network.id, members),
         names: names.into(),
+        is_inbound_only: false,
         group_names: BTreeMap::new(),
         overlay: None,
     }

@@ -209,6 +209,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     let networks = networks.map(|network| shared.get(state, network)).collect();
     let nodes = shared.nodes.get_or_insert_with(|| NodeList::new(state));
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
+    extensions.is_drill = state.is_drill();
     Assignments {
         generation: generation(state),
         tasks,

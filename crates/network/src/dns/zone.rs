@@ -62,7 +62,7 @@ impl ZoneChange {
                 name: state.name.clone(),
                 subnet: state.subnet,
                 subnet6: state.subnet6.clone(),
-                forwards: state.has_egress(),
+                forwards: state.has_egress() && !state.is_inbound_only,
                 is_hidden: state.is_routed() && !state.has_host_access(),
             },
             names: changes(zone.map(|zone| &zone.names), &state.names),

@@ -69,6 +69,7 @@ mod tests {
             vips: Vec::new(),
             published: Vec::new(),
             names: Default::default(),
+            is_inbound_only: false,
             group_names: Default::default(),
             overlay: Some(Overlay {
                 vni: 4097,

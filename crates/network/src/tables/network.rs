@@ -102,6 +102,7 @@ pub(crate) struct Layout {
     /// Connections may enter by one node and be answered on another.
     is_mesh: bool,
     isolates: bool,
+    is_inbound_only: bool,
 }
 
 impl Layout {
@@ -117,6 +118,7 @@ impl Layout {
             host_access6: state.access6().is_some(),
             is_mesh: state.is_mesh(),
             isolates: state.isolates(),
+            is_inbound_only: state.is_inbound_only,
         }
     }
 }
@@ -158,6 +160,9 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
     }
     if layout.isolates {
         chains.push(isolation());
+    }
+    if layout.is_inbound_only {
+        chains.push(inbound_only());
     }
     if layout.has_v6 {
         chains.push(own_address());
@@ -363,6 +368,17 @@ fn isolation() -> Chain {
         Expr::Drop,
     ];
     Chain::filter("isolate", Hook::Forward, 0, vec![rule])
+}
+
+/// Returns the chain that lets only replies leave the network. Connections fail at once, so that
+/// programs do not wait for a timeout when they start.
+fn inbound_only() -> Chain {
+    let rules = vec![
+        vec![Expr::To(UPLINK), Expr::IsReply(true), Expr::Accept],
+        vec![Expr::To(UPLINK), Expr::ProtocolIs(TCP), Expr::RejectTcp],
+        vec![Expr::To(UPLINK), Expr::RejectPort],
+    ];
+    Chain::filter("inbound", Hook::Forward, 0, rules)
 }
 
 /// Returns the chain that drops spoofed IPv6 source addresses, because IPv6 has no `rp_filter`.

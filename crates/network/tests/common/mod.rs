@@ -522,6 +522,7 @@ pub(crate) fn network(id: &str, subnet: &str) -> NetworkState {
         vips: Vec::new(),
         published: Vec::new(),
         names: BTreeMap::new().into(),
+        is_inbound_only: false,
         group_names: BTreeMap::new(),
         overlay: None,
     }

@@ -1,6 +1,7 @@
 //! The stored objects. Each has a spec, and the state that the cluster derived or observed for it.
 
 pub(crate) mod alert;
+mod backup;
 pub(crate) mod certificate;
 pub(crate) mod deployment;
 mod homes;
@@ -41,6 +42,9 @@ pub use self::{
     certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
 };
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
+pub use backup::{
+    BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup, RecoveryFile,
+};
 pub use homes::{HomesState, Membership};
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
 pub use recovery::Recovery;

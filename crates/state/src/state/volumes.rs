@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_types::{
     NodeId,
-    object::{Node, Volume, VolumeClaim, VolumeCopy, kind},
+    object::{BackupConfig, BackupRecord, Node, Volume, VolumeClaim, VolumeCopy, kind},
     spec::{Mount, MountKind, Protect, ServiceSpec, VolumePolicy},
 };
 
@@ -20,6 +20,16 @@ impl State {
     /// Returns the record of a claimed volume. The name is case-sensitive.
     pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
         self.get_by_name::<kind::Volume>(name)
+    }
+
+    /// Returns the backup settings, if backups were ever set up.
+    pub fn backup_config(&self) -> Option<&Arc<BackupConfig>> {
+        self.list::<kind::BackupConfig>().next()
+    }
+
+    /// Returns the record of the backups of a volume, or of the cluster.
+    pub fn backup_record(&self, name: &str) -> Option<&Arc<BackupRecord>> {
+        self.get_by_name::<kind::BackupRecord>(name)
     }
 
     /// Returns the nodes that last reported a volume of this name, including nodes that are down.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     alert::AlertState,
+    backup::{BackupSettings, BackupState},
     certificate::CertificateState,
     deployment::{DeploymentState, LeaseState},
     homes::HomesState,
@@ -199,6 +200,10 @@ named_kinds! {
     Lease(LeaseState): "lease", level PROJECTS, check check_stack_object;
     /// The nodes of the service groups and host paths of the stack with this name.
     Homes(HomesState): "homes", level PROJECTS, check check_homes;
+    /// The target of the cluster's backups. There is at most one such object.
+    BackupConfig(BackupSettings): "backup target", level STORAGE, check check_backup_config;
+    /// The state of the backups of the volume with this name, or of the cluster.
+    BackupRecord(BackupState): "backup", level STORAGE, check check_backup_record;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -211,7 +216,9 @@ impl Kind {
     /// So does the case of stacks, which are values of a label.
     pub fn name_key(self, name: &str) -> String {
         match self {
-            Self::Homes | Self::Volume | Self::Deployment | Self::Lease => name.to_owned(),
+            Self::Homes | Self::Volume | Self::Deployment | Self::Lease | Self::BackupRecord => {
+                name.to_owned()
+            }
             _ => name.to_lowercase(),
         }
     }
@@ -292,6 +299,18 @@ fn check_token(token: &Token) -> Result<(), InvalidObject> {
 
 fn check_alert(alert: &Alert) -> Result<(), InvalidObject> {
     check_file_name(&alert.name)
+}
+
+fn check_backup_config(config: &BackupConfig) -> Result<(), InvalidObject> {
+    let field = "Target";
+    let checked = config.body.target.validate();
+    checked.map_err(|message| InvalidObject { field, message })
+}
+
+fn check_backup_record(record: &BackupRecord) -> Result<(), InvalidObject> {
+    ensure(!record.name.is_empty(), "Name", || {
+        "a backup needs the name of a volume".to_owned()
+    })
 }
 
 fn check_stack_object<K: NamedKind>(object: &Named<K>) -> Result<(), InvalidObject> {

@@ -131,6 +131,13 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if matches!(object, AnyNamed::Homes(_)) {
                 return None;
             }
+            // Backups are reported as problems when they fail.
+            if matches!(
+                object,
+                AnyNamed::BackupConfig(_) | AnyNamed::BackupRecord(_)
+            ) {
+                return None;
+            }
             // An alert is updated only with the progress of its deliveries.
             if matches!((before, after), (Some(_), Some(AnyNamed::Alert(_)))) {
                 return None;

@@ -6,6 +6,7 @@
 #   install.sh --no-start       installs and enables the service, but does not start it
 #   install.sh --no-docker      does not provide the docker command and /var/run/docker.sock
 #   install.sh --docker         provides them on an upgrade too; this is the default for a first installation without Docker
+#   install.sh --no-packages    does not install restic and btrfs-progs, which backups and protected volumes need
 #   install.sh --restart        restarts a running daemon even if nothing has changed
 #   install.sh --check          only checks that this machine can run the binary
 #   install.sh --any-init       without systemd, starts the daemon in the background; it then does not start at boot
@@ -18,7 +19,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 die() { echo "install: $*" >&2; exit 1; }
 say() { echo "install: $*"; }
 
-binary= start=yes docker= changed=no check=no any_init=no
+binary= start=yes docker= changed=no check=no any_init=no packages=yes
 while [ $# -gt 0 ]; do
     case $1 in
     --binary)
@@ -29,6 +30,7 @@ while [ $# -gt 0 ]; do
     --no-start) start=no ;;
     --docker) docker=yes ;;
     --no-docker) docker=no ;;
+    --no-packages) packages=no ;;
     --restart) changed=yes ;;
     --check) check=yes ;;
     --any-init) any_init=yes ;;
@@ -36,7 +38,7 @@ while [ $# -gt 0 ]; do
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $1; use --binary FILE, --no-start, --docker, --no-docker, --restart, --check, --any-init or --help" ;;
+    *) die "unknown argument $1; use --binary FILE, --no-start, --docker, --no-docker, --no-packages, --restart, --check, --any-init or --help" ;;
     esac
     shift
 done
@@ -171,6 +173,32 @@ esac
 
 [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || [ -s /etc/ssl/ca-bundle.pem ] ||
     echo "warning: no CA certificates were found: install the package ca-certificates, or pulls from public registries fail" >&2
+
+install_package() {
+    if command -v apt-get >/dev/null; then
+        # needrestart would restart other services of this machine.
+        local apt=(env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -y -qq --no-install-recommends
+            -o DPkg::Lock::Timeout=60 -o Acquire::Retries=0 -o Acquire::http::Timeout=15)
+        "${apt[@]}" --no-remove install "$1" || { "${apt[@]}" update && "${apt[@]}" --no-remove install "$1"; }
+    elif command -v dnf >/dev/null; then
+        dnf -y -q install "$1"
+    elif command -v zypper >/dev/null; then
+        zypper --non-interactive install --no-recommends "${1/btrfs-progs/btrfsprogs}"
+    else
+        apk add "$1"
+    fi
+}
+# provide PROGRAM PACKAGE FEATURE: a failure is only a warning, because everything else works without it.
+provide() {
+    [ "$packages" = yes ] && ! PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin command -v "$1" >/dev/null || return 0
+    if install_package "$2" </dev/null >/dev/null 2>&1; then
+        say "installed the package $2"
+    else
+        echo "warning: failed to install the package $2: install it before you use $3" >&2
+    fi
+}
+provide restic restic backups
+provide mkfs.btrfs btrfs-progs x-protect
 
 # Members of this group can use the API socket, which is equivalent to root access.
 getent group shoal >/dev/null || { groupadd --system shoal && say "created the group shoal"; }

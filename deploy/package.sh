@@ -97,7 +97,7 @@ Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
 Depends: ${glibc:+libc6 (>= $glibc), }ca-certificates
-Recommends: tzdata
+Recommends: tzdata, restic, btrfs-progs
 Description: $SUMMARY
 $DESCRIPTION
 CONTROL
@@ -125,7 +125,7 @@ AutoReqProv: no
 Requires: ${glibc:+glibc >= $glibc, }ca-certificates
 Requires(post): /usr/sbin/groupadd
 Requires(preun): findutils
-Recommends: tzdata
+Recommends: tzdata, restic, btrfs-progs
 
 %description
 $DESCRIPTION

@@ -17,6 +17,7 @@ Options for the daemon:
 
   --no-start    installs and enables the service, but does not start it
   --no-docker   does not provide the docker command and /var/run/docker.sock
+  --no-packages does not install restic and btrfs-progs
   --docker      provides them on an upgrade too
   --restart     restarts a running daemon even if nothing has changed
   --check       only checks that this machine can run the daemon
@@ -41,7 +42,7 @@ parse_arguments() {
             shift
             ;;
         --client) client=yes ;;
-        --no-start | --no-docker | --docker | --restart | --check | --any-init) flags="$flags $1" ;;
+        --no-start | --no-docker | --no-packages | --docker | --restart | --check | --any-init) flags="$flags $1" ;;
         -h | --help) usage; exit 0 ;;
         *) die "unknown argument $1; see --help" ;;
         esac

@@ -220,9 +220,20 @@ impl Server {
             script += &format!("bash {UPLOAD}/install.sh --any-init $restart >/dev/null\n");
         }
         script += "[ \"${SUDO_USER:-root}\" = root ] || usermod -aG shoal \"$SUDO_USER\"\n\
+            PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin\n\
+            command -v restic >/dev/null || echo restic\n\
+            command -v mkfs.btrfs >/dev/null || echo btrfs-progs\n\
             grep -qs vxlan-nodes-only /etc/shoal/daemon.json /etc/default/shoal || echo unfiltered";
-        let is_unfiltered = !self.script("install Shoal", &script).await?.is_empty();
-        if is_new && is_unfiltered {
+        let findings = self.script("install Shoal", &script).await?;
+
+        for (package, feature) in [("restic", "backups"), ("btrfs-progs", "x-protect")] {
+            if findings.contains(package) {
+                self.warn(&format!(
+                    "the package {package} is missing. Install it before you use {feature}"
+                ));
+            }
+        }
+        if is_new && findings.contains("unfiltered") {
             self.warn(
                 "anyone who can reach the VXLAN port can send packets to its containers. \
                  Set \"vxlan-nodes-only\": true in /etc/shoal/daemon.json and restart the daemon",

@@ -1,0 +1,47 @@
+//! The installer provides the storage programs.
+
+use std::fs;
+
+use cluster_tests::{Servers, line::contains_all};
+
+/// A package manager that needs an update of its lists, and then has only restic.
+const APT_GET: &str = r#"#!/bin/sh
+case "$*" in
+*update) touch /tmp/updated ;;
+*"install restic") [ -e /tmp/updated ] && cp /bin/true /usr/local/bin/restic ;;
+*) exit 100 ;;
+esac
+"#;
+
+#[test]
+fn a_missing_package_does_not_fail_the_installation() {
+    let servers = Servers::new(1);
+    let server = servers.server(0);
+    for name in [
+        "install.sh",
+        "uninstall.sh",
+        "docker-compat.sh",
+        "shoal.service",
+    ] {
+        let path = format!("{}/../../deploy/{name}", env!("CARGO_MANIFEST_DIR"));
+        server.write(&format!("/tmp/{name}"), &fs::read_to_string(path).unwrap());
+    }
+    server.write("/tmp/shoal", "#!/bin/sh\n[ \"$1\" != manual ]\n");
+    server.write("/usr/local/bin/apt-get", APT_GET);
+    server.sh(
+        "chmod +x /tmp/shoal /usr/local/bin/apt-get; rm -f /usr/bin/restic /usr/sbin/mkfs.btrfs",
+    );
+    let install = "bash /tmp/install.sh --any-init --no-start 2>&1";
+
+    let skipped = server.sh(&format!("{install} --no-packages"));
+    assert!(!skipped.contains("restic"), "{skipped}");
+
+    contains_all(
+        &server.sh(install),
+        &[
+            "installed the package restic",
+            "warning: failed to install the package btrfs-progs",
+        ],
+    );
+    assert!(!server.sh(install).contains("restic"));
+}

@@ -9,6 +9,7 @@ mod mounts;
 mod names;
 mod network;
 mod options;
+mod protect;
 mod rules;
 mod service;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use shoal_types::{
 
 use super::rules::{Checked, Confinement, has_prefix};
 
-const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
+pub(super) const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
 
 impl Confinement<'_> {
     pub(super) fn mount(self, state: &State, mount: &Mount, discover_socket: bool) -> Checked {
@@ -107,7 +107,7 @@ impl Confinement<'_> {
 }
 
 /// Returns the name that a volume has in slot 1, without comments. Returns `None` if it has another template than the slot.
-fn in_first_slot(name: &str) -> Option<String> {
+pub(super) fn in_first_slot(name: &str) -> Option<String> {
     let slot = |expression: &str| match expression {
         ".Task.Slot" => Ok("1".to_owned()),
         _ => Err(()),

@@ -53,6 +53,9 @@ impl Confinement<'_> {
         }
         self.task(state, task)?;
         self.gpus(state, Some(name), task)?;
+        for mount in &task.container.mounts {
+            self.protection(state, mount)?;
+        }
         for port in ports {
             let (first, last) = (port.published, port.published);
             let needed = Allow::Ports { first, last };

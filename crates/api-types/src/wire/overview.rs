@@ -150,6 +150,8 @@ object! {
         managers: u64 = "Managers";
         routes: u64 = "Routes";
         volumes: u64 = "Volumes";
+        /// The number of volumes that have a home, if backups have never been configured.
+        volumes_without_backups: u64 = "VolumesWithoutBackups" omitempty;
         /// The sum over the tasks. Absent until a task has been measured.
         used: Option<Amount> = "Used" omitempty;
         /// The sum over the nodes that are ready.

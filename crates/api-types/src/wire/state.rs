@@ -176,6 +176,9 @@ states! {
         Missing = "missing",
         Released = "released",
         Unclaimed = "unclaimed",
+        Restoring = "restoring",
+        Converting = "converting",
+        Promoting = "promoting",
     }
 
     /// The current step of a volume move.

@@ -165,6 +165,10 @@ object! {
         architectures: std::collections::BTreeMap<String, Vec<String>> = "Architectures" omitempty;
         /// The names of the CDI devices of all nodes.
         cdi_devices: Vec<String> = "CDIDevices" omitempty;
+        /// Lines for a plan: how volumes would be protected, what that costs and what is missing.
+        protection_notes: Vec<String> = "ProtectionNotes" omitempty;
+        /// The existing volumes of the services that support snapshots.
+        snapshot_volumes: Vec<String> = "SnapshotVolumes" omitempty;
     }
 
     /// The body of `POST /host-paths/check`.

@@ -50,6 +50,30 @@ object! {
         moving: Option<VolumeMove> = "Move" omitempty;
         /// The error of the last move, if it failed.
         move_error: String = "MoveError" omitempty;
+        /// The used bytes on the home. Only protected or backed-up volumes are measured.
+        size: Option<u64> = "Size" omitempty;
+        /// The bytes that the volume's image reserves on the home.
+        image_size: u64 = "ImageSize" omitempty;
+        replicas: Vec<VolumeReplica> = "Replicas" omitempty;
+        /// The tasks hold a lease, so an eligible replica is promoted if the home is lost.
+        failover_armed: bool = "FailoverArmed" omitempty;
+        /// `off`, `pending`, `current`, `missing`, `overdue` or `damaged`. Empty while the cluster
+        /// takes no backups.
+        backup_state: String = "BackupState" omitempty;
+        last_backup: Option<Time> = "LastBackup" omitempty;
+    }
+
+    /// A copy of a protected volume that follows the home's.
+    VolumeReplica {
+        node: VolumeNode = "Node";
+        /// `eligible`, `behind`, `damaged`, `seeding`, `diverged` or `retired`.
+        state: String = "State";
+        /// The age of the replica's data. Absent until the current leader has completed a round.
+        lag_seconds: Option<u64> = "LagSeconds" omitempty;
+        /// The bytes that the current leader has relayed to the replica.
+        sent_bytes: u64 = "SentBytes";
+        /// The error of the last round, if it failed.
+        error: String = "Error" omitempty;
     }
 
     VolumeNode {

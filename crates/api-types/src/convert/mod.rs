@@ -12,6 +12,7 @@ mod fields;
 mod mount;
 mod normalize;
 pub mod options;
+mod protect;
 mod reference;
 mod schedule;
 mod service;

@@ -71,6 +71,7 @@ pub fn service_spec(
         extensions: Default::default(),
     };
     options::apply(&mut stored)?;
+    super::protect::apply(&mut stored)?;
     container_options::apply(&mut stored)?;
     if !stored.extensions.compose {
         super::validate::variable_templates(&stored.task.container)?;

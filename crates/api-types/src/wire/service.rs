@@ -403,6 +403,15 @@ object! {
 }
 
 impl ServiceSpec {
+    /// Whether the labels of a volume request protection, even with invalid options.
+    pub fn protects_volumes(&self) -> bool {
+        let containers = self.task_template.container_spec.iter();
+        containers
+            .flat_map(|container| &container.mounts)
+            .filter_map(|mount| mount.volume_options.as_ref())
+            .any(|options| shoal_types::spec::Protect::from_labels(&options.labels) != Ok(None))
+    }
+
     /// Whether the service is a job without a schedule, which runs again after each update.
     pub fn runs_when_updated(&self) -> bool {
         self.mode.is_job() && !self.labels.contains_key("shoal.schedule")

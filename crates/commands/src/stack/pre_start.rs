@@ -129,7 +129,9 @@ impl Step {
             env.extend(value.iter().map(|value| format!("{name}={value}")));
         }
         // The job is a single writer. Its claim would attract all replicas of a service that claims nothing itself.
-        let is_strict = is_compose(&job) || matches!(volume_policy(&job), Some("follow" | "stay"));
+        let is_strict = is_compose(&job)
+            || job.protects_volumes()
+            || matches!(volume_policy(&job), Some("follow" | "stay"));
         if !is_strict && !is_single(&service.mode) && !named_volumes(&job).is_empty() {
             job.labels
                 .insert(options::VOLUMES.to_owned(), "any".to_owned());

@@ -155,6 +155,11 @@ fn visit(
             let message = "has no effect: put the routes in the service's x-routes";
             warnings.add(&entry.key, message, entry.line);
         }
+        if entry.key.starts_with("x-protect") && path.contains('.') && path != "volumes.*.x-protect"
+        {
+            let message = "has no effect: put x-protect on a volume in the top-level volumes";
+            warnings.add(&entry.key, message, entry.line);
+        }
         return true;
     }
     let found = KEYS.iter().find(|(key, _)| *key == path);

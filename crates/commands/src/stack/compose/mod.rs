@@ -22,6 +22,7 @@ mod node;
 mod overrides;
 mod project;
 mod project_keys;
+mod protect;
 mod pwd;
 mod references;
 mod report;

@@ -8,6 +8,7 @@ use super::{
     fault::Faults,
     field::{Count, Field, Ignored, list_of, sections},
     node::Node,
+    protect::Protection,
     service_parts::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
     startup::{Dependencies, Hook},
     values::{
@@ -224,6 +225,7 @@ sections! {
         driver_opts: Map = "driver_opts" with driver_options;
         external: External = "external";
         labels: Map = "labels" with pairs;
+        protect: Protection = "x-protect";
     }
 
     /// A secret or config.

@@ -154,6 +154,7 @@ impl Stack<'_> {
             };
             options.driver_config = (driver != DriverConfig::default()).then_some(driver);
         }
+        options.labels.extend(volume.protect.labels());
         options
     }
 }

@@ -181,7 +181,12 @@ pub(super) fn check_operations(backend: &Backend, spec: &wire::ServiceSpec) -> A
 }
 
 /// Requires [`FeatureLevel::NETWORKS`] if the spec mounts a volume that has a plugin or a size quota.
+/// A protected volume requires [`FeatureLevel::STORAGE`].
 pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if spec.protects_volumes() {
+        return require(backend, FeatureLevel::STORAGE);
+    }
+
     let containers = spec.task_template.container_spec.iter();
     let mut drivers = containers
         .flat_map(|container| &container.mounts)

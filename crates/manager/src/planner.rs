@@ -8,6 +8,7 @@ mod anonymous;
 mod assign;
 mod groups;
 mod nodes;
+mod operations;
 mod predecessors;
 mod replaced;
 mod routers;

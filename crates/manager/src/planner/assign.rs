@@ -14,7 +14,7 @@ use crate::{
     IdMap,
     draft::Draft,
     schedule::{Placer, Request},
-    volumes::{anonymous, groups::mounts_former_data, unconfirmed_writer},
+    volumes::{anonymous, groups::mounts_former_data, operations, unconfirmed_writer},
 };
 
 impl Planner {
@@ -148,6 +148,11 @@ impl Planner {
         placers: &mut Placers,
         rng: &mut impl Rng,
     ) {
+        if let Some(reason) = operations::hold(&draft.state, task) {
+            task.status.err = reason;
+            return;
+        }
+
         let now = draft.now;
         let is_heir = task.extensions.keeps_anonymous && matches!(task.slot, TaskSlot::Slot(_));
         let service = draft.state.service(&task.service);

@@ -59,6 +59,8 @@ impl Planner {
         decision: &Decision,
         rng: &mut impl Rng,
     ) -> Result<(), String> {
+        self.convert_volumes(draft, task)?;
+
         let service = draft
             .state
             .service(&task.service)

@@ -8,7 +8,7 @@ use shoal_types::{
     object::{NamedKind, Volume, kind},
 };
 
-use crate::volumes::has_named_volumes;
+use crate::volumes::{has_named_volumes, requests_protection};
 
 #[derive(Debug, Default)]
 pub(super) struct VolumeQueue {
@@ -53,6 +53,12 @@ impl VolumeQueue {
                         volume.body.epoch,
                         volume.body.moving,
                         volume.extensions.selected_at,
+                        volume
+                            .extensions
+                            .operation
+                            .as_ref()
+                            .map(|o| (o.epoch, o.phase)),
+                        volume.extensions.awaits_restore,
                     )
                 };
                 if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
@@ -76,6 +82,14 @@ impl VolumeQueue {
                         .extend(claims.map(|claim| claim.name.clone()));
                 }
 
+                // A volume's protection comes from its users, which an assignment records.
+                let protecting = after.as_ref().filter(|task| {
+                    task.status.state == TaskState::Assigned && requests_protection(&task.spec)
+                });
+                let claims = protecting.iter().flat_map(|task| &task.extensions.volumes);
+                self.unsettled
+                    .extend(claims.map(|claim| claim.name.clone()));
+
                 // A host path belongs to the node that a constraint names once a task runs there.
                 let may_pin = after.as_ref().is_some_and(|task| {
                     task.extensions.compose
@@ -84,7 +98,7 @@ impl VolumeQueue {
                         && !task.spec.placement.constraints.is_empty()
                 });
                 self.regroup |= may_pin;
-                may_pin
+                may_pin || protecting.is_some()
             }
             ObjectChange::Network { .. } => false,
         }

@@ -69,6 +69,7 @@ impl Planner {
 
     /// Takes the next step for one volume. Returns whether it needs no further planning.
     fn settle_volume(&mut self, draft: &mut Draft, name: &str) -> bool {
+        self.plan_operation(draft, name);
         let Some(volume) = draft.state.volume(name).cloned() else {
             return true;
         };
@@ -84,7 +85,7 @@ impl Planner {
         }
 
         let retry_at = match volumes::settle(&draft.state, &self.index, &volume, draft.now) {
-            Step::Nothing => return volume.body.moving.is_none(),
+            Step::Nothing => return volume.body.moving.is_none() && !volume.is_being_replaced(),
             Step::Propose(change) => {
                 self.push(draft, Change::Volume(change));
                 None
@@ -122,6 +123,8 @@ impl Planner {
             self.push_claims(draft, found);
             placement = Placement::of(&draft.state, &self.index, &service, task, now);
         }
+        self.convert_volumes(draft, task)?;
+
         let Some(placement) = placement else {
             let likely = volumes::likely_home(&draft.state, &service, task);
             if likely.is_some_and(|node| self.place_on(task, node).is_ok()) {

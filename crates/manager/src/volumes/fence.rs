@@ -10,7 +10,7 @@ use shoal_types::{
 
 use super::{
     group::{copy_on, node_name},
-    mounts, outage, restore, split,
+    mounts, operations, outage, restore, split,
 };
 
 /// Returns the task's volumes whose home is the task's node.
@@ -27,6 +27,7 @@ pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
         volume.is_some_and(|volume| !volume.body.admits(node, claim))
     });
     has_lost_claim
+        || operations::evicts(state, task, node)
         || obstructed_move(state, task, node).is_some()
         || followed_volumes(state, task).any(|volume| restore::outdated(state, volume).is_some())
         || split::is_gathered_away(state, task)

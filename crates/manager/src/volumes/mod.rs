@@ -3,7 +3,8 @@
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
 //!
 //! `placement` gives a volume its home. `requests` and `moves` start and advance moves, `transfers`
-//! lists the copies that they need, and `fence` keeps tasks from writing meanwhile.
+//! lists the copies that they need, and `fence` keeps tasks from writing meanwhile. `operations`
+//! does the same for the restores and conversions that `restore_request` and `protection` start.
 //!
 //! "A volume move" in `ARCHITECTURE.md` describes each phase and its failures.
 
@@ -17,10 +18,13 @@ pub(crate) mod groups;
 pub(crate) mod merge;
 mod mounts;
 mod moves;
+pub(crate) mod operations;
 mod outage;
 mod placement;
+pub(crate) mod protection;
 mod requests;
 mod restore;
+mod restore_request;
 pub(crate) mod split;
 mod transfers;
 
@@ -28,10 +32,11 @@ pub(crate) use self::{
     adopt::adoptions,
     arrivals::{arrivals, required_images},
     fence::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
-    mounts::{claims_volumes, has_named_volumes},
+    mounts::{claims_volumes, has_named_volumes, requests_protection},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},
     restore::{catch_up, outdated, unreported_nodes},
+    restore_request::{Restore, cancel_restore, restore_node, restored_labels, start_restore},
 };
 pub use self::{
     fence::knows_sent_copies,

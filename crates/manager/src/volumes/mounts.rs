@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     format::FeatureLevel,
     object::{NodeDescription, Task, TaskSlot},
-    spec::{Mount, MountKind, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy},
+    spec::{Mount, MountKind, Protect, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy},
     template::{self, Scope},
 };
 
@@ -122,8 +122,24 @@ pub(super) fn claimable_by_name(task: &Task, mode: ServiceMode) -> BTreeMap<Stri
     let mut volumes: BTreeMap<String, bool> = BTreeMap::new();
     for mount in &task.spec.container.mounts {
         if let Some(name) = named(mount).and_then(|(name, _)| expand(name, task)) {
-            *volumes.entry(name).or_default() |= claimable(mount, mode).is_some();
+            // A protected volume has one copy, even if several tasks share it.
+            *volumes.entry(name).or_default() |=
+                claimable(mount, mode).is_some() || Protect::of_mount(&mount.kind).is_some();
         }
     }
     volumes
+}
+
+pub(crate) fn requests_protection(spec: &TaskSpec) -> bool {
+    let mut mounts = spec.container.mounts.iter();
+    mounts.any(|mount| Protect::of_mount(&mount.kind).is_some())
+}
+
+/// Returns the protection that the task's mounts request, by the expanded name of the volume.
+pub(super) fn protected(task: &Task) -> BTreeMap<String, Protect> {
+    let requests = task.spec.container.mounts.iter().filter_map(|mount| {
+        let protect = Protect::of_mount(&mount.kind)?;
+        Some((expand(named(mount)?.0, task)?, protect))
+    });
+    requests.collect()
 }

@@ -53,7 +53,8 @@ pub(crate) enum Step {
 /// Decides whether a volume must leave its home, or its record is obsolete.
 pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Timestamp) -> Step {
     let mut group = Group::of(state, volume);
-    if group.volumes.iter().any(|v| v.body.moving.is_some()) {
+    let is_busy = |v: &&Volume| v.body.moving.is_some() || v.extensions.operation.is_some();
+    if group.volumes.iter().any(is_busy) {
         return Step::Nothing;
     }
     if group.users.is_empty() {
@@ -173,6 +174,14 @@ fn target(
 /// Ends the claim of a volume that no service uses, once a user has removed it from its home.
 fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange> {
     let (body, name) = (&volume.body, volume.name.clone());
+    // A client has yet to read the error of a restore, or tasks must not start without the data.
+    let outcome = volume.extensions.outcome.as_deref();
+    if outcome.is_some_and(|last| last.error.is_some() && now.since(last.at) < REPORT_TIMEOUT)
+        || (volume.extensions.awaits_restore && (body.has_data || is_awaited(state, &name)))
+    {
+        return None;
+    }
+
     if let Some(home) = body.home {
         let home = state.node(&home)?;
         let has_just_moved =

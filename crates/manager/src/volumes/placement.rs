@@ -297,7 +297,7 @@ fn claim(
 /// Returns whether a task with `policy`, or any other user of the volume, forbids starting without the data.
 fn is_strict(state: &State, volume: &Volume, policy: VolumePolicy) -> bool {
     let others = users(state, volume).into_iter().map(|user| user.policy);
-    others.fold(policy, Ord::max) > VolumePolicy::Prefer
+    volume.extensions.protect.is_some() || others.fold(policy, Ord::max) > VolumePolicy::Prefer
 }
 
 /// Returns the role of a volume for a task that can run on its home. `policy` is the task's, if it

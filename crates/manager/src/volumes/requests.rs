@@ -49,6 +49,28 @@ pub enum VolumeError {
     Outdated { name: String, reason: String },
     #[error("node {node} has no volume named {name}, or it has mount options")]
     NotOnNode { name: String, node: String },
+    #[error("volume {name} is being restored or converted; wait until that has ended")]
+    Busy { name: String },
+    #[error("volume {name} cannot be restored while a service waits because {reason}")]
+    Undecided { name: String, reason: String },
+    #[error(
+        "volume {name} has mount options, so its data is not on a node; restore it under another name"
+    )]
+    HasOptions { name: String },
+    #[error(
+        "volume {name} has separate copies on several nodes; combine them first: shoal volume merge {name}"
+    )]
+    Split { name: String },
+    #[error(
+        "volume {name} is on {home}, but the restore needs it on {node}; restore it under another name, or move it first: shoal volume move {name} {node}"
+    )]
+    Elsewhere {
+        name: String,
+        home: String,
+        node: String,
+    },
+    #[error("no node is ready and active, so volume {name} cannot be restored")]
+    NoNode { name: String },
     #[error(
         "volume {name} is in use by service {service} on {node}; scale that service to 0 first"
     )]
@@ -59,7 +81,7 @@ pub enum VolumeError {
     },
 }
 
-fn existing_node(state: &State, id: NodeId) -> Result<&Node, VolumeError> {
+pub(super) fn existing_node(state: &State, id: NodeId) -> Result<&Node, VolumeError> {
     let node = state.node(&id).map(|node| &**node);
     node.ok_or(VolumeError::NoSuchNode { id })
 }
@@ -145,12 +167,19 @@ fn only_holder(state: &State, name: &str) -> Result<NodeId, VolumeError> {
     }
 }
 
-fn is_lost(state: &State, node: NodeId) -> bool {
+pub(super) fn is_lost(state: &State, node: NodeId) -> bool {
     let node = state.node(&node);
     node.is_none_or(|node| node.status.state == NodeState::Down)
 }
 
-fn check_at_rest(state: &State, volume: &Volume) -> Result<(), VolumeError> {
+pub(super) fn check_at_rest(state: &State, volume: &Volume) -> Result<(), VolumeError> {
+    // An operation on a lost node may never end, so a user can override it.
+    let operation = volume.extensions.operation.as_deref();
+    if operation.is_some_and(|operation| !is_lost(state, operation.node)) {
+        let name = volume.name.clone();
+        return Err(VolumeError::Busy { name });
+    }
+
     volume.body.moving.map_or(Ok(()), |moving| {
         Err(VolumeError::Moving {
             name: volume.name.clone(),
@@ -180,6 +209,7 @@ pub fn set_volume_home(
             copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
         if volume.body.home == Some(home)
             && is_current
+            && !volume.extensions.awaits_restore
             && restore::outdated(state, volume).is_none()
         {
             return Ok(Vec::new());
@@ -201,10 +231,13 @@ pub fn release_volume(state: &State, name: &str) -> Result<Vec<Change>, VolumeEr
     let Some(volume) = state.volume(&name) else {
         return Err(VolumeError::NotFound { name });
     };
-    let Some(home) = volume.body.home else {
-        return Ok(Vec::new());
-    };
     check_at_rest(state, volume)?;
+    let epoch = volume.body.epoch;
+    let Some(home) = volume.body.home else {
+        let release = Change::Volume(VolumeChange::Release { name, epoch });
+        let is_needed = volume.extensions.awaits_restore;
+        return Ok(is_needed.then_some(release).into_iter().collect());
+    };
     let running = tasks_using(state, home, &volume.name)
         .find(|task| task.desired.wants_run() && task.status.state == TaskState::Running);
     if let Some(task) = running.filter(|_| !is_lost(state, home)) {
@@ -214,6 +247,5 @@ pub fn release_volume(state: &State, name: &str) -> Result<Vec<Change>, VolumeEr
             node: node_name(state, home),
         });
     }
-    let epoch = volume.body.epoch;
     Ok(vec![Change::Volume(VolumeChange::Release { name, epoch })])
 }

@@ -114,7 +114,8 @@ pub fn discards(state: &State, now: Timestamp) -> Vec<Discard> {
     for volume in state.volumes() {
         let body = &volume.body;
         let has_copies = body.first_epoch < body.last_epoch;
-        if !has_copies || body.moving.is_some() || now.since(body.since) < RETENTION {
+        let is_busy = body.moving.is_some() || volume.extensions.operation.is_some();
+        if !has_copies || is_busy || now.since(body.since) < RETENTION {
             continue;
         }
         let copies = state.volume_copies(&volume.name);

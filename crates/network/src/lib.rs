@@ -36,6 +36,7 @@ mod dns;
 mod encrypted;
 mod endpoint;
 mod error;
+mod fence;
 mod hash;
 mod host;
 mod inbound;
@@ -63,6 +64,7 @@ pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};
 pub use error::{ApplyError, AttachError, ParentError, Refusal};
+pub use fence::Fence;
 pub use host::{Blocked, blocked_ranges};
 pub use ipv6::host_has_ipv6;
 pub use model::{

@@ -8,11 +8,11 @@ mod expr;
 mod foreign;
 mod summary;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     Batch,
-    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE},
+    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL},
 };
 use crate::hash::fnv64;
 
@@ -48,6 +48,7 @@ pub(super) const GETGEN: u16 = message(16);
 
 const NFT_TABLE_F_OWNER: u32 = 0x2;
 const NFT_SET_MAP: u32 = 0x8;
+const NFT_SET_TIMEOUT: u32 = 0x10;
 /// Key type of a map's data when it holds verdicts (`NFT_DATA_VERDICT`).
 const NFT_DATA_VERDICT: u32 = 0xffff_ff00;
 /// Elements per message: an attribute holds 64 KiB, an element of ours at most 96 bytes.
@@ -132,6 +133,8 @@ fn byte_orders(set: &Set) -> Vec<u8> {
 pub(crate) enum Data {
     /// A set, not a map.
     None,
+    /// A set whose elements have a timeout.
+    Expiring,
     Fields(&'static [Field]),
     /// A verdict map: goes to a chain.
     Chain,
@@ -270,6 +273,17 @@ impl<'a> Transaction<'a> {
             .attr_str(1, &table.name);
     }
 
+    /// Fails the transaction with EEXIST if the table exists.
+    pub(crate) fn require_new_table(&mut self) {
+        let table = self.table;
+        self.message(
+            format!("table {}", table.name),
+            NEWTABLE,
+            NLM_F_CREATE | NLM_F_EXCL,
+        )
+        .attr_str(1, &table.name);
+    }
+
     /// Creates the table with its sets, chains and rules.
     pub(crate) fn create_table(&mut self) {
         self.create_table_with(0);
@@ -328,16 +342,20 @@ impl<'a> Transaction<'a> {
     fn create_set(&mut self, set: &Set, id: u32) {
         let table = self.table;
         let (key_type, key_length) = type_of(set.key);
-        let is_map = set.data != Data::None;
+        let flags = match set.data {
+            Data::None => 0,
+            Data::Expiring => NFT_SET_TIMEOUT,
+            Data::Fields(_) | Data::Chain => NFT_SET_MAP,
+        };
         let batch = self
             .message(format!("set {}", set.name), NEWSET, NLM_F_CREATE)
             .attr_str(1, &table.name)
             .attr_str(2, set.name)
-            .attr_be32(3, if is_map { NFT_SET_MAP } else { 0 })
+            .attr_be32(3, flags)
             .attr_be32(4, key_type)
             .attr_be32(5, key_length);
         match set.data {
-            Data::None => {}
+            Data::None | Data::Expiring => {}
             Data::Chain => {
                 batch.attr_be32(6, NFT_DATA_VERDICT);
             }
@@ -366,6 +384,23 @@ impl<'a> Transaction<'a> {
                 batch.value(2, data);
             }
         });
+    }
+
+    /// Adds an element that the kernel removes after `timeout`.
+    pub(crate) fn add_expiring(&mut self, set: &str, key: &[u8], timeout: Duration) {
+        // The kernel rounds down to ticks of up to 10 ms, and zero ticks mean no timeout.
+        let millis = u64::try_from(timeout.as_millis())
+            .unwrap_or(u64::MAX)
+            .max(20);
+        self.elements(
+            set,
+            NEWSETELEM,
+            NLM_F_CREATE,
+            [(key, &[][..])],
+            |batch, _| {
+                batch.attr(4, &millis.to_be_bytes());
+            },
+        );
     }
 
     pub(crate) fn delete<'e>(&mut self, set: &str, keys: impl IntoIterator<Item = &'e [u8]>) {

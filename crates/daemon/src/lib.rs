@@ -234,6 +234,10 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         reason = node.storage_failure() => failure = Some(reason),
         never = shoal_engine::runtime::release_idle_memory() => match never {},
     }
+    // If the disk has failed, the node's volumes should fail over.
+    if failure.is_none() {
+        Box::pin(node.agent().end_leases(node::is_host_shutting_down())).await;
+    }
     stop.cancel();
     cleanup.abort();
     let endings = node.agent().endings();

@@ -44,6 +44,7 @@ use tracing::{Instrument, info_span, warn};
 
 use crate::{
     images::ClusterImages,
+    lease::{self, Leases},
     network,
     outbox::Outbox,
     reply::{self, Serve},
@@ -141,6 +142,7 @@ impl Agent {
             taken: taken.subscribe(),
             assignments: assignments.subscribe(),
             loaded,
+            leases: Arc::new(Leases::load(config.volatile.join("fenced-tasks"))),
             outbox: Arc::new(Outbox::default()),
             description: described,
             saved: saved.clone(),
@@ -231,6 +233,7 @@ impl Agent {
             devices::track(inner.clone(), config.dir.join("devices")),
             tokio::spawn(inner.clone().fetch_copies()),
             private_images::track(inner.clone(), config.dir.join("private-images")),
+            tokio::spawn(lease::run(inner.context.clone())),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
         ];
@@ -274,6 +277,7 @@ impl Agent {
             find_config: Box::new(move |name| engine.networks().config_for_swarm(name)),
             applied: self.inner.applied.subscribe(),
             wanted: self.inner.wanted.subscribe(),
+            leases: self.inner.context.leases.clone(),
             usage: Some(Reporter {
                 requests: router::RequestMeter::new(self.inner.requests.clone()),
                 engine: self.inner.engine.clone(),
@@ -326,6 +330,18 @@ impl Agent {
                 "failed to remove the saved assignments"
             );
         }
+    }
+
+    /// Prepares volumes with automatic failover for the end of the daemon. It needs the session.
+    /// `is_host_stopping` is awaited only if the node has such a volume.
+    pub async fn end_leases(&self, is_host_stopping: impl Future<Output = bool>) {
+        let set = self.assignments();
+        let has_lease = set
+            .extensions
+            .replicated
+            .values()
+            .any(|volume| volume.lease.is_some());
+        lease::stop(&self.inner.context, has_lease && is_host_stopping.await).await;
     }
 
     /// Stops the agent. Containers and networks keep running.

@@ -12,6 +12,7 @@ pub mod for_simulation;
 
 mod gpus;
 mod images;
+mod lease;
 mod network;
 mod outbox;
 mod pass;

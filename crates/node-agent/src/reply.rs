@@ -77,6 +77,7 @@ pub(crate) async fn answer(
                 debug!(error, "failed to connect to the manager for a volume move");
             }
         },
+        Open::Replica(request) => drop(request),
         Open::FetchImage(request) => {
             if let Err(error) = fetch_image(&cluster_images, &dialer, ticket, &request).await {
                 let (image, error) = (request.image, error_chain(&error));

@@ -26,6 +26,7 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use crate::{
+    lease::Leases,
     network::per_node::{self, FindConfig},
     outbox::Outbox,
     usage::Reporter,
@@ -101,6 +102,7 @@ pub(crate) struct Session {
     pub(crate) applied: watch::Receiver<Applied>,
     /// Every change is sent as [`AgentMessage::Wanted`].
     pub(crate) wanted: watch::Receiver<Vec<ServiceId>>,
+    pub(crate) leases: Arc<Leases>,
     /// Its reports are sent to managers that ask for them.
     pub(crate) usage: Option<Reporter>,
     /// Starts serving a manager's request for logs or the container API. Must not block.
@@ -193,6 +195,7 @@ impl Session {
         // The last acknowledgement that was sent to this manager.
         let mut known = Applied::default();
         self.wanted.mark_unchanged();
+        let mut lease_requests = self.leases.requests.subscribe();
         let heartbeats = Arc::new(Notify::new());
         let mut reports = stream::pending().boxed();
         loop {
@@ -237,6 +240,11 @@ impl Session {
                     AgentMessage::Heartbeat
                 }
                 Some(usage) = reports.next() => AgentMessage::Usage(Box::new(usage)),
+                Ok(()) = lease_requests.changed() => {
+                    let request = lease_requests.borrow_and_update().clone();
+                    let Some(request) = request else { continue };
+                    AgentMessage::Lease(request)
+                }
                 Ok(()) = self.applied.changed() => continue,
                 Ok(()) = self.wanted.changed() => AgentMessage::Wanted(self.wanted.borrow_and_update().clone()),
                 Ok(()) = self.description.changed() => {
@@ -294,6 +302,7 @@ impl Session {
             ManagerMessage::Refused { reason } => return Err(SessionError::Refused(reason)),
             ManagerMessage::Elsewhere { leader } => return Err(self.elsewhere(leader)),
             ManagerMessage::Open { ticket, open } => (self.serve)(ticket, open),
+            ManagerMessage::Lease { serial, volumes } => self.leases.answer(serial, &volumes),
             ManagerMessage::ServesImages => {
                 self.image_dialer.send_replace(Some(self.dialer.clone()));
             }
@@ -399,6 +408,7 @@ mod tests {
             find_config: Box::new(|_| None),
             applied: watch::channel(Applied::default()).1,
             wanted: watch::channel(Vec::new()).1,
+            leases: Arc::default(),
             usage: None,
             set_ahead: Box::new(|_| {}),
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),

@@ -68,16 +68,23 @@ fn is_empty(volume: &Volume) -> bool {
 
 /// Returns the named volumes of the set's tasks, except those that only one task ever uses.
 pub(crate) fn mounted_by(set: &Assignments) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for task in &set.tasks {
-        names.extend(task.anonymous_volume());
-        for mount in &task.spec.container.mounts {
-            if let MountKind::Volume { name, .. } = &mount.kind
-                && !name.is_empty()
-                && template::scope(name) != Scope::Task
-            {
-                names.insert(template::expanded(name, task, &NodeDescription::default()));
-            }
+    set.tasks
+        .iter()
+        .flat_map(|task| mounted_by_task(task))
+        .collect()
+}
+
+/// Like [`mounted_by`], for one task.
+pub(crate) fn mounted_by_task(task: &Task) -> BTreeSet<String> {
+    let claims = task.extensions.volumes.iter();
+    let mut names: BTreeSet<_> = claims.map(|claim| claim.name.clone()).collect();
+    names.extend(task.anonymous_volume());
+    for mount in &task.spec.container.mounts {
+        if let MountKind::Volume { name, .. } = &mount.kind
+            && !name.is_empty()
+            && template::scope(name) != Scope::Task
+        {
+            names.insert(template::expanded(name, task, &NodeDescription::default()));
         }
     }
     names

@@ -152,6 +152,8 @@ extensions! {
         61 => host_faults: Vec<String>, level BASE;
         /// The private networks of the host, which new overlay networks avoid.
         62 => host_subnets: Vec<crate::spec::Ipv4Net>, level BASE;
+        /// The replicas that the node keeps of other nodes' volumes.
+        100 => replicas: BTreeMap<String, crate::wire::ReplicaCopy>, level BASE;
         /// The storage programs that are not installed: `restic` or `btrfs`.
         105 => missing_programs: std::collections::BTreeSet<String>, level BASE;
     }

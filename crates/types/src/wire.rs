@@ -23,6 +23,7 @@ pub mod backup;
 mod changes;
 mod images;
 pub mod recovery;
+mod replica;
 pub(crate) mod router;
 mod usage;
 mod volume;
@@ -34,6 +35,10 @@ pub use self::{
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
     images::{ImageAnswer, ImageRequest, ImageSource},
+    replica::{
+        LEASE_DURATION, LEASE_INTERVAL, LeaseAction, LeaseRequest, LeasedVolume, ReplicaCopy,
+        ReplicaRequest,
+    },
     router::{
         RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate,
         RouterRemovals, RouterStatus,
@@ -191,6 +196,8 @@ pub enum Open {
     /// One map from these volumes' names to their [`VolumeUsage`]. It omits volumes that the node
     /// cannot measure. Sent only to nodes that support feature level `STORAGE`.
     VolumeUsage(Vec<String>),
+    /// One step of a volume's replication: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    Replica(ReplicaRequest),
 }
 
 /// Selects the records of a task's output.
@@ -245,6 +252,8 @@ pub enum AgentMessage {
     Wanted(Vec<ServiceId>),
     /// The node's newest measurements. Sent only after [`ManagerMessage::WantsUsage`].
     Usage(Box<NodeUsage>),
+    /// Sent only while the node's assignments have a lease, which needs feature level `STORAGE`.
+    Lease(LeaseRequest),
 }
 
 /// From the dispatcher to an agent.
@@ -273,4 +282,6 @@ pub enum ManagerMessage {
     /// This manager accepts [`AgentMessage::Usage`]. It follows the first `Welcome` if the agent supports the feature level
     /// `OPERATIONS`.
     WantsUsage,
+    /// Grants the [`LeaseRequest`] with this serial number for these volumes.
+    Lease { serial: u64, volumes: Vec<String> },
 }

@@ -34,13 +34,15 @@ pub(super) const IN_DATA_ROOT: [&str; 11] = [
 ];
 
 /// The entries that a daemon creates in its exec root. `purge` also removes stale sockets there.
-pub(super) const IN_EXEC_ROOT: [&str; 15] = [
+pub(super) const IN_EXEC_ROOT: [&str; 17] = [
     MARK,
     "agent-boot",
     "containers",
     "dns",
     "dropped",
     "engine",
+    "fenced-tasks",
+    "fenced-tasks.new",
     "journal",
     "netns",
     "netns.forwarding",

@@ -308,6 +308,7 @@ async fn receive_messages<S: AsyncRead>(
             AgentMessage::Busy { generation, tasks } => {
                 hub.sessions.note_applied(session, generation, tasks);
             }
+            AgentMessage::Lease(request) => drop(request),
             AgentMessage::Usage(usage) => hub.note_usage(session.node, *usage),
             AgentMessage::Wanted(services) => {
                 hub.idle.lock().note_wanted(services);

@@ -1,6 +1,7 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
 mod anonymous;
+mod lease;
 mod owner;
 mod prepare;
 mod project_files;
@@ -46,6 +47,7 @@ use crate::{network, outbox::Outbox, saved::Saved};
 pub(crate) struct WorkerContext {
     pub(crate) engine: shoal_engine::Engine,
     pub(crate) images: crate::images::ClusterImages,
+    pub(crate) leases: Arc<crate::lease::Leases>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,
@@ -451,6 +453,9 @@ impl Worker {
     }
 
     async fn start(&mut self, task: &Task) -> Result<(), StepError> {
+        if !self.await_lease(task).await {
+            return Ok(());
+        }
         self.check_sole_user(task).await?;
         if let Err(error) = self.publish(task) {
             let error = self.container.explain_port_error(error).await;

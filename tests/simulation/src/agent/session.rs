@@ -179,6 +179,7 @@ impl World {
                 self.session_ends(host, known);
             }
             ManagerMessage::Open { .. }
+            | ManagerMessage::Lease { .. }
             | ManagerMessage::ServesImages
             | ManagerMessage::WantsUsage => {}
         }

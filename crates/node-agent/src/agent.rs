@@ -471,7 +471,16 @@ impl Agent {
         }
         findings.extend(datapath.diff().await.iter().map(ToString::to_string));
         findings.extend(datapath.host_faults().await);
-        let warnings = datapath.warnings().await;
+        let mut warnings = datapath.warnings().await;
+
+        let volumes = self.description().extensions.volumes;
+        if volumes.values().any(|copy| copy.is_image) {
+            for program in crate::description::missing_programs() {
+                warnings.push(format!(
+                    "this node has protected volumes, but the program {program} is not installed"
+                ));
+            }
+        }
         Diagnosis { findings, warnings }
     }
 }

@@ -1,6 +1,9 @@
 //! Describes this machine to the managers.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
 
 use shoal_types::{
     extension::NodeDescriptionExtensions,
@@ -17,6 +20,7 @@ pub fn describe(
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut extensions = NodeDescriptionExtensions::default();
     extensions.feature_level = FeatureLevel::CURRENT;
+    extensions.missing_programs = missing_programs();
     NodeDescription {
         hostname: nix::unistd::gethostname().map_or_else(
             |_| "localhost".to_owned(),
@@ -49,6 +53,20 @@ pub fn describe(
         data_addr: None,
         extensions,
     }
+}
+
+/// Returns the storage programs that are not installed.
+pub(crate) fn missing_programs() -> BTreeSet<String> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    [
+        ("btrfs", "btrfs"),
+        ("btrfs", "mkfs.btrfs"),
+        ("restic", "restic"),
+    ]
+    .into_iter()
+    .filter(|(_, file)| !std::env::split_paths(&path).any(|dir| dir.join(file).is_file()))
+    .map(|(name, _)| name.to_owned())
+    .collect()
 }
 
 /// Returns `MemTotal` of proc_meminfo(5) in bytes, or 0 if it is missing.

@@ -15,6 +15,7 @@ mod lease;
 mod named;
 pub(crate) mod network;
 mod node;
+mod protect;
 mod root;
 mod router;
 mod router_listener;

@@ -41,6 +41,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     files(state, spec)?;
     port_conflicts(state, id, spec)?;
     autoscale::validate(state, spec)?;
+    super::protect::validate(state, id, spec)?;
     routes::validate(state, id, spec)
 }
 

@@ -339,6 +339,9 @@ impl Inner {
 
         let subnets = datapath.private_subnets().await;
         self.describe(|node| &mut node.extensions.host_subnets, subnets);
+
+        let missing = crate::description::missing_programs();
+        self.describe(|node| &mut node.extensions.missing_programs, missing);
     }
 
     /// Keeps the set of unresponsive nodes up to date while there are other nodes.

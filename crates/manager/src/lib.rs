@@ -46,6 +46,7 @@ mod testing;
 pub mod time_zone;
 mod transfer;
 mod usage;
+mod volume_usage;
 mod volumes;
 
 pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};

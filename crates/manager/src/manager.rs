@@ -129,6 +129,11 @@ impl Manager {
                 port.hub.clone(),
                 stop.clone(),
             ));
+            tasks.spawn(crate::volume_usage::run(
+                port.store.clone(),
+                port.hub.clone(),
+                stop.clone(),
+            ));
             tasks.spawn(problems::run(
                 port.store.clone(),
                 port.hub.clone(),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
     object::Task,
-    wire::{History, NodeUsage, RequestRates, Sample, TaskUsage},
+    wire::{History, NodeUsage, RequestRates, Sample, TaskUsage, VolumeUsage},
 };
 
 /// A report expires after this many of its node's sampling intervals, or of default intervals if those are longer.
@@ -16,6 +16,7 @@ const MAX_INTERVAL: Duration = Duration::from_hours(1);
 #[derive(Debug, Clone, Default)]
 pub struct ClusterUsage {
     nodes: BTreeMap<NodeId, Arc<NodeReport>>,
+    volumes: Arc<BTreeMap<String, VolumeUsage>>,
 }
 
 /// A node's measurements, as the leader received them.
@@ -81,6 +82,19 @@ impl ClusterUsage {
     /// Returns `None` if the node has not reported recently, or runs a release that reports no usage.
     pub fn node(&self, node: NodeId) -> Option<&NodeReport> {
         self.nodes.get(&node).map(|report| &**report)
+    }
+
+    /// Returns the last measurement of a protected or backed-up volume, if its home is up.
+    pub fn volume(&self, name: &str) -> Option<&VolumeUsage> {
+        self.volumes.get(name)
+    }
+
+    pub(crate) fn set_volume(&mut self, name: &str, usage: Option<VolumeUsage>) {
+        let volumes = Arc::make_mut(&mut self.volumes);
+        match usage {
+            Some(usage) => volumes.insert(name.to_owned(), usage),
+            None => volumes.remove(name),
+        };
     }
 
     /// Returns `None` unless the task was running at its node's newest sample.

@@ -1,0 +1,155 @@
+//! The leader's loop that asks the homes for the sizes of protected and backed-up volumes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use shoal_raft_store::{State, Store};
+use shoal_transport::session;
+use shoal_types::{
+    NodeId,
+    format::FeatureLevel,
+    object::NodeState,
+    wire::{Open, VolumeUsage},
+};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{Control, hub::Hub};
+
+/// The time between the measurements of an image, which reports its size at once.
+const IMAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between the measurements of a directory, which need to list its files.
+const DIRECTORY_INTERVAL: Duration = Duration::from_mins(1);
+/// A node rests this many times as long as it took to measure its directories.
+const REST_FACTOR: u32 = 100;
+const TIMEOUT: Duration = Duration::from_mins(5);
+/// The delay after a state change, so that a busy cluster's changes are handled in batches.
+const DEBOUNCE: Duration = Duration::from_secs(2);
+
+type Sizes = BTreeMap<String, VolumeUsage>;
+
+/// The volumes that one request measures.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Batch {
+    node: NodeId,
+    has_images: bool,
+    names: Vec<String>,
+}
+
+impl Control {
+    /// Measures volumes now. The result omits those for which `node` gives no answer.
+    pub fn measure_volumes(&self, node: NodeId, names: Vec<String>) -> BoxFuture<'_, Sizes> {
+        Box::pin(async move {
+            if !can_answer(&self.store.state(), node) {
+                return Sizes::new();
+            }
+            measure(&self.hub, node, names).await.unwrap_or_default()
+        })
+    }
+}
+
+/// Runs whenever this manager is the leader, until `stop`.
+pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
+    let mut leading = hub.sessions.leading();
+    loop {
+        let is_leading = *leading.borrow_and_update();
+        tokio::select! {
+            () = lead(&store, &hub), if is_leading => return,
+            changed = leading.changed() => if changed.is_err() { return },
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// Keeps one job running for each batch. Returns when the store stops.
+async fn lead(store: &Store, hub: &Arc<Hub>) {
+    let mut states = store.watch();
+    let mut running = BTreeMap::<Batch, _>::new();
+    loop {
+        let state = states.borrow_and_update().clone();
+        let wanted = batches(&state);
+        drop(state);
+
+        for ended in running.keys().filter(|batch| !wanted.contains(batch)) {
+            // A volume that remains in another batch keeps its value, so its problems do not flap.
+            let same_node = wanted.iter().filter(|batch| batch.node == ended.node);
+            let kept: Vec<&String> = same_node.flat_map(|batch| &batch.names).collect();
+            let gone = ended.names.iter().filter(|name| !kept.contains(name));
+            hub.usage
+                .send_modify(|usage| gone.for_each(|name| usage.set_volume(name, None)));
+        }
+
+        running.retain(|batch, _| wanted.contains(batch));
+        for batch in wanted {
+            running.entry(batch).or_insert_with_key(|batch| {
+                AbortOnDropHandle::new(tokio::spawn(repeat(hub.clone(), batch.clone())))
+            });
+        }
+
+        if states.changed().await.is_err() {
+            return;
+        }
+        sleep(DEBOUNCE).await;
+    }
+}
+
+fn batches(state: &State) -> Vec<Batch> {
+    let has_backups = state.backup_config().is_some_and(|c| c.body.is_enabled);
+    let mut names = BTreeMap::<(NodeId, bool), Vec<String>>::new();
+    for volume in state.volumes() {
+        if let Some(home) = volume.body.home.and_then(|home| state.node(&home))
+            && let Some(copy) = home.description.extensions.volumes.get(&volume.name)
+            && (has_backups || copy.is_image || volume.extensions.protect.is_some())
+            && can_answer(state, home.id)
+        {
+            let batch = names.entry((home.id, copy.is_image)).or_default();
+            batch.push(volume.name.clone());
+        }
+    }
+
+    let batch = |((node, has_images), names)| Batch {
+        node,
+        has_images,
+        names,
+    };
+    names.into_iter().map(batch).collect()
+}
+
+fn can_answer(state: &State, node: NodeId) -> bool {
+    state.node(&node).is_some_and(|node| {
+        node.status.state != NodeState::Down
+            && node.description.extensions.feature_level >= FeatureLevel::STORAGE
+    })
+}
+
+async fn repeat(hub: Arc<Hub>, batch: Batch) {
+    loop {
+        let start = Instant::now();
+        let answer = measure(&hub, batch.node, batch.names.clone()).await;
+        let was_unreachable = answer.is_none() && start.elapsed() < TIMEOUT;
+
+        if let Some(mut sizes) = answer {
+            hub.usage.send_modify(|usage| {
+                for name in &batch.names {
+                    usage.set_volume(name, sizes.remove(name));
+                }
+            });
+        }
+
+        let pause = if batch.has_images || was_unreachable {
+            IMAGE_INTERVAL
+        } else {
+            DIRECTORY_INTERVAL.max(start.elapsed() * REST_FACTOR)
+        };
+        sleep(pause).await;
+    }
+}
+
+async fn measure(hub: &Hub, node: NodeId, names: Vec<String>) -> Option<Sizes> {
+    let ask = async {
+        let stream = hub.open_stream(node, Open::VolumeUsage(names)).await?;
+        let (_to_agent, mut from_agent) = session::open::<Sizes, Sizes, _>(stream);
+        from_agent.receive().await.ok().flatten()
+    };
+    timeout(TIMEOUT, ask).await.ok().flatten()
+}

@@ -8,6 +8,7 @@ mod networks;
 mod overview;
 mod plugins;
 mod routes;
+mod snapshots;
 mod swarm;
 mod system;
 mod tokens;

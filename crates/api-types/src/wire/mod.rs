@@ -27,6 +27,7 @@ mod route;
 pub mod schema;
 mod secret;
 mod service;
+mod snapshot;
 mod state;
 mod stats;
 mod swarm;
@@ -56,6 +57,7 @@ pub use self::{
     route::*,
     secret::*,
     service::*,
+    snapshot::*,
     state::*,
     stats::*,
     swarm::*,

@@ -95,6 +95,8 @@ async fn remove_containers(dirs: &Directories) -> Result<()> {
     if !failed.is_empty() {
         bail!("{}", failed.join("; "));
     }
+    shoal_engine::volumes::unmount_images(&dirs.data.join("volumes"))
+        .context("failed to unmount the images of protected volumes")?;
     // Unmount volumes before removing any directory, because their data does not belong to the daemon.
     for target in runtime.mounts_below(&dirs.data.join("volumes")).await? {
         let unmounted = runtime.unmount(target.clone()).await;

@@ -154,6 +154,9 @@ impl Engine {
         inner.workers.lock().spawn(dropped_lines);
         if !engine.is_in_memory() {
             inner.workers.lock().spawn(engine.clone().sample_forever());
+            let volumes = engine.volumes();
+            inner.workers.lock().spawn(volumes.clone().grow_forever());
+            inner.workers.lock().spawn(volumes.clone().expire_forever());
         }
         Ok(engine)
     }

@@ -78,6 +78,16 @@ pub(crate) async fn answer(
             }
         },
         Open::Replica(request) => drop(request),
+        Open::Snapshot(request) => {
+            let served = async {
+                let stream = dial_back(&dialer, ticket).await?;
+                Ok::<_, ReplyError>(engine.serve_snapshot(request, stream).await?)
+            };
+            if let Err(error) = Box::pin(served).await {
+                let error = error_chain(&error);
+                debug!(error, "failed to answer a snapshot request");
+            }
+        }
         Open::FetchImage(request) => {
             if let Err(error) = fetch_image(&cluster_images, &dialer, ticket, &request).await {
                 let (image, error) = (request.image, error_chain(&error));

@@ -47,12 +47,12 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
         let copy = VolumeCopy {
             epoch: volume.epoch,
             has_options: volume.has_options(),
+            is_image: volume.is_image,
             is_empty: is_empty(&volume),
             was_sent: volumes.was_sent(&volume.name),
             // An assignment marks a received copy even if its task never starts.
             has_task_data: volumes.has_task_data(&volume.name)
                 && (volumes.was_sent(&volume.name) || !volumes.is_untouched(&volume.name)),
-            ..VolumeCopy::default()
         };
         (volume.name, copy)
     });

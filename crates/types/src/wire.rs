@@ -25,6 +25,7 @@ mod images;
 pub mod recovery;
 mod replica;
 pub(crate) mod router;
+mod snapshot;
 mod usage;
 mod volume;
 
@@ -43,6 +44,7 @@ pub use self::{
         RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate,
         RouterRemovals, RouterStatus,
     },
+    snapshot::{SnapshotEvent, SnapshotKind, SnapshotRequest, VolumeSnapshot, check_snapshot_name},
     usage::{
         History, HistoryPoint, MachineUsage, NodeUsage, Period, RequestRates, Sample, TaskUsage,
         VolumeUsage,
@@ -198,6 +200,8 @@ pub enum Open {
     VolumeUsage(Vec<String>),
     /// One step of a volume's replication: [`VolumeFrame`]s. Needs feature level `STORAGE`.
     Replica(ReplicaRequest),
+    /// A request about snapshots or staged data: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    Snapshot(SnapshotRequest),
 }
 
 /// Selects the records of a task's output.

@@ -270,7 +270,7 @@ impl Container {
                 let volume = volume.name.clone();
                 self.events.emit(EventKind::VolumeCreated { volume });
             }
-            if volume.has_file_system() {
+            if volume.has_file_system() || volume.is_image {
                 let mounted = self.tools.mounted.provide(volume).await;
                 mounted.map_err(StepError::permanent)?;
             }

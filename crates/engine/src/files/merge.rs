@@ -83,6 +83,12 @@ impl Engine {
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> Result<MergeReport, EngineError> {
         let (volume, volumes) = (self.mergeable(name).await?, self.volumes().clone());
+        if volume.is_image {
+            return Err(EngineError::Invalid(format!(
+                "cannot merge into volume {name}: it is protected; export the other copy, and add its files with \"shoal cp\""
+            )));
+        }
+
         let mut archive = HashingReader(
             Blocking::new(archive, Watchdog::default()),
             Hasher::default(),
@@ -117,7 +123,7 @@ impl Engine {
         let kept = blocking(move || {
             let is_idle = || !engine.runs_with_volume(&volume.name);
             let has_digest = || {
-                digest_of(|out| pack_volume(&volume.mountpoint, out))
+                digest_of(|out| pack_volume(&volume.files(), out))
                     .is_ok_and(|found| found.to_string() == digest)
             };
             engine

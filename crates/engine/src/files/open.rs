@@ -108,7 +108,9 @@ impl Files {
     async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
         let tools = &self.engine.inner.tools;
         let volume = tools.volumes.get(name).ok();
-        let Some(volume) = volume.filter(Volume::has_file_system) else {
+        let Some(volume) =
+            volume.filter(|volume: &Volume| volume.has_file_system() || volume.is_image)
+        else {
             return Ok(None);
         };
         let target = volume.mountpoint.clone();

@@ -42,7 +42,7 @@ impl Engine {
             )));
         }
 
-        let directory = volume.mountpoint.clone();
+        let directory = volume.files();
         if let Some(path) = blocking(move || long_paths::find(&directory)).await {
             let start: String = String::from_utf8_lossy(&path).chars().take(60).collect();
             return Err(EngineError::Invalid(format!(
@@ -178,7 +178,7 @@ async fn send(sender: &Sender, chunk: Option<Bytes>) -> Result<(), EngineError> 
 }
 
 fn archive_of(volume: &Volume) -> Archive {
-    let directory = volume.mountpoint.clone();
+    let directory = volume.files();
     packed(Watchdog::default(), move |out| pack_volume(&directory, out))
 }
 

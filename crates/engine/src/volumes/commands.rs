@@ -66,10 +66,7 @@ impl Engine {
         &self,
         name: &str,
     ) -> Result<shoal_types::wire::VolumeUsage, EngineError> {
-        Ok(shoal_types::wire::VolumeUsage {
-            used_bytes: self.volume_size(name).await?,
-            ..Default::default()
-        })
+        self.on_volume("measure", name, Volumes::measure).await
     }
 
     /// Unmounts and removes a volume. Fails with a conflict if a container uses it. With `force`, the node forgets a volume whose

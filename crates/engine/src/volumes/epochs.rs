@@ -5,13 +5,18 @@
 
 use std::{collections::BTreeMap, fs};
 
-use shoal_types::object::FirstUse;
+use shoal_types::{object::FirstUse, spec::Protect};
 use tokio::sync::watch;
 
 use super::{Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, is_anonymous_name};
 use crate::json_file;
 
 impl Volumes {
+    /// Returns whether a user has removed the copy with `epoch`.
+    pub(super) fn was_removed(&self, name: &str, epoch: u64) -> bool {
+        fs::read_to_string(self.tombstone(name)).is_ok_and(|text| text.parse() == Ok(epoch))
+    }
+
     /// Returns the volume `name` if it has `epoch`, and fails otherwise.
     ///
     /// If `first_use` allows it, or a user has removed the copy of that epoch, it instead gives the epoch to the existing volume or
@@ -25,10 +30,20 @@ impl Volumes {
     ) -> Result<Volume, VolumeError> {
         check_name(name)?;
         let _changing = self.changing.lock();
+        if self.is_image(name) {
+            self.mount_locked(name)?;
+        }
+
+        let is_image =
+            matches!(Protect::from_labels(labels), Ok(Some(protect)) if protect.is_image());
         let tombstone = self.tombstone(name);
-        let was_removed =
-            fs::read_to_string(&tombstone).is_ok_and(|text| text.parse() == Ok(epoch));
+        let was_removed = self.was_removed(name, epoch);
         let is_new = match self.record(name) {
+            Ok(record) if !record.options.is_empty() && is_image => {
+                return Err(VolumeError::Occupied {
+                    name: name.to_owned(),
+                });
+            }
             Ok(record) if !record.options.is_empty() => return self.get(name),
             Ok(record) if record.epoch == epoch => false,
             Ok(record) if first_use != FirstUse::Refuse || (was_removed && record.epoch == 0) => {
@@ -46,6 +61,7 @@ impl Volumes {
             Err(VolumeError::NotFound { .. }) if first_use == FirstUse::Create || was_removed => {
                 let record = Record {
                     epoch,
+                    is_image,
                     ..Record::new(labels.clone())
                 };
                 self.make(name, &record)?;
@@ -59,10 +75,12 @@ impl Volumes {
             Err(error) => return Err(error),
         };
         json_file::remove(&tombstone)?;
-        Ok(Volume {
-            is_new,
-            ..self.get(name)?
-        })
+
+        let volume = self.get(name)?;
+        if is_image && !volume.is_image {
+            return Err(VolumeError::NotConverted { name: volume.name });
+        }
+        Ok(Volume { is_new, ..volume })
     }
 
     /// Starts to track the use of a volume that is being sent; see [`Self::is_untouched`].

@@ -63,6 +63,19 @@ pub enum VolumeError {
     NotLocal { name: String },
     #[error("volume name must be unique: driver {driver} already has a volume named {name}")]
     OtherDriver { name: String, driver: String },
+    #[error("cannot use the image of volume {name}")]
+    Image {
+        name: String,
+        #[source]
+        source: std::io::Error,
+    },
+    #[error(
+        "volume {name} is to be protected, but has not been converted to an image; \"shoal status\" shows why"
+    )]
+    NotConverted { name: String },
+    /// A snapshot, a restore or a conversion was refused or has failed.
+    #[error("{0}")]
+    Snapshot(String),
     #[error(transparent)]
     Plugin(#[from] PluginError),
     #[error(transparent)]

@@ -39,6 +39,10 @@ impl Engine {
                     }
                     with_options
                 } else {
+                    if volume.is_image {
+                        let mounted = tools.mounted.provide(volume).await;
+                        mounted.map_err(EngineError::failed)?;
+                    }
                     !used.subpath.is_empty() || needs_population(&directory)
                 };
                 empty.extend(is_needed.then(|| Population {

@@ -5,12 +5,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 use shoal_types::spec::STACK_LABEL;
 
 use super::{
-    MAKING, Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, make_dir, remove_tree,
-    write_record,
+    MAKING, Record, Volume, VolumeError, Volumes, check_name, make_dir, remove_tree, write_record,
 };
 use crate::{
     error::EngineError,
-    json_file::{self, RecordError, failed, sync_parent},
+    json_file::{RecordError, failed, sync_parent},
 };
 
 impl Volumes {
@@ -25,6 +24,18 @@ impl Volumes {
     ) -> Result<Volume, EngineError> {
         check_name(name).map_err(EngineError::invalid)?;
         self.check_importable(name, &is_used)?;
+        if self.is_image(name) {
+            self.fill_image(name, is_used, write)
+                .map_err(EngineError::failed)??;
+
+            let _changing = self.changing.lock();
+            return self
+                .record(name)
+                .and_then(|record| self.replace_record(name, &with_stack(record, stack)))
+                .and_then(|()| self.get(name))
+                .map_err(EngineError::failed);
+        }
+
         // The name of a volume cannot start with a dot.
         let staging = format!(".import-{:016x}", rand::random::<u64>());
         let staging = self.dir.join(MAKING).join(staging);
@@ -66,11 +77,7 @@ impl Volumes {
             (staging.to_owned(), directory)
         } else {
             self.replace_record(name, &with_stack(self.record(name)?, stack))?;
-
-            // The copy gets data of its own, so a move must not replace or delete it.
-            let marker = directory.join(UNTOUCHED);
-            json_file::remove(&marker)?;
-            sync_parent(&marker)?;
+            self.mark_touched(name)?;
             (staging.join("_data"), self.mountpoint(name))
         };
         fs::rename(from, &to).map_err(failed("replace", &to))?;
@@ -87,7 +94,7 @@ impl Volumes {
             Err(VolumeError::NotFound { .. }) => return Ok(()),
             found => found.map_err(EngineError::failed)?,
         };
-        let is_empty = || match fs::read_dir(&volume.mountpoint) {
+        let is_empty = || match fs::read_dir(volume.files()) {
             Ok(mut entries) => Ok(entries.next().is_none()),
             Err(error) => Err(EngineError::failed(failed("read", &volume.mountpoint)(
                 error,

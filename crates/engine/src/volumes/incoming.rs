@@ -3,11 +3,9 @@
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use shoal_storage::btrfs::Image;
 
-use super::{
-    INCOMING, Record, UNTOUCHED, VolumeError, Volumes, check_name, make_dir, remove_tree,
-    write_record,
-};
+use super::{INCOMING, Record, UNTOUCHED, VolumeError, Volumes, check_name, write_record};
 use crate::json_file::{failed, sync_parent};
 
 /// A copy that this node is receiving.
@@ -21,15 +19,14 @@ pub(crate) struct Incoming<'a> {
 
 impl Volumes {
     /// Returns the directory for the copy's data, which may hold the result of an earlier pass.
-    pub(crate) fn stage(&self, copy: Incoming<'_>) -> Result<PathBuf, VolumeError> {
+    pub(crate) fn stage(&self, copy: Incoming<'_>, is_image: bool) -> Result<PathBuf, VolumeError> {
         check_name(copy.name)?;
         self.check_replaceable(copy)?;
         let staged = self.staged(copy.name);
         let data = staged.join("_data");
-        if !data.exists() {
-            remove_tree(&staged)?;
-            make_dir(&staged, 0o701).map_err(failed("create", &staged))?;
-            make_dir(&data, 0o755).map_err(failed("create", &data))?;
+        if !data.exists() || Image::at(&staged).exists() != is_image {
+            self.discard(&staged);
+            self.create_storage(copy.name, &staged, is_image, 0)?;
         }
         Ok(data)
     }
@@ -44,6 +41,7 @@ impl Volumes {
         let (staged, directory) = (self.staged(copy.name), self.dir.join(copy.name));
         let record = Record {
             epoch: copy.epoch,
+            is_image: Image::at(&staged).exists(),
             ..Record::new(labels)
         };
         let path = staged.join("volume.json");
@@ -92,8 +90,11 @@ impl Volumes {
         let is_earlier = (copy.first_epoch..=copy.epoch).contains(&record.epoch);
         let is_redundant = is_earlier && self.is_untouched(copy.name);
         let entries = fs::read_dir(self.mountpoint(copy.name));
-        let is_empty = entries.is_ok_and(|mut entries| entries.next().is_none());
+        // An empty image may have snapshots.
+        let is_empty =
+            !record.is_image && entries.is_ok_and(|mut entries| entries.next().is_none());
         if record.options.is_empty() && (is_redundant || (is_empty && record.epoch < copy.epoch)) {
+            self.refuse_diverged(copy.name, &self.dir.join(copy.name))?;
             return Ok(true);
         }
         let name = copy.name.to_owned();
@@ -113,7 +114,7 @@ mod tests {
             epoch,
             first_epoch,
         };
-        fs::write(volumes.stage(copy)?.join("file"), epoch.to_string()).unwrap();
+        fs::write(volumes.stage(copy, false)?.join("file"), epoch.to_string()).unwrap();
         volumes.publish(copy, BTreeMap::new(), || false)?;
         volumes.unstage("data")
     }

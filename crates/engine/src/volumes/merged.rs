@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{MAKING, MERGING, NAME_LIMIT, Record, UNTOUCHED, VolumeError, Volumes, make_dir};
+use super::{MAKING, MERGING, NAME_LIMIT, Record, VolumeError, Volumes, make_dir};
 use crate::json_file::{self, failed, sync_parent};
 
 impl Volumes {
@@ -23,10 +23,7 @@ impl Volumes {
 
     /// Records that the copy has data of its own, so that no move replaces or deletes it.
     pub(crate) fn mark_changed(&self, name: &str) -> Result<(), VolumeError> {
-        let marker = self.dir.join(name).join(UNTOUCHED);
-        json_file::remove(&marker)?;
-        sync_parent(&marker)?;
-
+        self.mark_touched(name)?;
         self.mark_task_data(name)?;
         self.notify(name);
         Ok(())

@@ -3,7 +3,7 @@
 //! `volumes/NAME` holds `_data`, which containers mount, and `volume.json`. A volume is created and removed by a single rename,
 //! so it is never partly there. A crash leaves its remains in `.making` or `.removing`, which are emptied at the next start. A
 //! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`. So does a volume
-//! of a plugin; see `plugin`.
+//! of a plugin; see `plugin`. A protected volume keeps its data in a btrfs image; see `protected`.
 
 pub(crate) mod commands;
 pub(crate) mod drivers;
@@ -21,6 +21,7 @@ mod plugin;
 pub(crate) mod plugin_client;
 #[cfg(test)]
 mod plugin_tests;
+mod protected;
 mod record;
 mod remove;
 mod seed;
@@ -42,10 +43,14 @@ use shoal_types::{
     spec::{LOCAL_DRIVER, VolumeMount, size_quota},
     text::error_chain,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use self::{
-    drivers::Drivers, error::VolumeError, plugin_client::PluginError, record::ANONYMOUS_LABEL,
+    drivers::Drivers,
+    error::VolumeError,
+    plugin_client::PluginError,
+    protected::{Capture, Staging, unmount_images},
+    record::ANONYMOUS_LABEL,
 };
 use self::{
     error::NAME_LIMIT,
@@ -68,8 +73,8 @@ const REMOVED: &str = ".removed";
 const UNTOUCHED: &str = "untouched";
 /// An empty file next to `volume.json`, present if a task has mounted the volume.
 const TASK_DATA: &str = "task-data";
-/// An empty file next to `volume.json`, present while a merged copy is verified. The start of a
-/// container removes it.
+/// An empty file next to `volume.json`, present while a merged or converted copy is verified. The
+/// start of a container removes it.
 const MERGING: &str = "merging";
 
 /// A volume of the node.
@@ -90,6 +95,8 @@ pub struct Volume {
     pub owner: Option<ContainerId>,
     /// The epoch of this copy of a cluster's volume, or 0 if no task has claimed it.
     pub epoch: u64,
+    /// The data is in a btrfs image, so the volume can have snapshots and replicas.
+    pub is_image: bool,
     /// [`Volumes::ensure`] has just created the volume.
     pub is_new: bool,
 }
@@ -108,10 +115,19 @@ impl Volume {
         self.plugin.is_some() || !self.options.is_empty()
     }
 
+    /// Returns the directory with the volume's files. Unlike the mount point, it is missing while
+    /// an image is not mounted, so it never appears to be empty.
+    pub(crate) fn files(&self) -> PathBuf {
+        match self.mountpoint.parent() {
+            Some(directory) if self.is_image => shoal_storage::btrfs::Image::at(directory).live(),
+            _ => self.mountpoint.clone(),
+        }
+    }
+
     /// Whether the volume is known to have no files.
     pub fn is_empty(&self) -> bool {
         !self.has_file_system()
-            && fs::read_dir(&self.mountpoint).is_ok_and(|mut entries| entries.next().is_none())
+            && fs::read_dir(self.files()).is_ok_and(|mut entries| entries.next().is_none())
     }
 
     /// Whether the volume has its own file system, which the engine mounts and unmounts.
@@ -134,6 +150,12 @@ pub struct Volumes {
     drivers: Drivers,
     /// Held while a plugin is called, and taken before `changing`.
     locks: NameLocks,
+    /// Held during a step of a restore or a conversion, and taken before `changing`.
+    operations: NameLocks,
+    /// Held while containers are paused for the snapshots of a group.
+    pausing: tokio::sync::Mutex<()>,
+    /// Notified when an image is mounted.
+    has_images: Notify,
 }
 
 impl Volumes {
@@ -145,11 +167,15 @@ impl Volumes {
             named_changed: watch::Sender::new(()),
             drivers: Drivers::new(Vec::new()),
             locks: NameLocks::default(),
+            operations: NameLocks::default(),
+            pausing: tokio::sync::Mutex::new(()),
+            has_images: Notify::new(),
         };
 
         for name in [REMOVING, MAKING, INCOMING] {
             volumes.clear(name)?;
         }
+        volumes.open_images();
         Ok(volumes)
     }
 
@@ -247,7 +273,7 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(not_found()),
             Err(error) => return Err(failed("read", &path)(error).into()),
         };
-        serde_json::from_slice(&bytes).map_err(|source| VolumeError::Damaged {
+        Record::parse(&bytes).map_err(|source| VolumeError::Damaged {
             name: name.to_owned(),
             path,
             source,
@@ -273,13 +299,14 @@ impl Volumes {
             mountpoint: self.mountpoint(name),
             owner: record.owner,
             epoch: record.epoch,
+            is_image: record.is_image,
             is_new: false,
         }
     }
 
     /// Returns the total size of the files in the volume `name`.
     pub fn size(&self, name: &str) -> Result<u64, VolumeError> {
-        let directory = self.get(name)?.mountpoint;
+        let directory = self.get(name)?.files();
         Ok(shoal_runtime::tree_size(&directory).map_err(failed("read", &directory))?)
     }
 
@@ -295,7 +322,12 @@ impl Volumes {
         VolumeMount::of(options)?;
         let _changing = self.changing.lock();
         self.cancel_merge(name)?;
-        match self.get(name) {
+
+        let found = self.get(name);
+        if found.as_ref().is_ok_and(|volume| volume.is_image) {
+            self.mount_locked(name)?;
+        }
+        match found {
             Err(VolumeError::NotFound { .. }) => {}
             Ok(volume) if volume.epoch != 0 && self.is_untouched(name) => {
                 let marker = self.dir.join(name).join(UNTOUCHED);
@@ -354,24 +386,51 @@ impl Volumes {
         self.dir.join(name).join(UNTOUCHED).exists()
     }
 
+    /// Records that the copy has data of its own, so that no move replaces or deletes it.
+    fn mark_touched(&self, name: &str) -> Result<(), RecordError> {
+        let marker = self.dir.join(name).join(UNTOUCHED);
+        json_file::remove(&marker)?;
+        sync_parent(&marker)
+    }
+
     fn tombstone(&self, name: &str) -> PathBuf {
         self.dir.join(REMOVED).join(name)
+    }
+
+    /// Creates a volume's directory without a record, and returns its empty `_data`. An image gets
+    /// room for `bytes`.
+    fn create_storage(
+        &self,
+        name: &str,
+        directory: &Path,
+        is_image: bool,
+        bytes: u64,
+    ) -> Result<PathBuf, VolumeError> {
+        let data = directory.join("_data");
+        if is_image {
+            self.create_image(name, directory, bytes)?;
+        } else {
+            // A container's user may traverse the directory, but only root may list it.
+            make_dir(directory, 0o701).map_err(failed("create", directory))?;
+            make_dir(&data, 0o755).map_err(failed("create", &data))?;
+        }
+        Ok(data)
     }
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let (creating, directory) = (self.dir.join(MAKING).join(name), self.dir.join(name));
         // A previous attempt may have failed halfway.
-        remove_tree(&creating)?;
-        // A container's user may traverse the directory, but only root may list it.
-        make_dir(&creating, 0o701).map_err(failed("create", &creating))?;
-        let data = creating.join("_data");
-        make_dir(&data, 0o755).map_err(failed("create", &data))?;
+        self.discard(&creating);
+        let data = self.create_storage(name, &creating, record.is_image, 0)?;
         if let Some(bytes) = size_quota(&record.options)? {
             shoal_runtime::set_quota(&[data], bytes)
                 .inspect_err(|_| drop(remove_tree(&creating)))?;
         }
         let path = creating.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
+        if record.is_image {
+            sync_parent(&path)?;
+        }
         fs::rename(&creating, &directory).map_err(failed("create", &directory))?;
         self.notify(name);
         Ok(sync_parent(&directory)?)

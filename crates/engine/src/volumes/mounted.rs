@@ -65,6 +65,8 @@ pub enum MountError {
     PluginExited { name: String },
     #[error(transparent)]
     PluginUnmount(VolumeError),
+    #[error(transparent)]
+    Image(VolumeError),
 }
 
 /// A per-volume lock, held while the volume is mounted or unmounted.
@@ -130,6 +132,9 @@ impl Mounted {
 
     /// Mounts the volume if needed. The caller must already count as one of its users.
     pub async fn provide(self: &Arc<Self>, volume: Volume) -> Result<(), MountError> {
+        if volume.is_image {
+            return Box::pin(self.share_image(volume)).await;
+        }
         if volume.plugin.is_some() {
             return to_completion(Box::pin(self.clone().mount_from_plugin(volume))).await;
         }
@@ -142,6 +147,23 @@ impl Mounted {
         };
         // Spawned so that cancelling the caller cannot leave an untracked mount.
         to_completion(self.clone().mount(volume, wanted)).await
+    }
+
+    /// Makes an image's mount visible to the supervisor, which may have another mount namespace.
+    async fn share_image(&self, volume: Volume) -> Result<(), MountError> {
+        let (volumes, name) = (self.volumes.clone(), volume.name.clone());
+        blocking(move || volumes.mount(&name))
+            .await
+            .map_err(MountError::Image)?;
+
+        // An outdated mount cannot remain there, because each new mount has a new mount point.
+        let target = volume.mountpoint;
+        if self.runtime.open_mounted(target.clone()).await.is_err() {
+            self.runtime
+                .bind(Some(std::process::id()), target.clone(), target)
+                .await?;
+        }
+        Ok(())
     }
 
     async fn mount(self: Arc<Self>, volume: Volume, wanted: VolumeMount) -> Result<(), MountError> {

@@ -22,6 +22,8 @@ use crate::{engine::Engine, spawn::blocking};
 
 /// Staged copies are deleted after this time without a request, because their move was then cancelled.
 const STAGING_TIMEOUT: Duration = Duration::from_mins(30);
+/// Sent among the labels of a volume in an image, so that the target creates an image too.
+const IMAGE_MARK: &str = "\0image";
 
 impl Engine {
     /// Serves `request` on `stream`, and reports the result there. Returns at the next request, or after `STAGING_TIMEOUT`.
@@ -111,8 +113,9 @@ impl Engine {
                     epoch,
                     first_epoch,
                 };
-                let data = self.volumes().stage(copy)?;
-                let labels = channel.receive()?;
+                let mut labels: BTreeMap<String, String> = channel.receive()?;
+                let is_image = labels.remove(IMAGE_MARK).is_some();
+                let data = self.volumes().stage(copy, is_image)?;
                 transfer::receive(channel, &data, is_final)?;
                 if is_final {
                     self.volumes()
@@ -151,7 +154,12 @@ impl Engine {
             }
             Ok(())
         };
-        channel.send(&volume.labels)?;
+
+        let mut labels = volume.labels.clone();
+        if volume.is_image {
+            labels.insert(IMAGE_MARK.to_owned(), String::new());
+        }
+        channel.send(&labels)?;
         transfer::send(channel, &volume.mountpoint, is_final, confirm)
     }
 

@@ -30,6 +30,9 @@ pub(super) struct Record {
     pub(super) epoch: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) plugin: Option<PluginRecord>,
+    /// Stored as an option, which an older release keeps when it rewrites the record.
+    #[serde(skip)]
+    pub(super) is_image: bool,
 }
 
 /// The part of the record that only a plugin's volume has.
@@ -52,6 +55,7 @@ impl Record {
             owner: None,
             epoch: 0,
             plugin: None,
+            is_image: false,
         }
     }
 
@@ -75,6 +79,17 @@ impl Record {
         }
     }
 
+    /// Parses `volume.json`. The type `IMAGE_TYPE` alone is invalid as a user's options.
+    pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Self> {
+        let mut record: Self = serde_json::from_slice(bytes)?;
+        let kind = record.options.get("type");
+        if record.options.len() == 1 && kind.is_some_and(|kind| kind == IMAGE_TYPE) {
+            record.is_image = true;
+            record.options.clear();
+        }
+        Ok(record)
+    }
+
     /// Sets the owner. A volume with an owner is anonymous.
     pub(super) fn owned_by(mut self, owner: Option<ContainerId>) -> Self {
         if owner.is_some() {
@@ -86,9 +101,16 @@ impl Record {
 }
 
 const RECORD_VERSION: u32 = 1;
+const IMAGE_TYPE: &str = "shoal-image";
 
 pub(super) fn write_record(path: &Path, record: &Record) -> io::Result<()> {
-    let bytes = serde_json::to_vec(record).expect("a record is plain data with string keys");
+    let mut record = record.clone();
+    if record.is_image {
+        // Releases without images fail to mount this type, instead of using an empty directory.
+        record.options = [("type".to_owned(), IMAGE_TYPE.to_owned())].into();
+    }
+
+    let bytes = serde_json::to_vec(&record).expect("a record is plain data with string keys");
     let mut open = fs::File::options();
     // Options may hold a password.
     let open = open.write(true).create(true).truncate(true).mode(0o600);

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_storage::btrfs::Image;
 use shoal_types::ContainerId;
 
 use super::{REMOVED, REMOVING, VolumeError, Volumes, is_anonymous_name, make_dir, remove_tree};
@@ -49,6 +50,9 @@ impl Volumes {
                 let name = name.to_owned();
                 return Err(VolumeError::Touched { name });
             }
+            if redundant.is_some() {
+                self.refuse_diverged(name, &self.dir.join(name))?;
+            }
             refuse_used(name, users())?;
             if volume.has_options() {
                 remove_mountpoint(&volume.mountpoint)?;
@@ -69,11 +73,19 @@ impl Volumes {
             self.notify(name);
             aside
         };
-        Ok(remove_tree(&aside)?)
+
+        Image::at(&aside)
+            .unmount()
+            .map_err(failed("unmount", &aside))?;
+        remove_tree(&aside)?;
+        if redundant.is_none() {
+            self.remove_restores(name)?;
+        }
+        Ok(())
     }
 
     /// Returns an unused path in `.removing`. A volume's name may already have the maximum length.
-    fn trash(&self) -> PathBuf {
+    pub(super) fn trash(&self) -> PathBuf {
         self.dir
             .join(REMOVING)
             .join(format!("{:016x}", rand::random::<u64>()))
@@ -82,7 +94,8 @@ impl Volumes {
     /// Deletes a temporary tree. Files that cannot be deleted, such as immutable ones, move to
     /// `.removing`, so that the path can be used again.
     pub(super) fn discard(&self, path: &Path) {
-        if let Err(error) = shoal_runtime::remove_tree(path) {
+        let unmounted = Image::at(path).unmount();
+        if let Err(error) = unmounted.and_then(|()| shoal_runtime::remove_tree(path)) {
             let aside = self.trash();
             let path = fs::rename(path, &aside).map_or(path, |()| &aside);
             tracing::warn!(path = %path.display(), %error, "failed to remove the leftovers of a volume; delete them manually");
@@ -92,6 +105,11 @@ impl Volumes {
     /// Empties or creates the temporary directory `name`.
     pub(super) fn clear(&self, name: &str) -> Result<(), VolumeError> {
         let path = self.dir.join(name);
+        for (_, child) in super::protected::entries(&path).unwrap_or_default() {
+            if Image::at(&child).exists() {
+                self.discard(&child);
+            }
+        }
         self.discard(&path);
 
         if !path.exists() {

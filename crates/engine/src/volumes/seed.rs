@@ -18,7 +18,7 @@ impl Volumes {
     /// Returns whether the volume is missing, or is empty and has never been filled.
     pub fn needs_seed(&self, name: &str) -> bool {
         self.get(name).map_or(true, |volume| {
-            let entries = fs::read_dir(&volume.mountpoint);
+            let entries = fs::read_dir(volume.files());
             !volume.labels.contains_key(SEEDED_LABEL)
                 && !volume.has_options()
                 && entries.is_ok_and(|mut entries| entries.next().is_none())
@@ -37,7 +37,12 @@ impl Volumes {
         let volume = self.provide(wanted, wanted.anonymous.then_some(container))?;
         let _guard = self.locks.lock(name);
 
-        if let Some(write) = write.filter(|_| self.needs_seed(name)) {
+        let mut write = write.filter(|_| self.needs_seed(name));
+        if let Some(write) = write.take_if(|_| volume.is_image) {
+            self.fill_image(name, || false, write)?
+                .map_err(failed("fill", &volume.mountpoint))?;
+        }
+        if let Some(write) = write {
             let staging = format!(".seed-{:016x}", rand::random::<u64>());
             let staging = self.dir.join(MAKING).join(staging);
             // rename(2) replaces only an empty directory.

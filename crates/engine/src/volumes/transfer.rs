@@ -9,6 +9,7 @@
 
 mod channel;
 mod error;
+mod local;
 mod lookahead;
 mod message;
 mod receive;
@@ -17,4 +18,6 @@ mod send;
 mod tests;
 mod tree;
 
-pub(crate) use self::{channel::Channel, error::TransferError, receive::receive, send::send};
+pub(crate) use self::{
+    channel::Channel, error::TransferError, local::copy, receive::receive, send::send,
+};

@@ -3,6 +3,8 @@
 mod archive;
 mod cluster;
 mod merge;
+mod restore;
+mod snapshot;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
@@ -65,6 +67,8 @@ pub(crate) enum VolumeCommand {
         #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
+    /// Restore a volume from a snapshot or a backup, and keep its current data as a snapshot
+    Restore(restore::RestoreArgs),
     /// Remove one or more volumes
     #[command(visible_alias = "remove")]
     Rm {
@@ -74,6 +78,9 @@ pub(crate) enum VolumeCommand {
         #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
+    /// Manage the snapshots of a volume
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
 }
 
 #[derive(Debug, Args)]
@@ -123,6 +130,8 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
         } => cluster::ls(session, &args).await,
         VolumeCommand::Ls { args, .. } => ls(session, &args).await,
         VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
+        VolumeCommand::Restore(args) => Box::pin(restore::run(api, &args)).await,
+        VolumeCommand::Snapshot(command) => Box::pin(snapshot::run(session, command)).await,
         VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
         VolumeCommand::Home { volume, node } => {
             let node = node_id(api, &node).await?;

@@ -1,0 +1,200 @@
+//! `shoal volume restore`.
+
+use clap::Args;
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::Client,
+    wire::{RestorePlan, RestoreRequest, Time},
+};
+use shoal_types::wire::SnapshotKind;
+
+use crate::{
+    error::{CliError, Result},
+    logs::point_in_time,
+    output::{
+        self, human,
+        progress::{Board, Fraction, POLL},
+    },
+    service::node_id,
+    stack::retry::retry,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Restore into a new volume with this name
+    #[arg(long = "as", value_name = "string", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    target: Option<String>,
+    /// Cancel the restore that is in progress
+    #[arg(long, conflicts_with_all = ["from", "target", "node", "dry_run"])]
+    cancel: bool,
+    /// Exit without waiting for the restore to finish
+    #[arg(short, long)]
+    detach: bool,
+    /// Show what would be restored, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// A snapshot, a backup ID, "latest" for the newest backup, or a time (e.g. "2026-01-02T13:23" or "2h")
+    #[arg(long, value_name = "string", required_unless_present = "cancel")]
+    from: Option<String>,
+    /// The node for a volume that is new or has lost its home
+    #[arg(long, value_name = "string")]
+    node: Option<String>,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    /// Allow --as to replace the data of an existing volume
+    #[arg(long, requires = "target")]
+    replace: bool,
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+/// Fails unless the data is in place. The restore continues if the command is interrupted.
+pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
+    if args.cancel {
+        api.cancel_restore(&args.volume).await?;
+        return output::line(&args.volume);
+    }
+
+    let from = args.from.clone().unwrap_or_default();
+    let request = RestoreRequest {
+        at: as_time(&from, Timestamp::now()),
+        from,
+        target: args.target.clone().unwrap_or_default(),
+        replace: args.replace,
+        node: match &args.node {
+            Some(node) => node_id(api, node).await?,
+            None => String::new(),
+        },
+    };
+    let plan = api
+        .restore_volume(&args.volume, &request, args.dry_run)
+        .await?;
+    if args.dry_run || !args.quiet {
+        describe(&plan, args.dry_run)?;
+    }
+    if args.dry_run || args.detach {
+        return Ok(());
+    }
+
+    wait(api, &plan, args.quiet).await
+}
+
+/// Parses a date or an age. Digits alone are part of a backup's ID, so a wrong ID is an error.
+fn as_time(text: &str, now: Timestamp) -> Option<Time> {
+    // The same holds for generated snapshot names, which start with a date without hyphens.
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    if !(1..=4).contains(&digits) || text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
+        return None;
+    }
+
+    let unix = point_in_time(text, now, "from").ok()?;
+    let nanos = unix.replace('.', "").parse().ok()?;
+    Some(Time(Some(shoal_types::Timestamp(nanos))))
+}
+
+fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
+    let source = match plan.backup.as_str() {
+        "" => format!("snapshot {}", plan.snapshot),
+        id => format!("backup {}", human::short_id(id)),
+    };
+    output::line(format!(
+        "{} {} on {} from {source}, taken {}",
+        if is_dry_run {
+            "Would restore"
+        } else {
+            "Restoring"
+        },
+        plan.volume,
+        plan.node.hostname,
+        human::ago(plan.created.to_jiff(), Timestamp::now()).to_lowercase()
+    ))?;
+
+    for (title, names) in [
+        ("Services that restart", &plan.services),
+        (
+            "Their other volumes, which keep their current data",
+            &plan.other_volumes,
+        ),
+    ] {
+        if !names.is_empty() {
+            output::line(format!("{title}: {}", names.join(", ")))?;
+        }
+    }
+    Ok(())
+}
+
+async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
+    let (name, mut board) = (plan.volume.as_str(), Board::new(quiet));
+    loop {
+        let status = retry(async |_| Ok(api.restore_status(name).await?)).await?;
+        if status.epoch != plan.epoch {
+            return Err(CliError::message(format!(
+                "the result is unknown, because another restore or conversion of volume {name} has started"
+            )));
+        }
+
+        match (status.phase.as_str(), status.error.as_str()) {
+            ("", "") => break,
+            ("", error) => {
+                return Err(CliError::message(format!(
+                    "failed to restore volume {name}: {error}"
+                )));
+            }
+            (phase, "") => {
+                let fraction = (status.total_bytes > 0).then_some(Fraction {
+                    current: status.bytes,
+                    total: status.total_bytes,
+                    counts: true,
+                });
+                board.show(name, phase, fraction)?;
+            }
+            (_, error) => {
+                return Err(CliError::message(format!(
+                    "the restore of volume {name} is unfinished: {error}"
+                )));
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    board.show(name, "restored", None)?;
+    board.finish();
+
+    // The restore has succeeded even if this request fails.
+    let listed = api.volume_snapshots(name).await.unwrap_or_default();
+    let kept = format!("{}{}", SnapshotKind::Restore.prefix(), plan.epoch);
+    if !quiet
+        && listed
+            .snapshots
+            .iter()
+            .any(|snapshot| snapshot.name == kept)
+    {
+        output::line(format!("The previous data is in the snapshot {kept}"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_and_snapshot_names_are_not_times() {
+        let now = Timestamp::from_second(10_000).unwrap();
+        let seconds = |text| Some(as_time(text, now)?.to_jiff()?.as_second());
+        assert_eq!(seconds("2h"), Some(2800));
+        assert_eq!(seconds("1970-01-01T00:01:00Z"), Some(60));
+        for text in [
+            "",
+            "0",
+            "1.2",
+            "20260102",
+            "20260102T132300Z",
+            "12ab34cd",
+            "latest",
+            "-1h",
+        ] {
+            assert_eq!(seconds(text), None, "{text}");
+        }
+    }
+}

@@ -200,6 +200,10 @@ impl Agent {
         // The first description must be complete, because managers act on the volumes that it omits.
         report(volumes::list(inner.engine.volumes()).unwrap_or_default());
         let describing = inner.clone();
+        let report_replicas =
+            move |copies| describing.describe(|node| &mut node.extensions.replicas, copies);
+        report_replicas(inner.engine.volumes().replica_copies());
+        let describing = inner.clone();
         let built_in = inner.description.borrow().plugins.clone();
         let report_plugins = move |names: Vec<String>| {
             let volumes = names.into_iter().map(|name| ("Volume".to_owned(), name));
@@ -222,6 +226,10 @@ impl Agent {
                 inner.engine.clone(),
                 inner.assignments.subscribe(),
                 report,
+            )),
+            tokio::spawn(volumes::watch_replicas(
+                inner.engine.clone(),
+                report_replicas,
             )),
             tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),

@@ -22,7 +22,6 @@ use shoal_engine::{
 use shoal_types::{
     TaskId,
     object::Task,
-    spec::Protect,
     wire::{Assignments, LEASE_DURATION, LEASE_INTERVAL, LeaseAction, LeaseRequest, LeasedVolume},
 };
 use tokio::{
@@ -32,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use self::holders::{Grants, Needs, holders, leased};
+use self::holders::{Grants, Needs, closing_time, holders, leased, may_have_replicas};
 use crate::{
     task::{container_id, worker::WorkerContext},
     volumes::mounted_by_task,
@@ -42,6 +41,10 @@ use crate::{
 const SUSPEND_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a machine that shuts down waits for its last round.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limits all of [`stop`], because the supervisor may hang.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(45);
+/// The interval at which a stopping daemon repeats its request.
+const STOP_RETRY: Duration = Duration::from_millis(500);
 
 /// The node's leases, shared by the session, the workers and [`run`].
 #[derive(Default)]
@@ -107,7 +110,7 @@ impl Leases {
         timeout: Duration,
     ) -> Vec<LeasedVolume> {
         let (mut answers, began) = (self.grants.subscribe(), Instant::now());
-        let mut ticks = time::interval(LEASE_INTERVAL);
+        let mut ticks = time::interval(STOP_RETRY);
 
         while !volumes.is_empty() && began.elapsed() < timeout {
             tokio::select! {
@@ -131,17 +134,25 @@ impl Fences {
             return;
         }
 
+        self.installed.retain(|task, _| next.contains_key(task));
+        self.holders = next;
+        self.save();
+    }
+
+    fn save(&self) {
         let temporary = self.path.with_extension("new");
-        let saved = serde_json::to_vec(&next)
-            .map_err(io::Error::from)
-            .and_then(|bytes| fs::write(&temporary, bytes))
-            .and_then(|()| fs::rename(&temporary, &self.path));
+        let saved = if self.holders.is_empty() {
+            fs::remove_file(&self.path)
+        } else {
+            serde_json::to_vec(&self.holders)
+                .map_err(io::Error::from)
+                .and_then(|bytes| fs::write(&temporary, bytes))
+                .and_then(|()| fs::rename(&temporary, &self.path))
+        };
+
         if let Err(error) = saved {
             warn!(%error, "failed to save the list of fenced tasks");
         }
-
-        self.installed.retain(|task, _| next.contains_key(task));
-        self.holders = next;
     }
 
     /// Installs, extends or removes the fence of a task.
@@ -155,6 +166,7 @@ impl Fences {
             with_fence(context, task, Fence::remove).await?;
             self.holders.remove(&task);
             self.installed.remove(&task);
+            self.save();
             return Ok(());
         }
 
@@ -170,9 +182,17 @@ impl Fences {
             with_fence(context, task, move |fence| fence.install(initial)).await?;
         }
 
-        let deadline = context.leases.deadline(needs);
+        let granted = context.leases.deadline(needs);
+        let deadline = closing_time(needs, &context.newest().0, granted, now());
         if let Some(until) = deadline.filter(|_| applied != Some(deadline)) {
-            with_fence(context, task, move |fence| fence.open_until(until, now)).await?;
+            let change = move |fence: &mut Fence| {
+                if until.is_zero() {
+                    fence.close()
+                } else {
+                    fence.open_until(until, now).map(drop)
+                }
+            };
+            with_fence(context, task, change).await?;
         }
         self.installed.insert(task, deadline);
         Ok(())
@@ -241,8 +261,7 @@ async fn apply_all(context: &WorkerContext, fences: &mut Fences) -> BTreeSet<Str
 
 /// Fences the created container of `task` if it needs a lease. An error says why it must wait.
 pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), String> {
-    let mounted = mounted_by_task(task);
-    if mounted.is_empty() {
+    if mounted_by_task(task).is_empty() {
         return Ok(());
     }
 
@@ -251,11 +270,7 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
     // A set can end the task before its worker is told.
     let is_wanted = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
     if !is_from_manager || !set.tasks.iter().any(is_wanted) {
-        let mounts = task.spec.container.mounts.iter();
-        let mut policies = mounts.filter_map(|mount| Protect::of_mount(&mount.kind));
-        let mut replicated = set.extensions.replicated.keys();
-        if policies.any(|policy| policy.copies > 1) || replicated.any(|name| mounted.contains(name))
-        {
+        if may_have_replicas(task, &set) {
             return Err(
                 "waiting for a manager to confirm that no volume has failed over".to_owned(),
             );

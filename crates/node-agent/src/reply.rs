@@ -77,7 +77,16 @@ pub(crate) async fn answer(
                 debug!(error, "failed to connect to the manager for a volume move");
             }
         },
-        Open::Replica(request) => drop(request),
+        Open::Replica(request) => match dial_back(&dialer, ticket).await {
+            Ok(stream) => engine.serve_replica(request, stream).await,
+            Err(error) => {
+                let error = error_chain(&error);
+                debug!(
+                    error,
+                    "failed to connect to the manager for a volume's replication"
+                );
+            }
+        },
         Open::Snapshot(request) => {
             let served = async {
                 let stream = dial_back(&dialer, ticket).await?;

@@ -17,7 +17,7 @@ use shoal_types::{
     spec::MountKind,
     template::{self, Scope},
     text::error_chain,
-    wire::Assignments,
+    wire::{Assignments, ReplicaCopy},
 };
 use tokio::{sync::watch, task::spawn_blocking, time};
 use tracing::warn;
@@ -135,6 +135,20 @@ pub(crate) async fn watch(
             () = first_file(engine.volumes(), &empty), if !empty.is_empty() => {}
             () = time::sleep(RESCAN) => {}
         }
+    }
+}
+
+/// Calls `report` with the node's replicas whenever they may have changed.
+pub(crate) async fn watch_replicas(engine: Engine, report: impl Fn(BTreeMap<String, ReplicaCopy>)) {
+    let mut changed = engine.volumes().watch_named();
+    changed.mark_changed();
+
+    while changed.changed().await.is_ok() {
+        let volumes = engine.volumes().clone();
+        if let Ok(copies) = spawn_blocking(move || volumes.replica_copies()).await {
+            report(copies);
+        }
+        time::sleep(DEBOUNCE).await;
     }
 }
 

@@ -5,3 +5,4 @@
 pub mod btrfs;
 mod ioctl;
 mod loop_device;
+pub mod stream;

@@ -154,6 +154,7 @@ pub struct Volumes {
     operations: NameLocks,
     /// Held while containers are paused for the snapshots of a group.
     pausing: tokio::sync::Mutex<()>,
+    replica_jobs: protected::replication::ReplicaJobs,
     /// Notified when an image is mounted.
     has_images: Notify,
 }
@@ -169,6 +170,7 @@ impl Volumes {
             locks: NameLocks::default(),
             operations: NameLocks::default(),
             pausing: tokio::sync::Mutex::new(()),
+            replica_jobs: Default::default(),
             has_images: Notify::new(),
         };
 

@@ -8,6 +8,7 @@
 //! read, and verifies every block.
 
 mod channel;
+mod digest;
 mod error;
 mod local;
 mod lookahead;
@@ -19,5 +20,6 @@ mod tests;
 mod tree;
 
 pub(crate) use self::{
-    channel::Channel, error::TransferError, local::copy, receive::receive, send::send,
+    channel::Channel, digest::digest, error::TransferError, local::copy, receive::receive,
+    send::send,
 };

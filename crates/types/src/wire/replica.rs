@@ -40,6 +40,8 @@ pub enum ReplicaRequest {
         sequence: u64,
         /// The epoch of the claim. Copies with a lower epoch hold other data.
         origin: u64,
+        /// A writable copy with a lower epoch predates a failover, and is saved as diverged.
+        first_epoch: u64,
         /// Uses none of the replica's data, and replaces the snapshot if the replica has it.
         is_full: bool,
     },
@@ -56,13 +58,15 @@ pub enum ReplicaRequest {
     Promote {
         name: String,
         epoch: u64,
+        /// A writable copy with a lower epoch predates a failover, and is saved as diverged.
+        first_epoch: u64,
         snapshot: SnapshotId,
     },
     /// Deletes all replication snapshots. A replica also deletes its image, unless that has
     /// diverged snapshots or those of a user. A writable copy keeps its data.
     Drop { name: String, epoch: u64 },
-    /// Scrubs the image, and answers with the snapshot's digest as a string. Once it has begun,
-    /// later rounds may run and prune the snapshot.
+    /// Scrubs the image, and answers with the snapshot's digest as a string. Until then, it sends
+    /// `null` to show progress, and later rounds may run and prune the snapshot.
     Verify { name: String, snapshot: SnapshotId },
 }
 

@@ -7,6 +7,7 @@
 
 mod capture;
 mod maintenance;
+pub(super) mod replication;
 mod requests;
 mod roles;
 mod snapshots;

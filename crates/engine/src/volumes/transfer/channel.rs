@@ -53,7 +53,7 @@ impl Channel {
         self.send_bytes(&bytes)
     }
 
-    pub(super) fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), TransferError> {
+    pub(crate) fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), TransferError> {
         self.write(VolumeFrame::Data, bytes)?;
         if self.flushed_at.elapsed() > FLUSH_INTERVAL {
             self.flush()?;
@@ -61,7 +61,7 @@ impl Channel {
         Ok(())
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), TransferError> {
+    pub(crate) fn flush(&mut self) -> Result<(), TransferError> {
         self.flushed_at = Instant::now();
         wait(&self.runtime, &self.cancelled, self.stream.flush())
     }
@@ -71,7 +71,7 @@ impl Channel {
         message.map_err(|_| TransferError::Protocol("an unknown message"))
     }
 
-    pub(super) fn receive_bytes(&mut self) -> Result<&[u8], TransferError> {
+    pub(crate) fn receive_bytes(&mut self) -> Result<&[u8], TransferError> {
         let header = wait(&self.runtime, &self.cancelled, self.stream.read_u32())?;
         let Some((VolumeFrame::Data, length)) = VolumeFrame::parse(header) else {
             return Err(TransferError::Protocol("an unexpected frame"));

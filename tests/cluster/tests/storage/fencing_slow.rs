@@ -1,0 +1,181 @@
+//! After an automatic failover, the former home acknowledges nothing and keeps its last writes.
+
+use std::collections::BTreeSet;
+
+use cluster_tests::{
+    Cluster,
+    line::{shoal, try_shoal},
+    wait_for,
+};
+
+use super::journal::{Entry, Journal, is_replicated, lines, uptime, wait_volume};
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    Isolated,
+    CannotSend,
+    CannotReceive,
+    Frozen,
+    Killed,
+}
+
+const FAULTS: [Fault; 5] = [
+    Fault::Isolated,
+    Fault::Frozen,
+    Fault::CannotSend,
+    Fault::CannotReceive,
+    Fault::Killed,
+];
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn twenty_failovers_never_have_two_writers() {
+    let count = std::env::var("SHOAL_FAILOVERS").map_or(20, |count| count.parse().unwrap());
+    let (mut cluster, journal) = start();
+    let mut opened = BTreeSet::new();
+
+    for fault in FAULTS.into_iter().cycle().take(count) {
+        let old = wait_armed(&cluster, &journal);
+        let began = uptime();
+        inject(&mut cluster, old.host, fault);
+        let new = journal.wait("a write on a new home", |entry| entry.host != old.host);
+
+        match fault {
+            Fault::Frozen => cluster.host(old.host).resume(),
+            Fault::Killed => cluster.host_mut(old.host).start(),
+            _ => cluster.heal(),
+        }
+        let diverged = open_diverged(&cluster, new.host, &mut opened);
+        journal.assert_one_writer();
+
+        let mut written = journal.entries();
+        written.retain(|entry| entry.task_started == old.task_started);
+        let last = written.last().unwrap();
+        assert!(
+            !lines(&cluster, new.host, "data").contains(&last.line),
+            "{fault:?}"
+        );
+        for entry in &written {
+            assert!(diverged.contains(&entry.line), "{fault:?} lost {entry:?}");
+        }
+
+        let (fenced, resumed) = ((last.at - began) / 100, (new.at - began) / 100);
+        eprintln!("{fault:?}: fenced after {fenced} s, writing again after {resumed} s");
+    }
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn an_orderly_stop_suspends_the_lease_until_the_restart() {
+    let (mut cluster, journal) = start();
+    let old = wait_armed(&cluster, &journal);
+
+    cluster.host_mut(old.host).stop_daemon();
+    let stopped = uptime();
+    let later = journal.wait("the time of a failover", |entry| entry.at > stopped + 4000);
+    assert_eq!(later.task_started, old.task_started);
+
+    cluster.host_mut(old.host).start();
+    wait_armed(&cluster, &journal);
+    cluster.isolate(&[old.host]);
+    journal.wait("a write on a new home", |entry| entry.host != old.host);
+    cluster.heal();
+    wait_armed(&cluster, &journal);
+    journal.assert_one_writer();
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_task_is_fenced_until_the_quorum_returns() {
+    let (cluster, journal) = start();
+    let old = wait_armed(&cluster, &journal);
+
+    cluster.isolate(&[0]);
+    cluster.isolate(&[1]);
+    let last = || journal.entries().last().unwrap().at;
+    wait_for("the fence", last, |last| uptime() > last + 1500);
+    cluster.heal();
+
+    let new = wait_armed(&cluster, &journal);
+    assert_eq!(new.host, old.host);
+    let (written, kept) = (journal.entries(), lines(&cluster, new.host, "data"));
+    assert!(written.iter().all(|entry| kept.contains(&entry.line)));
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_rebooted_home_starts_nothing_without_a_manager() {
+    let (mut cluster, journal) = start();
+    let old = wait_armed(&cluster, &journal);
+
+    cluster.host_mut(old.host).cut_power();
+    cluster.isolate(&[old.host]);
+    cluster.host_mut(old.host).boot();
+    let booted = uptime();
+
+    // Other saved tasks start after a minute.
+    journal.wait("the end of the wait for a manager", |entry| {
+        entry.at > booted + 7000
+    });
+    assert!(
+        cluster
+            .host(old.host)
+            .log()
+            .contains("restarting the saved tasks")
+    );
+    cluster.heal();
+    wait_armed(&cluster, &journal);
+
+    let is_stale = |entry: &Entry| entry.host == old.host && entry.at > booted;
+    assert!(!journal.entries().iter().any(is_stale));
+}
+
+fn start() -> (Cluster, Journal) {
+    let cluster = Cluster::formed(3, 0);
+    let journal = Journal::start(&cluster, &["failover=auto"]);
+    (cluster, journal)
+}
+
+/// Waits until the volume can fail over, and returns a write of its home.
+#[track_caller]
+fn wait_armed(cluster: &Cluster, journal: &Journal) -> Entry {
+    cluster.wait_ready(0, cluster.len());
+    wait_volume(cluster, 0, "automatic failover", |volume| {
+        is_replicated(volume) && volume["FailoverArmed"] == true
+    });
+    journal.wait("a write", |_| true)
+}
+
+fn inject(cluster: &mut Cluster, home: usize, fault: Fault) {
+    let others: Vec<usize> = (0..cluster.len()).filter(|i| *i != home).collect();
+    match fault {
+        Fault::Isolated => cluster.isolate(&[home]),
+        Fault::CannotSend => cluster.cut_one_way(&[home], &others),
+        Fault::CannotReceive => cluster.cut_one_way(&others, &[home]),
+        Fault::Frozen => cluster.host(home).freeze(),
+        Fault::Killed => cluster.host_mut(home).kill_daemon(),
+    }
+}
+
+/// Restores the next diverged snapshot as a new volume, and returns its lines.
+fn open_diverged(cluster: &Cluster, via: usize, opened: &mut BTreeSet<String>) -> BTreeSet<String> {
+    let manager = cluster.host(via);
+    let next = || {
+        let listed = try_shoal(manager, "volume snapshot ls data").stdout;
+        let mut words = listed.split_whitespace().map(str::to_owned);
+        words.find(|word| word.starts_with("diverged-") && !opened.contains(word))
+    };
+    let snapshot = wait_for("a diverged snapshot", next, Option::is_some).unwrap();
+
+    let copy = format!("copy{}", opened.len());
+    shoal(
+        manager,
+        &format!("volume restore data --from {snapshot} --as {copy}"),
+    );
+    opened.insert(snapshot);
+
+    let mut copies = (0..cluster.len()).map(|host| (host, lines(cluster, host, &copy)));
+    let (host, lines) = copies.find(|(_, lines)| !lines.is_empty()).unwrap();
+    shoal(cluster.host(host), &format!("volume rm {copy}"));
+    lines
+}

@@ -173,7 +173,8 @@ fn cgroups(host: &Host) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for parent in host.parent_cgroups() {
         collect_directories(&parent, &mut found);
-        // The daemon keeps the parent cgroup.
+        // The daemon keeps the parent cgroup, and the one in which scheduled backups run.
+        found.remove(parent.join("shoal-background").to_string_lossy().as_ref());
         found.remove(parent.to_string_lossy().as_ref());
     }
     found

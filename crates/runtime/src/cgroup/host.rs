@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{CgroupError, failed};
 use super::group::{Cgroup, INNER, make_dir, move_processes, open_dir, pids};
-use super::{device, write};
+use super::{background, device, write};
 use crate::plan::{DeviceRule, Limits};
 use crate::sys::bpf;
 
@@ -346,6 +346,7 @@ impl CgroupHost {
             .flatten()
             .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
             .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| name != background::NAME)
             .collect();
         ids.sort();
         ids.dedup();
@@ -357,6 +358,7 @@ impl CgroupHost {
         let v2 = self.v2.as_ref().map(|(root, _)| root);
         for root in v2.into_iter().chain(self.v1.values()) {
             // EBUSY and ENOENT are expected: the group is in use or does not exist.
+            let _ = fs::remove_dir(root.join(&self.parent).join(background::NAME));
             let _ = fs::remove_dir(root.join(&self.parent));
         }
     }

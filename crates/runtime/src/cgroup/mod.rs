@@ -7,6 +7,7 @@
 //!   is cloned into its v2 group and writes `0` into the `tasks` file of each v1 group itself (0.2 ms).
 //! - Directories are found from the id alone, so whatever a dead supervisor left can be removed.
 
+mod background;
 mod custom_path;
 mod device;
 mod error;

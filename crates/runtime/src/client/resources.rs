@@ -1,6 +1,8 @@
 //! The resource usage and limits of containers. The client accesses the cgroups instead of the supervisor, because
 //! accounting and reclaiming memory can be slow.
 
+use std::path::PathBuf;
+
 use oci_spec::runtime::LinuxResources;
 use tokio::task::spawn_blocking;
 
@@ -56,6 +58,17 @@ impl Runtime {
         let work =
             move |host: &CgroupHost, name: &str, group: &Cgroup| host.update(name, group, &limits);
         self.with_groups(id, work).await
+    }
+
+    /// Creates the cgroups for low-priority programs, which share `memory` bytes. This blocks.
+    pub fn background_cgroups(&self, memory: u64) -> Result<Vec<PathBuf>, OperationError> {
+        if self.is_fake() {
+            return Ok(Vec::new());
+        }
+
+        let host = CgroupHost::detect(&self.inner.config.cgroup_parent);
+        let created = host.and_then(|host| host.background(memory));
+        created.map_err(|error| OperationError::Step(chain(&error)))
     }
 
     /// Runs `work` on the cgroups of a container that has not exited.

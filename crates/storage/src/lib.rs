@@ -5,4 +5,5 @@
 pub mod btrfs;
 mod ioctl;
 mod loop_device;
+pub mod restic;
 pub mod stream;

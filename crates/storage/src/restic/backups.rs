@@ -1,0 +1,313 @@
+//! Creates, lists, restores and removes the backups of a repository.
+//!
+//! A backup's tags hold the number and length of the files that restic was given. A restore
+//! compares them with its result, which exposes a partial snapshot that could not be removed.
+
+use std::{fs, io, path::Path};
+
+use serde::Deserialize;
+use shoal_types::{
+    ClusterId, Timestamp,
+    wire::backup::{Backup, Failure, FailureKind},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    task::spawn_blocking,
+};
+
+use super::{
+    DATA, Restic,
+    failure::{explain, local},
+    is_name,
+    run::{Call, Output},
+};
+
+/// The origin of a new backup.
+#[derive(Debug, Clone)]
+pub struct Tags {
+    pub cluster: ClusterId,
+    pub epoch: u64,
+    pub run: String,
+    pub time: Timestamp,
+}
+
+/// The number of regular files, and their total length. Each hard link counts, as in restic.
+type Size = (u64, u64);
+
+#[derive(Deserialize)]
+struct Summary {
+    /// Shortened by restic 0.14.
+    snapshot_id: String,
+    total_files_processed: u64,
+    total_bytes_processed: u64,
+}
+
+#[derive(Deserialize)]
+struct Snapshot {
+    id: String,
+    time: jiff::Timestamp,
+    tags: Option<Vec<String>>,
+}
+
+impl Snapshot {
+    /// Returns `None` for a snapshot that Shoal did not create.
+    fn into_backup(self) -> Option<Backup> {
+        let tags = self.tags?;
+        let tag = |key: &str| tags.iter().find_map(|tag| tag.strip_prefix(key));
+        Some(Backup {
+            id: self.id,
+            time: Timestamp(self.time.as_nanosecond().try_into().ok()?),
+            cluster: tag("cluster=")?.parse().ok()?,
+            epoch: tag("epoch=")?.parse().ok()?,
+            run: tag("run=").filter(|run| is_run(run))?.to_owned(),
+            files: tag("files=")?.parse().ok()?,
+            bytes: tag("bytes=")?.parse().ok()?,
+        })
+    }
+}
+
+impl Restic {
+    /// Backs up a directory that nothing writes to. With `force`, restic also reads the files whose
+    /// times and inodes are unchanged.
+    pub async fn backup(
+        &self,
+        directory: &Path,
+        tags: &Tags,
+        force: bool,
+    ) -> Result<Backup, Failure> {
+        let size = measure(directory).await?;
+        self.progress.send_modify(|now| now.total_bytes = size.1);
+
+        let mut call = backup_call(tags, size)?;
+        call.args
+            .extend([format!("--force={force}"), DATA.to_owned()]);
+        call.data = Some(directory.to_owned());
+
+        let output = self.run_locking(&call).await;
+        self.settle(tags, output.and_then(|output| saved_id(&output, size)))
+            .await
+    }
+
+    /// Backs up `input` as the file `name`. Its size is not recorded, so only the result has it.
+    pub async fn backup_stream(
+        &self,
+        name: &str,
+        tags: &Tags,
+        input: impl AsyncRead + Unpin + Send,
+    ) -> Result<Backup, Failure> {
+        let mut call = backup_call(tags, (0, 0))?;
+        call.args
+            .extend(["--stdin".to_owned(), format!("--stdin-filename={name}")]);
+
+        // The input cannot be read again for a second attempt.
+        self.unlock().await?;
+        let output = Box::pin(self.pipe(&call, input, None::<tokio::io::Sink>)).await?;
+
+        let bytes = output.input_bytes;
+        let backup = self.settle(tags, saved_id(&output, (1, bytes))).await?;
+        Ok(Backup { bytes, ..backup })
+    }
+
+    /// Reads a saved backup from the target, or removes the snapshot of a failed one.
+    async fn settle(&self, tags: &Tags, id: Result<String, Failure>) -> Result<Backup, Failure> {
+        let failure = match id {
+            Ok(id) => return self.find(&id).await,
+            Err(failure) => failure,
+        };
+
+        // The other classes are errors of the target, after which restic saves nothing.
+        if matches!(failure.kind, FailureKind::Other | FailureKind::Denied)
+            && let Ok((mut partial, _)) = self.readable().await
+        {
+            partial.retain(|backup| backup.run == tags.run && backup.time == tags.time);
+            let ids: Vec<String> = partial.into_iter().map(|backup| backup.id).collect();
+            if let Err(error) = self.forget(&ids).await {
+                tracing::warn!(?ids, %error, "failed to remove a partial backup");
+            }
+        }
+        Err(failure)
+    }
+
+    /// Returns all backups, oldest first. Fails if one is unreadable, since it may be the newest.
+    pub async fn list(&self) -> Result<Vec<Backup>, Failure> {
+        let mut listed = self.readable().await?;
+        // Without a lock, a backup can be removed while it is listed.
+        if listed.1.is_some() {
+            listed = self.readable().await?;
+        }
+        listed.1.map_or(Ok(listed.0), Err)
+    }
+
+    /// Returns the backup with this ID, of which at least eight digits must be given.
+    pub async fn find(&self, id: &str) -> Result<Backup, Failure> {
+        let (mut backups, skipped) = self.readable().await?;
+        backups.retain(|backup| id.len() >= 8 && backup.id.starts_with(id));
+
+        match backups.pop() {
+            Some(backup) if backups.is_empty() => Ok(backup),
+            _ => Err(skipped.unwrap_or_else(|| {
+                let message = format!("repository {} has no backup {id:?}", self.repository.path);
+                Failure::new(FailureKind::Missing, message)
+            })),
+        }
+    }
+
+    /// Returns the readable backups, and the reason if restic has skipped others.
+    async fn readable(&self) -> Result<(Vec<Backup>, Option<Failure>), Failure> {
+        let output = self.run(&Call::reading(&["snapshots", "--json"])).await?;
+        let snapshots = serde_json::from_str::<Vec<Snapshot>>(&output.text);
+        let snapshots = snapshots.map_err(|e| local("read the list of backups", &e.into()))?;
+        let mut backups: Vec<_> = snapshots
+            .into_iter()
+            .filter_map(Snapshot::into_backup)
+            .collect();
+        backups.sort_by_key(|backup| backup.time);
+
+        let skipped = output
+            .errors
+            .lines()
+            .find(|line| line.contains("load snapshot"));
+        let mut skipped = skipped.map(|line| explain(&self.repository, line));
+        if let Some(failure) = skipped.as_mut().filter(|f| f.kind == FailureKind::Damaged) {
+            failure.message += "; to use the other backups, move that file out of snapshots/";
+        }
+        Ok((backups, skipped))
+    }
+
+    /// Restores a backup into an empty directory, including that directory's owner and mode. The
+    /// files are not flushed.
+    pub async fn restore(&self, backup: &Backup, directory: &Path) -> Result<(), Failure> {
+        check_id(&backup.id)?;
+        self.progress
+            .send_modify(|now| now.total_bytes = backup.bytes);
+
+        let mut call = Call::reading(&["restore", &backup.id, "--target=/"]);
+        call.data = Some(directory.to_owned());
+        self.run(&call).await?;
+
+        let (files, bytes) = measure(directory).await?;
+        if (files, bytes) == (backup.files, backup.bytes) {
+            return Ok(());
+        }
+        let message = format!(
+            "backup {:.8} is incomplete: it has {files} of {} files and {bytes} of {} bytes",
+            backup.id, backup.files, backup.bytes
+        );
+        Err(Failure::new(FailureKind::Damaged, message))
+    }
+
+    /// Writes the file `name` of a backup to `output`.
+    pub async fn dump(
+        &self,
+        id: &str,
+        name: &str,
+        output: impl AsyncWrite + Unpin + Send,
+    ) -> Result<(), Failure> {
+        check_id(id)?;
+        let path = format!("/{}", name.trim_start_matches('/'));
+        let call = Call::reading(&["dump", id, &path, "--quiet"]);
+        Box::pin(self.pipe(&call, tokio::io::empty(), Some(output)))
+            .await
+            .map(drop)
+    }
+
+    /// Removes the backups with these IDs, if they exist.
+    pub async fn forget(&self, ids: &[String]) -> Result<(), Failure> {
+        ids.iter().try_for_each(|id| check_id(id))?;
+        let present = self.present(ids).await?;
+        if present.is_empty() {
+            return Ok(());
+        }
+
+        let mut call = Call::writing(&["forget"]);
+        call.args.extend(present);
+        let errors = self.run_locking(&call).await?.errors;
+
+        // restic exits with 0 if an append-only server refuses the removal.
+        if errors.is_empty() || self.present(ids).await?.is_empty() {
+            return Ok(());
+        }
+        Err(explain(&self.repository, &errors))
+    }
+
+    /// Returns those of `ids` that the repository has.
+    async fn present(&self, ids: &[String]) -> Result<Vec<String>, Failure> {
+        let mut ids = ids.to_vec();
+        if !ids.is_empty() {
+            let all = self.run(&Call::reading(&["list", "snapshots"])).await?.text;
+            ids.retain(|id| all.contains(id.as_str()));
+        }
+        Ok(ids)
+    }
+}
+
+fn backup_call(tags: &Tags, (files, bytes): Size) -> Result<Call, Failure> {
+    let (cluster, epoch, run) = (tags.cluster, tags.epoch, &tags.run);
+    if !is_run(run) {
+        return Err(Failure::other("invalid ID of a backup run"));
+    }
+    let time = jiff::Timestamp::from_nanosecond(tags.time.0.into());
+    let time = time.map_err(|error| Failure::other(error.to_string()))?;
+
+    Ok(Call::writing(&[
+        "backup",
+        "--json",
+        // restic looks for the previous backup by the host's name, and volumes move.
+        "--host=shoal",
+        &format!("--time={}", time.strftime("%Y-%m-%d %H:%M:%S%.f")),
+        &format!("--tag=cluster={cluster},epoch={epoch},run={run},files={files},bytes={bytes}"),
+    ]))
+}
+
+/// Returns the ID of the new snapshot, if it has all files.
+fn saved_id(output: &Output, (files, bytes): Size) -> Result<String, Failure> {
+    let mut lines = output.text.lines();
+    let summary = lines.find_map(|line| serde_json::from_str::<Summary>(line).ok());
+    let summary = summary.ok_or_else(|| Failure::other("restic did not report a snapshot"))?;
+
+    let saved = (summary.total_files_processed, summary.total_bytes_processed);
+    if saved == (files, bytes) {
+        return Ok(summary.snapshot_id);
+    }
+    Err(Failure::other(format!(
+        "restic saved {} of {files} files and {} of {bytes} bytes",
+        saved.0, saved.1
+    )))
+}
+
+async fn measure(directory: &Path) -> Result<Size, Failure> {
+    let mut pending = vec![directory.to_owned()];
+    let walk = move || -> io::Result<Size> {
+        let (mut files, mut bytes) = (0, 0_u64);
+        while let Some(directory) = pending.pop() {
+            for entry in fs::read_dir(directory)? {
+                let entry = entry?;
+                let metadata = entry.metadata()?;
+                if metadata.is_dir() {
+                    pending.push(entry.path());
+                } else if metadata.is_file() {
+                    files += 1;
+                    bytes = bytes.saturating_add(metadata.len());
+                }
+            }
+        }
+        Ok((files, bytes))
+    };
+
+    let size = spawn_blocking(walk).await.map_err(io::Error::other);
+    size.flatten()
+        .map_err(|error| local("count the volume's files", &error))
+}
+
+fn is_run(run: &str) -> bool {
+    run.is_empty() || (run.len() <= 128 && is_name(run))
+}
+
+fn check_id(id: &str) -> Result<(), Failure> {
+    if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(());
+    }
+    Err(Failure::other(
+        "a backup's ID must have 64 hexadecimal digits",
+    ))
+}

@@ -1,0 +1,173 @@
+//! Classifies restic's errors by their text, because release 0.14 exits with 1 for all of them.
+
+use std::io;
+
+use shoal_types::{
+    text::without_error_numbers,
+    wire::backup::{Failure, FailureKind, Repository},
+};
+
+use super::target::DIRECTORY;
+
+/// The maximum number of characters that are quoted from restic's output.
+const QUOTE_LIMIT: usize = 300;
+
+/// Lowercase phrases, strongest evidence first. Each has a space, so no volume's name matches it.
+const PHRASES: [(FailureKind, &[&str]); 7] = [
+    (FailureKind::WrongKey, &["wrong password or no key"]),
+    (FailureKind::Locked, &["is already locked"]),
+    (
+        FailureKind::Full,
+        &[
+            "no space left",
+            "quota exceeded",
+            "cap exceeded",
+            "insufficient storage",
+            "minimum free d",
+        ],
+    ),
+    (
+        FailureKind::Damaged,
+        &[
+            "ciphertext verification failed",
+            "invalid data returned",
+            "id does not match",
+            "unexpected pack id",
+            "unexpected content in",
+            "not found in index",
+            "not found in repository",
+        ],
+    ),
+    (
+        FailureKind::Denied,
+        &[
+            "401 unauthorized",
+            "403 forbidden",
+            "access denied",
+            "permission denied",
+            "signature we calculated",
+            "access key id",
+            "host key verification failed",
+            "read-only file system",
+            "x509: ",
+        ],
+    ),
+    (
+        FailureKind::Unreachable,
+        &[
+            "dial tcp",
+            "connection refused",
+            "connection reset",
+            "connection lost",
+            "connection closed",
+            "broken pipe",
+            "i/o timeout",
+            "handshake timeout",
+            "timed out",
+            "ssh: ",
+            "ssh command exited",
+            "unable to start the sftp session",
+            "internal server error",
+            "bad gateway",
+            "service unavailable",
+        ],
+    ),
+    // restic also prints these if it has lost the connection.
+    (
+        FailureKind::Damaged,
+        &["repository contains errors", "load snapshot"],
+    ),
+];
+
+/// Returns the class of an error output, and the line that shows it.
+pub(super) fn classify(output: &str) -> (FailureKind, &str) {
+    let find = |test: &dyn Fn(&str) -> bool| output.lines().find(|l| test(&l.to_lowercase()));
+    for (kind, phrases) in PHRASES {
+        if let Some(line) = find(&|line| phrases.iter().any(|phrase| line.contains(phrase))) {
+            return (kind, line);
+        }
+    }
+
+    let is_absent = |line: &str| line.contains("does not exist") || line.contains("no such file");
+    for (kind, object) in [
+        (FailureKind::Missing, "unable to open config file"),
+        (FailureKind::Damaged, "load(<data/"),
+    ] {
+        if let Some(line) = find(&|line| line.contains(object) && is_absent(line)) {
+            return (kind, line);
+        }
+    }
+
+    let cause = find(&|line| line.starts_with("ignoring error") || line.contains("fatal:"));
+    let line = cause.or_else(|| output.lines().rfind(|line| !line.trim().is_empty()));
+    (FailureKind::Other, line.unwrap_or_default())
+}
+
+/// Turns restic's error output into a message for users.
+pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
+    let (kind, line) = classify(output);
+    let (target, path) = (&repository.target, &repository.path);
+    let summary = match kind {
+        FailureKind::Unreachable => format!("cannot reach the backup target {target}"),
+        FailureKind::Denied if line.contains("x509: ") => {
+            format!("the certificate of the backup target {target} is not trusted")
+        }
+        FailureKind::Denied if line.contains("Host key") => {
+            format!("the backup target {target} does not have the pinned SSH host key")
+        }
+        FailureKind::Denied => {
+            format!("the backup target {target} denies access (check the credentials)")
+        }
+        FailureKind::Missing => format!("the backup target {target} has no repository {path}"),
+        FailureKind::WrongKey => format!("the key does not open repository {path} in {target}"),
+        FailureKind::Locked => {
+            format!("repository {path} is locked (a lock expires 30 minutes after its process)")
+        }
+        FailureKind::Full if line.contains("/scratch/") || line.contains(" /data/") => {
+            "the node's disk is full".to_owned()
+        }
+        FailureKind::Full => format!("the backup target {target} is full"),
+        FailureKind::Damaged => format!("repository {path} in {target} is damaged"),
+        FailureKind::Program | FailureKind::Other => format!("restic failed on repository {path}"),
+    };
+    Failure::new(kind, format!("{summary}: {}", quote(repository, line)))
+}
+
+/// Removes credentials and control characters from a line of restic's output.
+fn quote(repository: &Repository, line: &str) -> String {
+    // Newer releases wrap their errors in JSON.
+    let json: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let message = json["message"]
+        .as_str()
+        .and_then(|text| text.lines().next());
+    let mut text = message.unwrap_or(line).replace("Fatal: ", "");
+
+    for secret in [&repository.password.0, &repository.target.secret.0] {
+        if !secret.is_empty() {
+            text = text.replace(secret.as_str(), "***");
+        }
+    }
+    // A URL has the password in an escaped form.
+    let without_login = |word: &str| match (word.split_once("://"), word.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, rest))) => format!("{scheme}://{rest}"),
+        _ => word.to_owned(),
+    };
+    let words: Vec<String> = text.split_whitespace().map(without_login).collect();
+
+    let text = words
+        .join(" ")
+        .replace(DIRECTORY, &repository.target.address);
+    let printable = text.chars().filter(|c| !c.is_control());
+    printable.take(QUOTE_LIMIT).collect()
+}
+
+/// Describes an error of the node itself.
+pub(super) fn local(action: &str, error: &io::Error) -> Failure {
+    let cause = without_error_numbers(&error.to_string());
+    let kind = match error.kind() {
+        io::ErrorKind::NotConnected => return Failure::new(FailureKind::Unreachable, cause),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FailureKind::Full,
+        _ => FailureKind::Other,
+    };
+    Failure::new(kind, format!("failed to {action}: {cause}"))
+}

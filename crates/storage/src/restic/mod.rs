@@ -1,0 +1,164 @@
+//! Runs the `restic` program on one repository.
+//!
+//! restic exits with 0 after some failures, so each operation also checks its result. Dropping an
+//! operation's future kills the program.
+
+mod backups;
+mod failure;
+mod run;
+mod sandbox;
+mod target;
+
+use std::{
+    fs,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use shoal_types::{
+    object::Sensitive,
+    wire::backup::{Failure, FailureKind, Progress, Repository},
+};
+use tokio::sync::watch;
+
+pub use self::{backups::Tags, target::prepare};
+use self::{
+    failure::local,
+    run::{Call, Output},
+};
+
+/// The path of a volume in its backups.
+const DATA: &str = "/data";
+const OLDEST_RELEASE: (u32, u32) = (0, 14);
+
+/// A repository, with a temporary directory for restic's cache of encrypted files.
+pub struct Restic {
+    /// The directories of the cgroups that restic joins.
+    pub cgroups: Vec<PathBuf>,
+    /// Receives the byte counts of backups and restores.
+    pub progress: watch::Sender<Progress>,
+    repository: Repository,
+    program: PathBuf,
+    scratch: PathBuf,
+}
+
+impl Drop for Restic {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.scratch) {
+            tracing::warn!(path = %self.scratch.display(), %error, "failed to remove restic's cache");
+        }
+    }
+}
+
+impl Restic {
+    /// Checks the program's release, and creates the temporary directory in `parent`. Needs root.
+    pub async fn open(repository: &Repository, parent: &Path) -> Result<Self, Failure> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let program = sandbox::find("restic", "restic")?;
+
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let scratch = parent.join(format!(".restic-{}-{number}", std::process::id()));
+        let root = scratch.join("root");
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(root);
+        created.map_err(|error| local("create restic's cache", &error))?;
+        let restic = Self {
+            cgroups: Vec::new(),
+            progress: watch::Sender::new(Progress::default()),
+            repository: repository.clone(),
+            program,
+            scratch,
+        };
+
+        let version = restic.run(&Call::reading(&["version"])).await?;
+        if release(&version.text) < Some(OLDEST_RELEASE) {
+            let path = restic.program.display();
+            let message = format!("{path} is too old; install restic 0.14 or later on the node");
+            return Err(Failure::new(FailureKind::Program, message));
+        }
+        Ok(restic)
+    }
+
+    /// Creates the repository unless it exists, and ensures that both passwords open it.
+    pub async fn init(&self, second_password: Option<&Sensitive>) -> Result<(), Failure> {
+        // `init` runs only if the target itself says that there is no repository.
+        let is_new = match self.run(&Call::reading(&["cat", "config"])).await {
+            Ok(_) => false,
+            Err(failure) if failure.kind == FailureKind::Missing => true,
+            Err(failure) => return Err(failure),
+        };
+        if is_new {
+            self.run(&Call::writing(&["init"])).await?;
+        }
+
+        let Some(password) = second_password else {
+            return Ok(());
+        };
+        if !is_new {
+            let mut open = Call::reading(&["cat", "config", "--password-file=/second-password"]);
+            open.second_password = password.clone();
+            match self.run(&open).await {
+                Err(failure) if failure.kind == FailureKind::WrongKey => {}
+                result => return result.map(drop),
+            }
+        }
+
+        let mut add = Call::writing(&["key", "add", "--new-password-file=/second-password"]);
+        add.second_password = password.clone();
+        self.run_locking(&add).await.map(drop)
+    }
+
+    /// Tests reading and writing: the command creates a lock, and removes it again.
+    pub async fn probe(&self) -> Result<(), Failure> {
+        self.run_locking(&Call::writing(&["snapshots", "--json"]))
+            .await
+            .map(drop)
+    }
+
+    pub async fn prune(&self) -> Result<(), Failure> {
+        let output = self.run_locking(&Call::writing(&["prune"])).await?;
+        if output.errors.contains("unable to remove") {
+            return Err(failure::explain(&self.repository, &output.errors));
+        }
+        Ok(())
+    }
+
+    /// Checks the structure, and reads part `part` of `parts` of the data.
+    pub async fn check(&self, part: u8, parts: u8) -> Result<(), Failure> {
+        let subset = format!("--read-data-subset={part}/{parts}");
+        self.run_locking(&Call::writing(&["check", &subset]))
+            .await
+            .map(drop)
+    }
+
+    /// Runs a command, and repeats it if only a stale lock was in its way.
+    async fn run_locking(&self, call: &Call) -> Result<Output, Failure> {
+        match self.run(call).await {
+            Err(failure) if failure.kind == FailureKind::Locked => {
+                self.unlock().await?;
+                self.run(call).await
+            }
+            result => result,
+        }
+    }
+
+    /// Removes only stale locks, so it is safe beside a user's restic.
+    async fn unlock(&self) -> Result<(), Failure> {
+        self.run(&Call::writing(&["unlock"])).await.map(drop)
+    }
+}
+
+/// Parses `restic 0.14.0 compiled with ...`.
+fn release(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.strip_prefix("restic ")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Returns whether `text` is safe as a part of a path, a URL or a tag.
+fn is_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
+}

@@ -1,0 +1,353 @@
+//! Runs restic once: relays its input and output, and stops it if it makes no progress.
+
+use std::{
+    fs, io,
+    path::PathBuf,
+    process::ExitStatus,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde::Deserialize;
+use shoal_types::{
+    object::Sensitive,
+    wire::backup::{Failure, FailureKind},
+};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    process::{ChildStderr, ChildStdout},
+    time::{self, Instant},
+};
+
+use super::{
+    DATA, Restic,
+    failure::{classify, explain, local},
+    sandbox::Process,
+    target,
+};
+
+/// The time without progress after which restic is stopped, before and after it has transferred
+/// `WORKING_BYTES`. restic itself retries some requests for 15 minutes, and never times others out.
+const START_TIMEOUT: Duration = Duration::from_mins(1);
+const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+const WORKING_BYTES: u64 = 1 << 20;
+/// Less traffic than this is not progress, because retries and locks cause some too.
+const PROGRESS_BYTES: u64 = 64 << 10;
+/// The time that an interrupted restic has to remove its lock.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// restic is stopped at this many retries of errors that waiting does not fix.
+const RETRY_LIMIT: u32 = 3;
+const OUTPUT_LIMIT: usize = 64 << 20;
+const ERRORS_LIMIT: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct Call {
+    pub(super) args: Vec<String>,
+    /// The command locks or changes the repository.
+    pub(super) writes: bool,
+    /// The directory to mount at [`DATA`]. Only a restore can write to it.
+    pub(super) data: Option<PathBuf>,
+    /// The content of the file `/second-password`.
+    pub(super) second_password: Sensitive,
+}
+
+impl Call {
+    pub(super) fn reading(args: &[&str]) -> Self {
+        let args = args.iter().copied().chain(["--no-lock"]);
+        Self {
+            args: args.map(str::to_owned).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn writing(args: &[&str]) -> Self {
+        Self {
+            args: args.iter().copied().map(str::to_owned).collect(),
+            writes: true,
+            ..Self::default()
+        }
+    }
+
+    fn is(&self, command: &str) -> bool {
+        self.args.first().is_some_and(|first| first == command)
+    }
+}
+
+/// The output of a command that has exited with 0.
+#[derive(Default)]
+pub(super) struct Output {
+    /// Standard output, without status lines.
+    pub(super) text: String,
+    pub(super) errors: String,
+    pub(super) input_bytes: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    message_type: String,
+    files_done: u64,
+    bytes_done: u64,
+}
+
+#[derive(Default)]
+struct Counters {
+    /// The length of the status lines, which restic also prints while it is stuck.
+    printed: AtomicU64,
+    files: AtomicU64,
+    traffic: AtomicU64,
+}
+
+impl Restic {
+    pub(super) async fn run(&self, call: &Call) -> Result<Output, Failure> {
+        let piped = self.pipe(call, tokio::io::empty(), None::<tokio::io::Sink>);
+        Box::pin(piped).await
+    }
+
+    /// Runs a command with `input`. A `sink` gets its standard output.
+    pub(super) async fn pipe(
+        &self,
+        call: &Call,
+        mut input: impl AsyncRead + Unpin + Send,
+        sink: Option<impl AsyncWrite + Unpin + Send>,
+    ) -> Result<Output, Failure> {
+        let mut process = self.start(call).await?;
+        let (child, stdin) = (&mut process.child, &mut process.stdin);
+        let pid = child.id().expect("the child has not been awaited");
+        let mut stdout = child.stdout.take().expect("the output is piped");
+        let mut stderr = child.stderr.take().expect("the output is piped");
+        self.limit(pid)
+            .map_err(|error| local("limit restic's resources", &error))?;
+
+        let (mut output, counters) = (Output::default(), Counters::default());
+        let (text, errors) = (&mut output.text, &mut output.errors);
+        let input_bytes = &mut output.input_bytes;
+        let feed = async {
+            let mut buffer = vec![0; 64 << 10];
+            while let Some(pipe) = stdin.as_mut() {
+                let length = match input.read(&mut buffer).await {
+                    Ok(length) => length,
+                    Err(error) => return local("read the data to back up", &error),
+                };
+                *input_bytes += length as u64;
+                // A write fails if restic has exited, and its own error explains why.
+                if length == 0 || pipe.write_all(&buffer[..length]).await.is_err() {
+                    *stdin = None;
+                }
+            }
+            std::future::pending::<Failure>().await
+        };
+        let read = async {
+            let result = match sink {
+                Some(sink) => relay(&mut stdout, sink).await,
+                None => self.read_output(&mut stdout, text, &counters).await,
+            };
+            result.map_err(|error| local("read restic's output", &error))
+        };
+        let read_errors = self.read_errors(&mut stderr, errors, &counters);
+        let finish = async {
+            tokio::try_join!(read, read_errors)?;
+            let status = child.wait().await;
+            status.map_err(|error| local("wait for restic", &error))
+        };
+        let result: Result<ExitStatus, Failure> = tokio::select! {
+            result = finish => result,
+            failure = feed => Err(failure),
+            failure = self.watch(pid, call, &counters) => Err(failure),
+        };
+
+        // A backup is killed at once, so that it cannot save a partial snapshot. Its lock does not
+        // exclude other backups.
+        if result.is_err() && call.writes && !call.is("backup") {
+            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGINT);
+            let _ = time::timeout(STOP_TIMEOUT, process.child.wait()).await;
+        }
+        // A process that waits for a lost file server may not end.
+        let _ = time::timeout(STOP_TIMEOUT, process.close()).await;
+
+        let status = result?;
+        match status.code() {
+            Some(0) => Ok(output),
+            Some(_) => Err(explain(
+                &self.repository,
+                &format!("{status}\n{}", output.errors),
+            )),
+            None => Err(Failure::other(format!(
+                "restic was killed ({status}); check whether the node has enough memory"
+            ))),
+        }
+    }
+
+    async fn start(&self, call: &Call) -> Result<Process, Failure> {
+        let mut sandbox = target::sandbox(&self.repository, call.writes)?;
+        sandbox.args.extend_from_slice(&call.args);
+        sandbox.binds.push((self.program.clone(), "/restic", false));
+        sandbox.binds.push((self.scratch.clone(), "/scratch", true));
+        if let Some(data) = &call.data {
+            sandbox.binds.push((data.clone(), DATA, call.is("restore")));
+        }
+        sandbox.files.extend([
+            ("/password", self.repository.password.0.clone()),
+            ("/second-password", call.second_password.0.clone()),
+        ]);
+        let settings = [
+            ("RESTIC_PASSWORD_FILE", "/password"),
+            ("RESTIC_CACHE_DIR", "/scratch"),
+            ("RESTIC_PROGRESS_FPS", "1"),
+            ("TMPDIR", "/scratch"),
+            ("HOME", "/"),
+            ("TZ", "UTC"),
+        ];
+        sandbox
+            .env
+            .extend(settings.map(|(name, value)| (name, value.to_owned())));
+        // restic's memory grows with the number of CPUs that it uses.
+        let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
+        sandbox.env.push(("GOMAXPROCS", cpus.to_string()));
+
+        let spawned = sandbox.spawn("/restic", self.scratch.join("root"));
+        let spawned = time::timeout(START_TIMEOUT, spawned).await;
+        let spawned = spawned.map_err(|_elapsed| self.stalled(START_TIMEOUT))?;
+        spawned.map_err(|error| local("start restic", &error))
+    }
+
+    fn limit(&self, pid: u32) -> io::Result<()> {
+        // restic would inherit the daemon's protection. The write fails if it has already exited.
+        let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "500");
+
+        for cgroup in &self.cgroups {
+            match fs::write(cgroup.join("cgroup.procs"), pid.to_string()) {
+                Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_output(
+        &self,
+        stdout: &mut ChildStdout,
+        text: &mut String,
+        counters: &Counters,
+    ) -> io::Result<()> {
+        let mut reader = BufReader::new(stdout);
+        while let Some(line) = read_line(&mut reader, OUTPUT_LIMIT).await? {
+            counters.printed.fetch_add(line.len() as u64, Relaxed);
+            let status: Status = serde_json::from_str(&line).unwrap_or_default();
+
+            if status.message_type == "status" {
+                counters.files.store(status.files_done, Relaxed);
+                self.progress
+                    .send_modify(|now| now.bytes = status.bytes_done);
+            } else if text.len() + line.len() < OUTPUT_LIMIT {
+                text.push_str(&line);
+            } else {
+                return Err(io::Error::other("it is longer than 64 MiB"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Collects the error output. Fails as soon as it shows that the command cannot succeed.
+    async fn read_errors(
+        &self,
+        stderr: &mut ChildStderr,
+        errors: &mut String,
+        counters: &Counters,
+    ) -> Result<(), Failure> {
+        let (mut reader, mut retries) = (BufReader::new(stderr), 0);
+        while let Ok(Some(line)) = read_line(&mut reader, ERRORS_LIMIT).await {
+            // The first lines show the cause, and the last ones the result.
+            if errors.len() > ERRORS_LIMIT && !line.trim().is_empty() {
+                errors.truncate(errors.floor_char_boundary(ERRORS_LIMIT / 2));
+                errors.push('\n');
+            }
+            errors.push_str(&line);
+
+            if line.contains("retrying after") {
+                retries += u32::from(match classify(&line).0 {
+                    FailureKind::Full | FailureKind::Denied | FailureKind::Damaged => true,
+                    FailureKind::Unreachable => counters.traffic.load(Relaxed) < WORKING_BYTES,
+                    _ => line.contains("<config/"),
+                });
+            }
+            // restic would skip a file that it cannot read, and still save a snapshot.
+            if retries >= RETRY_LIMIT || line.contains(r#""message_type":"error""#) {
+                return Err(explain(&self.repository, errors));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when the process has stalled. Most commands of restic 0.14 report no progress, so
+    /// this counts the bytes that the process reads and writes.
+    async fn watch(&self, pid: u32, call: &Call, counters: &Counters) -> Failure {
+        let (mut last_traffic, mut last_files, mut since) = (0, 0, Instant::now());
+        loop {
+            time::sleep(Duration::from_secs(1)).await;
+            let Some((read, written)) = transferred(pid) else {
+                continue;
+            };
+            if call.is("restore") {
+                self.progress
+                    .send_modify(|now| now.bytes = written.min(now.total_bytes));
+            }
+
+            let traffic = (read + written).saturating_sub(counters.printed.load(Relaxed));
+            counters.traffic.store(traffic, Relaxed);
+            let files = counters.files.load(Relaxed);
+            if traffic >= last_traffic + PROGRESS_BYTES || files != last_files {
+                (last_traffic, last_files, since) = (traffic, files, Instant::now());
+            }
+
+            let limit = if traffic < WORKING_BYTES {
+                START_TIMEOUT
+            } else {
+                STALL_TIMEOUT
+            };
+            if since.elapsed() > limit {
+                return self.stalled(limit);
+            }
+        }
+    }
+
+    fn stalled(&self, limit: Duration) -> Failure {
+        let cause = format!(
+            "timed out after {} seconds without progress",
+            limit.as_secs()
+        );
+        explain(&self.repository, &cause)
+    }
+}
+
+async fn relay(stdout: &mut ChildStdout, mut sink: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut reader = BufReader::with_capacity(64 << 10, stdout);
+    tokio::io::copy_buf(&mut reader, &mut sink).await.map(drop)
+}
+
+/// Reads a line, or its first `limit` bytes.
+async fn read_line(
+    reader: &mut BufReader<impl AsyncRead + Unpin>,
+    limit: usize,
+) -> io::Result<Option<String>> {
+    let mut bytes = Vec::new();
+    reader
+        .take(limit as u64)
+        .read_until(b'\n', &mut bytes)
+        .await?;
+    Ok((!bytes.is_empty()).then(|| String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// Returns the bytes that a process has read and written, including those on sockets and pipes.
+fn transferred(pid: u32) -> Option<(u64, u64)> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    let field = |name: &str| {
+        text.lines()
+            .find_map(|l| l.strip_prefix(name)?.parse::<u64>().ok())
+    };
+    field("rchar: ").zip(field("wchar: "))
+}

@@ -150,7 +150,7 @@ impl Engine {
         send(sender, last).await
     }
 
-    async fn resume_writer(&self, id: ContainerId) -> Result<(), EngineError> {
+    pub(crate) async fn resume_writer(&self, id: ContainerId) -> Result<(), EngineError> {
         // The command updates the container's status and emits its event, but fails if the container is no longer paused.
         if self.execute(id, Command::Unpause).await.is_err() {
             return self.inner.resume(id).await;

@@ -6,6 +6,7 @@
 //! of a plugin; see `plugin`. A protected volume keeps its data in a btrfs image; see `protected`.
 
 pub(crate) mod commands;
+mod consistent;
 pub(crate) mod drivers;
 mod epochs;
 mod error;
@@ -24,11 +25,13 @@ mod plugin_tests;
 mod protected;
 mod record;
 mod remove;
+mod scratch;
 mod seed;
 mod task_data;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod trial;
 
 use std::{
     collections::BTreeMap,
@@ -46,11 +49,14 @@ use shoal_types::{
 use tokio::sync::{Notify, watch};
 
 pub use self::{
+    consistent::{ConsistentCopies, FixedCopy},
     drivers::Drivers,
     error::VolumeError,
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,
+    scratch::Scratch,
+    trial::Trial,
 };
 use self::{
     error::NAME_LIMIT,

@@ -260,12 +260,12 @@ impl Agent {
         self.inner.is_suspended.store(false, Ordering::Relaxed);
         let (engine, back) = (self.inner.engine.clone(), dialer.clone());
         let images = self.image_server();
-        let cluster_images = self.inner.context.images.clone();
+        let context = self.inner.context.clone();
         let on_request = move |ticket, open: Open| {
             let reply = reply::answer(
                 engine.clone(),
                 images.clone(),
-                cluster_images.clone(),
+                context.clone(),
                 back.clone(),
                 serve.clone(),
                 ticket,
@@ -349,7 +349,13 @@ impl Agent {
             .replicated
             .values()
             .any(|volume| volume.lease.is_some());
-        lease::stop(&self.inner.context, has_lease && is_host_stopping.await).await;
+        let stop = lease::stop(&self.inner.context, has_lease && is_host_stopping.await);
+        if tokio::time::timeout(lease::STOP_TIMEOUT, stop)
+            .await
+            .is_err()
+        {
+            warn!("failed to end the leases of the node's volumes in time");
+        }
     }
 
     /// Stops the agent. Containers and networks keep running.

@@ -6,6 +6,7 @@
 //! nothing of tasks; the agent translates between the two.
 
 mod agent;
+mod backups;
 mod description;
 #[doc(hidden)]
 pub mod for_simulation;

@@ -24,7 +24,10 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{images::ClusterImages, task::container_id};
+use crate::{
+    images::ClusterImages,
+    task::{container_id, worker::WorkerContext},
+};
 
 /// How long the manager waits for the connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +54,7 @@ pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 pub(crate) async fn answer(
     engine: Engine,
     images: PeerServer,
-    cluster_images: ClusterImages,
+    context: Arc<WorkerContext>,
     dialer: Dialer,
     serve: Serve,
     ticket: u64,
@@ -97,8 +100,18 @@ pub(crate) async fn answer(
                 debug!(error, "failed to answer a snapshot request");
             }
         }
+        Open::Backup(request) => {
+            let served = async {
+                let stream = dial_back(&dialer, ticket).await?;
+                Ok::<_, ReplyError>(crate::backups::serve(context, *request, stream).await?)
+            };
+            if let Err(error) = Box::pin(served).await {
+                let error = error_chain(&error);
+                debug!(error, "failed to answer a backup request");
+            }
+        }
         Open::FetchImage(request) => {
-            if let Err(error) = fetch_image(&cluster_images, &dialer, ticket, &request).await {
+            if let Err(error) = fetch_image(&context.images, &dialer, ticket, &request).await {
                 let (image, error) = (request.image, error_chain(&error));
                 debug!(image, error, "failed to report an image fetch");
             }

@@ -202,6 +202,8 @@ pub enum Open {
     Replica(ReplicaRequest),
     /// A request about snapshots or staged data: [`VolumeFrame`]s. Needs feature level `STORAGE`.
     Snapshot(SnapshotRequest),
+    /// A job for restic: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    Backup(Box<backup::Request>),
 }
 
 /// Selects the records of a task's output.

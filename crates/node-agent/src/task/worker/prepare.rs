@@ -116,7 +116,7 @@ impl Worker {
         self.provide_anonymous(task, &blueprint).await?;
         self.provide_project_files(task, &blueprint, image).await?;
         if task.service_labels.contains_key(MODES_LABEL) {
-            files::make_readable(task, &mut files, self.user(task, image)?);
+            files::make_readable(task, &mut files, self.context.user(task, image)?);
         }
 
         let context = RunContext {

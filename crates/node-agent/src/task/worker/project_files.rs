@@ -22,7 +22,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::Worker;
+use super::{Worker, WorkerContext};
 use crate::{images::FetchError, task::files};
 
 /// The manager that has received new files reports them only after a spec names them.
@@ -71,7 +71,7 @@ impl Worker {
                 volume: volume.clone(),
                 read_only: mount.read_only,
                 container: blueprint.id,
-                user: self.user(task, image)?,
+                user: self.context.user(task, image)?,
                 archive,
                 inner: self.inner_mounts(task, blueprint, mount),
             };
@@ -152,23 +152,6 @@ impl Worker {
         Ok((lease, archive))
     }
 
-    /// Returns the IDs of the container's user and group. The runtime reports an invalid user.
-    pub(super) fn user(&self, task: &Task, image: &Image) -> Result<(u32, u32), StepError> {
-        let of_image = image_config(Some(image)).user().as_deref();
-        let mut names = [task.spec.container.user.as_str()]
-            .into_iter()
-            .chain(of_image);
-        let Some(name) = names.find(|name| !name.is_empty()) else {
-            return Ok((0, 0));
-        };
-
-        let tree = self.context.engine.tree(&image.lower);
-        let ids = tree.map_err(StepError::transient)?.owner(name);
-        Ok(ids
-            .filter(|ids| ids.0.max(ids.1) < u32::MAX)
-            .unwrap_or_default())
-    }
-
     /// Returns the value of [`ProjectMount::inner`] for `outer`.
     fn inner_mounts(
         &self,
@@ -191,5 +174,24 @@ impl Worker {
                 Some((target.strip_prefix(&outer.target).ok()?.to_owned(), is_file))
             })
             .collect()
+    }
+}
+
+impl WorkerContext {
+    /// Returns the IDs of the container's user and group. The runtime reports an invalid user.
+    pub(crate) fn user(&self, task: &Task, image: &Image) -> Result<(u32, u32), StepError> {
+        let of_image = image_config(Some(image)).user().as_deref();
+        let mut names = [task.spec.container.user.as_str()]
+            .into_iter()
+            .chain(of_image);
+        let Some(name) = names.find(|name| !name.is_empty()) else {
+            return Ok((0, 0));
+        };
+
+        let tree = self.engine.tree(&image.lower);
+        let ids = tree.map_err(StepError::transient)?.owner(name);
+        Ok(ids
+            .filter(|ids| ids.0.max(ids.1) < u32::MAX)
+            .unwrap_or_default())
     }
 }

@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod failover;
 mod merge;
 mod restore;
 mod snapshot;
@@ -25,6 +26,8 @@ pub(crate) enum VolumeCommand {
     Create(CreateArgs),
     /// Write a volume's files to a tar archive
     Export(archive::ExportArgs),
+    /// Continue on a volume's replica after losing its home
+    Failover(failover::FailoverArgs),
     /// Declare the copy on a node to be the volume's current data
     Home {
         #[arg(value_name = "VOLUME")]
@@ -117,9 +120,19 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
                 labels: list::pairs(&args.label),
                 cluster: None,
             };
+            if request
+                .labels
+                .keys()
+                .any(|key| shoal_types::spec::Protect::is_label(key))
+            {
+                output::note(
+                    "WARNING: shoal.protect has no effect here. Set it as a volume-label of a service's mount.",
+                );
+            }
             output::line(api.create_volume(&request).await?.name)
         }
         VolumeCommand::Export(args) => archive::export(session, &args).await,
+        VolumeCommand::Failover(args) => Box::pin(failover::run(session, &args)).await,
         VolumeCommand::Import(args) => archive::import(session, &args).await,
         VolumeCommand::Inspect { format, volumes } => {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await

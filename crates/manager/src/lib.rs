@@ -38,6 +38,7 @@ mod private_images;
 mod problems;
 mod propose;
 mod reconcile;
+mod replicate;
 mod root_rotation;
 mod routing;
 mod schedule;
@@ -74,6 +75,10 @@ pub use shoal_raft_store::{
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
 pub use volumes::archives::{AmbiguousCopy, export_source, volume_owner};
 pub use volumes::merge::{Merge, MergeError, plan_merge};
+pub use volumes::replicas::{
+    FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle,
+    pending_promotion,
+};
 pub use volumes::{
     claimable_volumes,
     groups::{GroupForecast, bound_data_paths},

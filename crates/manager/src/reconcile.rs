@@ -28,12 +28,15 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
             tracing::info!(raft.term = term, "this manager is now the leader");
             // The term ends when another arm completes. Those arms are cancel-safe.
             tokio::select! {
-                () = lead(&store, &hub) => {}
-                () = hub.sessions.pulse() => {}
-                () = autoscale::run(&store, &hub) => {}
-                () = crate::check_cleanup::run(&store) => {}
+                // No decision of this term may run after another manager has led.
+                biased;
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
+                () = hub.sessions.pulse() => {}
+                () = Box::pin(crate::replicate::run(&store, &hub)) => {}
+                () = lead(&store, &hub) => {}
+                () = autoscale::run(&store, &hub) => {}
+                () = crate::check_cleanup::run(&store) => {}
             }
             hub.end_term();
             if *leadership.borrow() == now {

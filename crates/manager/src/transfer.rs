@@ -129,7 +129,7 @@ async fn fetch_images(store: &Store, hub: &Hub, moving: Move) -> Result<(), Fail
 async fn copy_volumes(hub: &Hub, transfer: &Transfer) -> Result<(), Failure> {
     let (moving, is_final) = (transfer.moving, transfer.is_final());
     let phase = moving.phase.as_str();
-    for volume in &transfer.volumes {
+    for volume in transfer.volumes.iter().filter(|v| !v.is_replicated) {
         let request = |epoch, action| VolumeRequest {
             name: volume.name.clone(),
             epoch,

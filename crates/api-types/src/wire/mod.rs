@@ -15,6 +15,7 @@ mod deployment;
 pub mod docker_phrases;
 mod error;
 mod event;
+mod failover;
 mod files;
 mod image;
 pub mod json;
@@ -47,6 +48,7 @@ pub use self::{
     deployment::*,
     error::*,
     event::*,
+    failover::*,
     files::*,
     image::*,
     log::*,

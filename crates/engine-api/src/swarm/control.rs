@@ -134,6 +134,10 @@ pub trait Control: Send + Sync + 'static {
     ) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>>;
     /// Lets tasks start without the volume's data.
     fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>>;
+    fn fail_over_volume(
+        &self,
+        request: shoal_manager::FailoverRequest,
+    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>>;
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>>;
     fn remove_network(&self, id: NetworkId) -> BoxFuture<'_, ControlResult<()>>;

@@ -192,6 +192,13 @@ impl Control for Manager {
         Box::pin(async move { Self::gather_volume(self, &name).await })
     }
 
+    fn fail_over_volume(
+        &self,
+        request: shoal_manager::FailoverRequest,
+    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>> {
+        Box::pin(Self::fail_over_volume(self, request))
+    }
+
     fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>> {
         done(async move { Self::release_volume(self, &name).await })
     }

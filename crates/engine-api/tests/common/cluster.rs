@@ -543,6 +543,14 @@ impl Control for MemoryCluster {
         async { Ok(Vec::new()) }.boxed()
     }
 
+    fn fail_over_volume(
+        &self,
+        request: shoal_manager::FailoverRequest,
+    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>> {
+        let (kind, reference) = (shoal_types::object::Kind::Volume, request.name);
+        async move { Err(ControlError::NotFound { kind, reference }) }.boxed()
+    }
+
     /// No task of this cluster claims a volume.
     fn release_volume(&self, reference: String) -> BoxFuture<'_, ControlResult<()>> {
         let kind = shoal_types::object::Kind::Volume;

@@ -10,6 +10,7 @@ mod clock;
 mod cluster;
 mod dry_run;
 mod error;
+mod failover;
 mod handle;
 mod lease;
 mod named;

@@ -208,6 +208,9 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     let networks = networks.into_values();
     let networks = networks.map(|network| shared.get(state, network)).collect();
     let nodes = shared.nodes.get_or_insert_with(|| NodeList::new(state));
+    if state.feature_level() >= FeatureLevel::STORAGE {
+        extensions.replicated = crate::volumes::replicas::replicated_volumes(state, node);
+    }
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
     extensions.is_drill = state.is_drill();
     Assignments {

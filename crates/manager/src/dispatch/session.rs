@@ -308,7 +308,7 @@ async fn receive_messages<S: AsyncRead>(
             AgentMessage::Busy { generation, tasks } => {
                 hub.sessions.note_applied(session, generation, tasks);
             }
-            AgentMessage::Lease(request) => drop(request),
+            AgentMessage::Lease(request) => hub.replicas.request_lease(session, request),
             AgentMessage::Usage(usage) => hub.note_usage(session.node, *usage),
             AgentMessage::Wanted(services) => {
                 hub.idle.lock().note_wanted(services);
@@ -343,6 +343,9 @@ async fn send_messages<S: AsyncWrite>(
         }
         let streams = outbox.streams.into_iter();
         messages.extend(streams.map(|(ticket, open)| ManagerMessage::Open { ticket, open }));
+        if let Some((serial, volumes)) = outbox.lease {
+            messages.push(ManagerMessage::Lease { serial, volumes });
+        }
         if outbox.probe {
             messages.push(welcome_for(period));
         }

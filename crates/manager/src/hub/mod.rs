@@ -1,6 +1,7 @@
 //! The in-memory state that the leader's loop shares with the agents' sessions. It is discarded when this manager loses
 //! leadership.
 
+mod replicas;
 mod reports;
 mod session;
 mod sessions;
@@ -18,7 +19,9 @@ use shoal_types::{
 };
 use tokio::sync::watch;
 
-use self::{reports::Reports, sessions::Sessions, tickets::Tickets, time::ClusterTime};
+use self::{
+    replicas::Replicas, reports::Reports, sessions::Sessions, tickets::Tickets, time::ClusterTime,
+};
 use crate::{
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
@@ -28,13 +31,14 @@ use crate::{
     usage::{ClusterUsage, NodeReport},
 };
 
-pub(crate) use self::{reports::Report, session::Session};
+pub(crate) use self::{replicas::FailoverReply, reports::Report, session::Session};
 
 pub(crate) struct Hub {
     pub(crate) clock: Clock,
     pub(crate) time: ClusterTime,
     pub(crate) sessions: Sessions,
     pub(crate) reports: Reports,
+    pub(crate) replicas: Replicas,
     pub(crate) tickets: Tickets,
     pub(crate) idle: Mutex<IdleServices>,
     /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
@@ -51,6 +55,7 @@ impl Hub {
             time: ClusterTime::default(),
             sessions: Sessions::new(clock, config),
             reports: Reports::default(),
+            replicas: Replicas::default(),
             tickets: Tickets::default(),
             idle: Mutex::default(),
             problems: watch::Sender::default(),
@@ -68,6 +73,7 @@ impl Hub {
     pub(crate) fn end_term(&self) {
         self.sessions.stop();
         self.reports.clear();
+        self.replicas.clear();
         self.time.restart();
         *self.idle.lock() = IdleServices::default();
         *self.shared.lock() = SharedParts::default();

@@ -34,6 +34,8 @@ pub(crate) struct Outbox {
     pub(crate) accepted: Vec<(TaskId, TaskState)>,
     /// Streams that the agent should open, with their tickets.
     pub(crate) streams: Vec<(u64, Open)>,
+    /// The newest answered lease request, with the volumes for which it is granted.
+    pub(crate) lease: Option<(u64, Vec<String>)>,
     /// The agent should send a heartbeat now.
     pub(crate) probe: bool,
 }
@@ -80,6 +82,10 @@ impl Session {
     /// Tells the agent that its report of `task` in `state` is committed.
     pub(crate) fn acknowledge(&self, task: TaskId, state: TaskState) {
         self.enqueue(|outbox| outbox.accepted.push((task, state)));
+    }
+
+    pub(crate) fn grant_lease(&self, serial: u64, volumes: Vec<String>) {
+        self.enqueue(|outbox| outbox.lease = Some((serial, volumes)));
     }
 
     pub(super) fn enqueue(&self, add: impl FnOnce(&mut Outbox)) {

@@ -59,6 +59,11 @@ impl VolumeQueue {
                             .as_ref()
                             .map(|o| (o.epoch, o.phase)),
                         volume.extensions.awaits_restore,
+                        volume
+                            .extensions
+                            .replication
+                            .as_ref()
+                            .map(|r| (r.epoch, r.promotion)),
                     )
                 };
                 if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {

@@ -4,10 +4,11 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId, TaskState,
     object::{Move, Service, Volume},
+    spec::TaskSpec,
     wire::ImageFetch,
 };
 
-use super::{fence::tasks_using, group::users};
+use super::{fence::tasks_using, group::users, replicas::replica_nodes};
 
 /// Returns the users of `volume` that can run on `target`.
 fn followers<'a>(state: &'a State, volume: &Volume, target: NodeId) -> Vec<&'a Service> {
@@ -17,11 +18,12 @@ fn followers<'a>(state: &'a State, volume: &Volume, target: NodeId) -> Vec<&'a S
     suited.map(|user| user.service).collect()
 }
 
-/// Returns the services whose volumes are moving, each with the target.
+/// Returns the services whose volumes are moving or replicated, each with the receiving node.
 pub(crate) fn arrivals(state: &State) -> Vec<(NodeId, &Service)> {
     let mut arrivals = Vec::new();
     for volume in state.volumes() {
-        if let Some(Move { to, .. }) = volume.body.moving {
+        let target = volume.body.moving.map(|moving| moving.to);
+        for to in replica_nodes(volume).chain(target) {
             let services = followers(state, volume, to).into_iter();
             arrivals.extend(services.map(|service| (to, service)));
         }
@@ -37,16 +39,19 @@ pub(crate) fn required_images(state: &State, moving: Move) -> Vec<ImageFetch> {
         for service in followers(state, volume, moving.to) {
             let is_running = tasks_using(state, moving.from, &volume.name)
                 .any(|task| task.service == service.id && task.status.state == TaskState::Running);
-            let spec = &service.spec.task;
-            let fetch = ImageFetch {
-                image: spec.container.image.clone(),
-                registry_auth: spec.container.registry_auth.clone(),
-                is_cluster_image: spec.cluster_image().is_some(),
-            };
+            let fetch = image_fetch(&service.spec.task);
             if is_running && !images.contains(&fetch) {
                 images.push(fetch);
             }
         }
     }
     images
+}
+
+pub(super) fn image_fetch(spec: &TaskSpec) -> ImageFetch {
+    ImageFetch {
+        image: spec.container.image.clone(),
+        registry_auth: spec.container.registry_auth.clone(),
+        is_cluster_image: spec.cluster_image().is_some(),
+    }
 }

@@ -22,6 +22,7 @@ pub(crate) mod operations;
 mod outage;
 mod placement;
 pub(crate) mod protection;
+pub(crate) mod replicas;
 mod requests;
 mod restore;
 mod restore_request;

@@ -23,7 +23,9 @@ use super::{
     fence::{is_evicted, tasks_using},
     group::{Group, User, copy_on, is_drained, is_local, node_name},
     groups::is_grouped,
-    mounts, restore,
+    mounts,
+    replicas::has_replica,
+    restore,
     transfers::moves,
 };
 use crate::schedule::NodeIndex;
@@ -158,6 +160,10 @@ fn target(
             let arriving = arriving.get(node).copied().unwrap_or(0);
             (
                 Some(*node) == failed,
+                !group
+                    .volumes
+                    .iter()
+                    .any(|volume| has_replica(volume, *node)),
                 arriving,
                 index.rank(service, *node, 0),
             )
@@ -174,6 +180,11 @@ fn target(
 /// Ends the claim of a volume that no service uses, once a user has removed it from its home.
 fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange> {
     let (body, name) = (&volume.body, volume.name.clone());
+    // The replicas are removed first, because only the record lists them.
+    if volume.extensions.replication.is_some() {
+        return None;
+    }
+
     // A client has yet to read the error of a restore, or tasks must not start without the data.
     let outcome = volume.extensions.outcome.as_deref();
     if outcome.is_some_and(|last| last.error.is_some() && now.since(last.at) < REPORT_TIMEOUT)

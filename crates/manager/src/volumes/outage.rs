@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_raft_store::State;
 use shoal_types::{NodeId, TaskStatus, Timestamp, object::NodeState};
 
-use super::group::node_name;
+use super::{group::node_name, replicas::replica_nodes};
 use crate::liveness;
 
 /// How many minutes the policy `prefer` waits for a home that announced its shutdown.
@@ -38,8 +38,16 @@ pub(super) fn wait(
         (false, true) => format!("was shut down and has {REBOOT_MINUTES} minutes to return"),
         (false, false) => return None,
     };
+    let has_replica = state
+        .volume(name)
+        .is_some_and(|volume| replica_nodes(volume).next().is_some());
+    let remedy = if has_replica && self::problem(state, home).is_some() {
+        "To continue on its replica: shoal volume failover"
+    } else {
+        "To start without the data: shoal volume release"
+    };
     Some(format!(
-        "{}, which {problem}. To start without the data: shoal volume release {name}",
+        "{}, which {problem}. {remedy} {name}",
         location(state, name, home)
     ))
 }

@@ -17,6 +17,7 @@ use super::{
     mounts,
     moves::{Step, settle},
     outage::{self, location},
+    replicas::pending_promotion,
     restore, split,
 };
 use crate::schedule::{NodeIndex, Request};
@@ -313,6 +314,9 @@ pub(super) fn need_at_home(
         restore::outdated(state, volume).or_else(|| obstructed_move(state, task, home))
     {
         return Need::Wait(reason);
+    }
+    if pending_promotion(volume).is_some() {
+        return Need::Wait(outage::moving(&volume.name, &node_name(state, home)));
     }
     if has_vanished(state, task, volume, home)
         && policy.is_some_and(|policy| !is_strict(state, volume, policy))

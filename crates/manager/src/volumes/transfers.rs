@@ -11,6 +11,8 @@ use shoal_types::{
     object::{FirstUse, Move, MovePhase, NodeState, Volume},
 };
 
+use super::replicas::awaits_rounds;
+
 /// How long the source of a move keeps its copy.
 const RETENTION: Duration = Duration::from_hours(7 * 24);
 
@@ -30,6 +32,8 @@ pub struct TransferredVolume {
     pub first_use: FirstUse,
     /// The target may replace its copy only if that has at least this epoch, and less than the move's.
     pub first_epoch: u64,
+    /// Rounds of replication have already brought the data to the target.
+    pub is_replicated: bool,
 }
 
 impl Transfer {
@@ -90,8 +94,11 @@ pub fn transfers(state: &State) -> Vec<Transfer> {
         epoch: volume.body.epoch,
         first_use: volume.body.first_use(),
         first_epoch: volume.body.first_epoch,
+        is_replicated: volume.extensions.replication.is_some(),
     };
-    let due = moves(state).into_iter().filter(|(m, _)| is_due(m));
+    let due = moves(state).into_iter().filter(|(moving, volumes)| {
+        is_due(moving) && !volumes.iter().any(|volume| awaits_rounds(volume))
+    });
     due.map(|(moving, volumes)| Transfer {
         moving,
         volumes: volumes.into_iter().map(transferred).collect(),

@@ -90,6 +90,34 @@ impl Client {
         self.post(&["swarm", "volumes", volume, "release"])
     }
 
+    /// Returns the effect of a failover to `node`, or to the best replica if that is empty.
+    pub fn plan_failover(
+        &self,
+        volume: &str,
+        node: &str,
+        force: bool,
+    ) -> Call<wire::VolumeFailover> {
+        self.post(&["swarm", "volumes", volume, "failover"])
+            .query("node", node)
+            .flag("force", force)
+            .flag("dryRun", true)
+            .decode()
+    }
+
+    /// Performs `plan`, unless the volume's home has changed.
+    pub fn fail_over_volume(
+        &self,
+        volume: &str,
+        plan: &wire::VolumeFailover,
+        force: bool,
+    ) -> Call<wire::VolumeFailover> {
+        self.post(&["swarm", "volumes", volume, "failover"])
+            .query("from", &plan.from.id)
+            .query("node", &plan.to.id)
+            .flag("force", force)
+            .decode()
+    }
+
     pub fn prune_volumes(&self, filters: &Filters) -> Call<wire::VolumesPruned> {
         self.post(&["volumes", "prune"]).filters(filters).decode()
     }

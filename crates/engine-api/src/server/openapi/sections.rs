@@ -233,6 +233,13 @@ fn volumes() -> Vec<Operation> {
             .required::<String>("node", "The new home."),
         Operation::new("POST /swarm/volumes/{name}/release", "releaseVolume")
             .doc("Removes a volume's home, so that its tasks can start without the data."),
+        Operation::new("POST /swarm/volumes/{name}/failover", "failOverVolume")
+            .doc("Makes a replica the volume's home. Writes since its last round are lost.")
+            .optional::<String>("node", "The new home. The default has the newest data.")
+            .optional::<String>("from", "Fails unless this node is still the home.")
+            .optional::<bool>("force", "Permits a failover from a home that is up.")
+            .optional::<bool>("dryRun", "Changes nothing.")
+            .returns(200, json::<wire::VolumeFailover>()),
         Operation::new("GET /volumes/{name}/export", "exportVolume")
             .doc("Returns a volume's files. An error during the transfer aborts the connection.")
             .with(copy)

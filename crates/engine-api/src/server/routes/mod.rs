@@ -8,6 +8,7 @@ mod containers;
 mod deployment_record;
 mod deployments;
 mod dry_run;
+mod failover;
 mod feature_gate;
 mod host_paths;
 pub(super) mod images;

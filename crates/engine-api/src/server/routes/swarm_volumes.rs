@@ -104,7 +104,7 @@ pub(crate) async fn gather(
     Ok(Json(plans.collect()))
 }
 
-fn volume_node(state: &State, id: NodeId) -> wire::VolumeNode {
+pub(super) fn volume_node(state: &State, id: NodeId) -> wire::VolumeNode {
     wire::VolumeNode {
         id: id.to_string(),
         hostname: state

@@ -8,7 +8,7 @@ use shoal_types::object::kind;
 use super::{
     alerts, audit, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    deployments, dry_run, feature_gate, host_paths,
+    deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, registry_auth, services, swarm,
     swarm_router, swarm_volumes, system, tasks, tokens, usage, volumes,
@@ -166,6 +166,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
+        POST   "/swarm/volumes/{name}/failover" Cluster,     Admin => failover::start;
         POST   "/swarm/volumes/{name}/gather"  both(feature_gate::projects), Admin => swarm_volumes::gather;
 
         GET    "/swarm/problems"    both(feature_gate::overview), Inspect(Filtered) => overview::problems;

@@ -21,7 +21,9 @@ use crate::{
     volumes::{
         group::{Group, User, copy_on, is_drained, node_name, users},
         moves::{Step, delay},
-        outage, restore,
+        outage,
+        replicas::has_replica,
+        restore,
     },
 };
 
@@ -314,6 +316,7 @@ impl<'a> Case<'a> {
                     || (self.obstacle(&cargoes, node).is_none()
                         && room.accepts(self.group, node.id)))
         });
+        let records = self.group.records(state);
         let best = candidates.min_by_key(|node| {
             let id = node.id;
             let volumes = self
@@ -327,6 +330,7 @@ impl<'a> Case<'a> {
                 recorded != Some(id),
                 planned != Some(id),
                 Reverse(volumes.count()),
+                !records.iter().any(|volume| has_replica(volume, id)),
                 Reverse(tasks.iter().filter(|node| **node == id).count()),
                 room.tasks_on(id),
                 id,

@@ -169,7 +169,11 @@ impl<'a> ServiceGroup<'a> {
     /// Returns the group that mounts the volume.
     pub(in crate::volumes) fn of_volume(state: &'a State, name: &str) -> Option<Self> {
         let mut groups = Self::all(state).into_iter();
-        groups.find(|group| group.volumes.contains_key(name))
+        groups.find(|group| group.mounts(name))
+    }
+
+    pub(in crate::volumes) fn mounts(&self, name: &str) -> bool {
+        self.volumes.contains_key(name)
     }
 
     pub(crate) fn services(&self) -> impl Iterator<Item = &'a Service> {

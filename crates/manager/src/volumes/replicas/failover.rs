@@ -1,0 +1,343 @@
+//! Chooses the replica that replaces a home, and promotes it.
+//!
+//! The leader asks the replicas for their snapshots, commits the new home with the newest one,
+//! and then has that node clone it. No node ever has an epoch that is not committed.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Desired, NodeId, TaskState, TaskStatus, Timestamp,
+    object::{FailoverRecord, ReplicaState, SnapshotId, Task, VolumeState},
+    wire::ReplicaRequest,
+};
+
+use super::{
+    jobs::Work,
+    record,
+    tracker::{Now, Tracker},
+    unit::Member,
+};
+use crate::{
+    schedule::takes_new_tasks,
+    volumes::{
+        group::{claim_epoch, node_name},
+        outage,
+        transfers::is_ready,
+    },
+};
+
+/// A user's request to promote a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FailoverRequest {
+    pub name: String,
+    /// The home that the user gives up. If the volume has another one, the request fails.
+    pub from: Option<NodeId>,
+    /// `None` selects the replica with the newest data.
+    pub to: Option<NodeId>,
+    /// Permits a failover from a home that is up.
+    pub is_forced: bool,
+    pub is_dry_run: bool,
+}
+
+/// The effect of a failover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailoverPlan {
+    pub volumes: Vec<String>,
+    pub from: NodeId,
+    pub to: NodeId,
+    /// Later writes are only on the former home.
+    pub data_at: Timestamp,
+    /// The tasks on the former home are stopped or isolated before the new ones start.
+    pub is_fenced: bool,
+    /// Describes the data of the same tasks that has no replicas.
+    pub left_behind: Vec<String>,
+}
+
+/// Why a failover is refused. Nodes appear with their names.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FailoverError {
+    #[error("it has no replica. To use a backup: shoal volume restore {0} --from latest")]
+    NoReplica(String),
+    #[error(
+        "its home {home} is not down. To lose no writes: shoal volume move {name} NODE. \
+         If the home's copy is damaged, pass --force"
+    )]
+    HomeIsUp { name: String, home: String },
+    #[error("its home or the leader has changed; check it with: shoal volume ls --cluster")]
+    Changed,
+    #[error("another failover is in progress")]
+    Busy,
+    #[error("a node may have newer data than the managers know of; see: shoal status")]
+    Outdated,
+    #[error("{0}")]
+    Unusable(String),
+}
+
+/// The search for a new home.
+#[derive(Default)]
+pub(super) struct Election {
+    /// A user's request, with its ID.
+    pub(super) request: Option<(u64, FailoverRequest)>,
+    /// The complete snapshots of each replica that has answered, by member.
+    pub(super) snapshots: BTreeMap<NodeId, Vec<Vec<SnapshotId>>>,
+    /// Why the chosen replica cannot be promoted yet.
+    pub(super) blocker: Option<String>,
+}
+
+impl Election {
+    /// Returns whether a snapshot is being chosen, which no round may delete.
+    pub(super) fn is_binding(&self) -> bool {
+        self.request
+            .as_ref()
+            .is_some_and(|(_, request)| !request.is_dry_run)
+    }
+}
+
+/// A replica, and its snapshot of each member.
+type Choice = (NodeId, Vec<SnapshotId>);
+pub(super) type Verdict = Result<(FailoverPlan, Vec<Change>), FailoverError>;
+
+impl Tracker {
+    /// Returns the result of the user's request, or else an automatic failover that is due.
+    pub(super) fn plan_failover(&mut self, state: &State, now: Now) -> Option<Verdict> {
+        let is_lost = outage::problem(state, self.unit.home).is_some();
+        let request = self
+            .election
+            .request
+            .as_ref()
+            .map(|(_, request)| request.clone());
+        if let Some(error) = request
+            .as_ref()
+            .and_then(|r| self.refusal(state, r, is_lost))
+        {
+            return Some(Err(error));
+        }
+
+        let has_expired = self.has_expired(now.steady);
+        let is_due = match &request {
+            Some(request) => request.is_dry_run || !is_lost || !self.is_armed() || has_expired,
+            None => is_lost && self.is_armed() && has_expired && !self.unit.is_held,
+        };
+        if !is_due {
+            self.forget_survey();
+            return None;
+        }
+
+        let candidates: Vec<NodeId> = match request.as_ref().map(|request| request.to) {
+            Some(Some(node)) => vec![node],
+            Some(None) => self.unit.replicas().collect(),
+            None => {
+                let roles = self.unit.roles.iter();
+                roles
+                    .filter_map(|(node, role)| (*role == ReplicaState::Eligible).then_some(*node))
+                    .collect()
+            }
+        };
+        let is_named = request.as_ref().is_some_and(|request| request.to.is_some());
+        match self.elect(state, &candidates, is_named, now.steady)? {
+            Ok(choice) => Some(Ok(self.fail_over(state, &choice, request.is_none(), now))),
+            Err(error) => request.map(|_| Err(error)),
+        }
+    }
+
+    pub(super) fn forget_survey(&mut self) {
+        let home = self.unit.home;
+        self.election.snapshots.clear();
+        self.jobs
+            .cancel(|(work, node)| work == Work::List && node != home);
+    }
+
+    fn refusal(
+        &self,
+        state: &State,
+        request: &FailoverRequest,
+        is_lost: bool,
+    ) -> Option<FailoverError> {
+        let (unit, name) = (&self.unit, request.name.clone());
+        if request.from.is_some_and(|from| from != unit.home) {
+            Some(FailoverError::Changed)
+        } else if unit.replicas().next().is_none() {
+            Some(FailoverError::NoReplica(name))
+        } else if unit.is_held {
+            Some(FailoverError::Outdated)
+        } else if is_lost || request.is_forced {
+            None
+        } else {
+            let home = node_name(state, unit.home);
+            Some(FailoverError::HomeIsUp { name, home })
+        }
+    }
+
+    /// Returns the candidate with the newest data, or `None` while some have not answered.
+    fn elect(
+        &mut self,
+        state: &State,
+        candidates: &[NodeId],
+        is_named: bool,
+        now: Timestamp,
+    ) -> Option<Result<Choice, FailoverError>> {
+        let (mut choices, mut reasons) = (Vec::<Choice>::new(), Vec::new());
+        for &node in candidates {
+            let explain = |reason: &str| format!("node {} {reason}", node_name(state, node));
+            if let Some(reason) = self.disqualification(state, node, is_named) {
+                reasons.push(explain(reason));
+            } else if let Some(lists) = self.election.snapshots.get(&node) {
+                match newest_round(&self.unit.members, lists) {
+                    Some(snapshots) => choices.push((node, snapshots)),
+                    None => reasons.push(explain("has not completed its first copy")),
+                }
+            } else {
+                reasons.extend(self.jobs.error((Work::List, node), 2));
+                self.list(node, now);
+            }
+        }
+
+        if choices.len() + reasons.len() < candidates.len() {
+            return None;
+        }
+        let newest = choices.into_iter().max_by(|a, b| a.1.cmp(&b.1));
+        Some(newest.ok_or_else(|| FailoverError::Unusable(reasons.join("; "))))
+    }
+
+    fn disqualification(&self, state: &State, id: NodeId, is_named: bool) -> Option<&'static str> {
+        match (state.node(&id), self.unit.roles.get(&id)) {
+            (None, _) | (_, None | Some(ReplicaState::Retired)) => Some("has no replica"),
+            (_, Some(ReplicaState::Damaged)) if !is_named => {
+                Some("has a damaged replica, which is used only if you name the node")
+            }
+            (Some(node), _) if !takes_new_tasks(node) => Some("is not ready and active"),
+            (Some(node), _) => {
+                (!self.unit.suits(node)).then_some("does not meet the tasks' constraints")
+            }
+        }
+    }
+
+    fn fail_over(
+        &self,
+        state: &State,
+        (to, snapshots): &Choice,
+        is_automatic: bool,
+        now: Now,
+    ) -> (FailoverPlan, Vec<Change>) {
+        let (unit, from, to) = (&self.unit, self.unit.home, *to);
+        let is_lost = outage::problem(state, from).is_some();
+        let sequence = snapshots.first().map_or(0, |snapshot| snapshot.sequence);
+        // An idle volume keeps its snapshot, so the last round may be much newer than that.
+        let data_at = match self.current(to).filter(|round| round.sequence == sequence) {
+            Some(round) => now.wall.before(now.steady.since(round.at)),
+            None => Timestamp::EPOCH
+                .after(Duration::from_millis(sequence))
+                .min(now.wall),
+        };
+        let data_at = Timestamp::from_unix(data_at.0 / 1_000_000_000, 0);
+
+        let mut changes = Vec::new();
+        for (member, snapshot) in unit.members.iter().zip(snapshots) {
+            // As after a claim, the new epoch supersedes no copy, so none is deleted or replaced.
+            let mut volume = member.volume.clone();
+            let epoch = claim_epoch(state, &volume.name, now.wall);
+            volume.body = VolumeState::new(Some(to), epoch, volume.body.users.clone(), now.wall);
+            volume.body.has_data = true;
+            volume.end_operation(Some("the volume has failed over".to_owned()), now.wall);
+
+            let mut new = member.record.clone();
+            record::disarm(&mut new);
+            new.replicas.remove(&to);
+            new.replicas.insert(from, ReplicaState::Diverged);
+            (new.epoch, new.promotion) = (epoch, Some(*snapshot));
+            (new.handover, new.damage) = (None, None);
+            new.last_failover = Some(FailoverRecord {
+                from,
+                to,
+                at: now.wall,
+                data_at,
+                is_automatic,
+            });
+            changes.push(record::store(volume, Some(new)));
+        }
+        for task in self.tasks_on(state, from) {
+            let (id, desired) = (task.id, Desired::Shutdown);
+            changes.push(Change::SetTaskDesired { id, desired });
+            changes.extend(is_lost.then(|| orphan(task, now.wall)));
+        }
+
+        let plan = FailoverPlan {
+            volumes: unit.members.iter().map(Member::name).collect(),
+            from,
+            to,
+            data_at,
+            is_fenced: !is_lost || self.is_armed(),
+            left_behind: unit.left_behind.clone(),
+        };
+        (plan, changes)
+    }
+
+    fn tasks_on<'a>(&self, state: &'a State, node: NodeId) -> Vec<&'a Task> {
+        let tasks = state.tasks_on(node).map(|task| &**task);
+        tasks
+            .filter(|task| !task.status.state.is_terminal() && self.unit.is_claimed_by(task))
+            .collect()
+    }
+
+    /// Has a new home clone its snapshots once the tasks of former homes have ended.
+    pub(super) fn plan_promotion(&mut self, state: &State, now: Timestamp) {
+        self.election.blocker = None;
+        if !self.unit.is_promoting() || self.is_promoted {
+            return;
+        }
+
+        let home = self.unit.home;
+        let mut nodes = self.unit.roles.keys().copied().chain([home]);
+        let Some(busy) = nodes.find(|node| !self.tasks_on(state, *node).is_empty()) else {
+            if is_ready(state, home) {
+                self.ask_each((Work::Promote, home), now, |member| {
+                    Some(ReplicaRequest::Promote {
+                        name: member.name(),
+                        epoch: member.record.epoch,
+                        first_epoch: member.volume.body.first_epoch,
+                        snapshot: member.record.promotion?,
+                    })
+                });
+            }
+            return;
+        };
+
+        // The node was up at the failover, so nobody has confirmed that it is off.
+        self.election.blocker = outage::problem(state, busy).map(|problem| {
+            let name = node_name(state, busy);
+            format!(
+                "a task may still be running on {name}, which {problem}. \
+                 If that machine is off: shoal node rm --force {name}"
+            )
+        });
+    }
+}
+
+/// Returns the snapshots of the newest round that a replica has for all members.
+fn newest_round(members: &[Member], lists: &[Vec<SnapshotId>]) -> Option<Vec<SnapshotId>> {
+    let complete = |first: &SnapshotId| -> Option<Vec<SnapshotId>> {
+        let snapshots = members.iter().enumerate().map(|(index, member)| {
+            let epochs = member.record.origin..=member.record.epoch;
+            let list = lists.get(index)?.iter().copied();
+            list.filter(|s| s.sequence == first.sequence && epochs.contains(&s.epoch))
+                .max()
+        });
+        snapshots.collect()
+    };
+    lists.first()?.iter().filter_map(complete).max()
+}
+
+/// Ends a task whose node cannot report that. Other nodes then drop the task's addresses.
+fn orphan(task: &Task, at: Timestamp) -> Change {
+    Change::SetTaskStatus {
+        id: task.id,
+        reporter: None,
+        status: TaskStatus {
+            state: TaskState::Orphaned,
+            at,
+            err: "its volume has failed over to another node".to_owned(),
+            ..task.status.clone()
+        },
+    }
+}

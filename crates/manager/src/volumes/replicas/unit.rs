@@ -1,0 +1,318 @@
+//! Derives the sets of volumes that replicate and fail over together.
+
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    object::{Move, Node, ReplicaState, Replication, SnapshotId, Task, Volume},
+    spec::{Failover, NetworkMode, Protect, TaskSpec},
+    wire::ImageFetch,
+};
+
+use super::record::{self, pending_promotion};
+use crate::{
+    schedule::Request,
+    volumes::{
+        arrivals::image_fetch,
+        group::{Group, copy_on, users},
+        groups::{ServiceGroup, Survey},
+        restore, split,
+        transfers::is_ready,
+    },
+};
+
+/// The time that a node may need to report a volume that it has restored.
+const REPORT_DELAY: Duration = Duration::from_secs(20);
+
+pub(super) type Roles = BTreeMap<NodeId, ReplicaState>;
+
+pub(super) struct Member {
+    pub(super) volume: Volume,
+    /// The stored record, adjusted to the volume's epoch.
+    pub(super) record: Replication,
+}
+
+impl Member {
+    pub(super) fn name(&self) -> String {
+        self.volume.name.clone()
+    }
+
+    pub(super) fn snapshot(&self, sequence: u64) -> SnapshotId {
+        let epoch = self.record.epoch;
+        SnapshotId { epoch, sequence }
+    }
+}
+
+/// The replicated volumes of one group. The strictest of their settings apply to all of them.
+pub(super) struct Unit {
+    pub(super) home: NodeId,
+    /// Sorted by name, and never empty.
+    pub(super) members: Vec<Member>,
+    pub(super) moving: Option<Move>,
+    pub(super) roles: Roles,
+    /// The number of replicas; 0 while replication ends.
+    pub(super) wanted: usize,
+    pub(super) every: Duration,
+    pub(super) max_loss: Duration,
+    pub(super) is_automatic: bool,
+    /// Why `failover: auto` has no effect.
+    obstacle: Option<String>,
+    /// The home may not have the current data, so nothing is copied or promoted.
+    pub(super) is_held: bool,
+    /// The data of the same tasks that has no replicas.
+    pub(super) left_behind: Vec<String>,
+    pub(super) images: Vec<ImageFetch>,
+    requests: Vec<Request>,
+}
+
+impl Unit {
+    pub(super) fn all(state: &State) -> Vec<Self> {
+        let groups = LazyCell::new(|| ServiceGroup::all(state));
+        let (mut units, mut seen) = (Vec::new(), BTreeSet::new());
+
+        for volume in state.volumes() {
+            if is_replicated(state, volume)
+                && !seen.contains(&volume.name)
+                && let Some(unit) = Self::of(state, &groups, volume, &seen)
+            {
+                seen.extend(unit.members.iter().map(Member::name));
+                units.push(unit);
+            }
+        }
+        units
+    }
+
+    /// Returns the unit of `volume`, without the volumes in `taken`.
+    fn of<'a>(
+        state: &'a State,
+        groups: &[ServiceGroup<'a>],
+        volume: &'a Volume,
+        taken: &BTreeSet<String>,
+    ) -> Option<Self> {
+        let (home, moving) = (volume.body.home?, volume.body.moving);
+        let services = groups.iter().find(|group| group.mounts(&volume.name));
+        let group = services.map_or_else(|| Group::of(state, volume), |s| s.cargo(state, home));
+        let (volumes, others): (Vec<&Volume>, Vec<&Volume>) =
+            group.volumes.iter().copied().partition(|other| {
+                is_replicated(state, other)
+                    && !taken.contains(&other.name)
+                    && other.body.moving == moving
+                    && policy(state, other).is_some() == policy(state, volume).is_some()
+            });
+
+        let policies: Vec<Protect> = volumes.iter().filter_map(|v| policy(state, v)).collect();
+        let shortest = |setting: fn(&Protect) -> Duration| {
+            let shortest = policies.iter().map(setting).min();
+            shortest.unwrap_or_else(|| setting(&Protect::default()))
+        };
+        let copies = policies.iter().map(|policy| policy.copies).max();
+        let members: Vec<Member> = volumes
+            .iter()
+            .map(|volume| Member {
+                volume: Volume::clone(volume),
+                record: record::current(state, volume),
+            })
+            .collect();
+        let path = services.and_then(|s| Survey::of(state, s).pin_against(NodeId::MIN));
+        let others = others.iter().map(|other| format!("volume {}", other.name));
+
+        // A job that is bound to the home, such as a backup, must not prevent all replicas.
+        let mut followers: Vec<_> = group.users.iter().collect();
+        if followers
+            .iter()
+            .any(|user| !user.service.spec.mode.is_job())
+        {
+            followers.retain(|user| !user.service.spec.mode.is_job());
+        }
+        let mut images: Vec<_> = volumes
+            .iter()
+            .flat_map(|volume| users(state, volume))
+            .filter(|user| !user.service.spec.mode.is_job())
+            .map(|user| image_fetch(&user.service.spec.task))
+            .collect();
+        images.dedup();
+
+        let mut unit = Self {
+            home,
+            moving,
+            roles: common_roles(&members),
+            members,
+            wanted: copies.map_or(0, |copies| usize::from(copies) - 1),
+            every: shortest(|policy| policy.every),
+            max_loss: shortest(|policy| policy.max_loss),
+            is_automatic: false,
+            obstacle: None,
+            is_held: volumes
+                .iter()
+                .any(|volume| restore::outdated(state, volume).is_some()),
+            left_behind: others.chain(path).collect(),
+            images,
+            requests: followers.iter().map(|user| user.request.clone()).collect(),
+        };
+        if volumes.iter().any(|volume| asks_for_auto(volume)) && unit.wanted > 0 {
+            unit.obstacle = unit.find_obstacle(state);
+            unit.is_automatic = unit.obstacle.is_none();
+        }
+        Some(unit).filter(|unit| !unit.members.is_empty())
+    }
+
+    fn find_obstacle(&self, state: &State) -> Option<String> {
+        if state.nodes().filter(|node| node.manager.is_some()).count() < 3 {
+            return Some("the cluster has fewer than three managers".to_owned());
+        }
+        if let Some(data) = self.left_behind.first() {
+            return Some(format!(
+                "its tasks also use the {data}, which has no replica"
+            ));
+        }
+
+        for Member { volume, .. } in &self.members {
+            let name = &volume.name;
+            if !asks_for_auto(volume) {
+                return Some(format!(
+                    "its tasks also use the volume {name}, whose failover is manual"
+                ));
+            }
+
+            for user in users(state, volume) {
+                if let Some(reason) = escapes_fence(&user.service.spec.task) {
+                    return Some(format!("service {} {reason}", user.service.spec.name));
+                }
+            }
+
+            // A task may have an earlier spec, or belong to a service that does not follow homes.
+            for task in state.tasks_on(self.home) {
+                let access = split::access(state, task, name);
+                let Some(writes) = access.filter(|_| !task.status.state.is_terminal()) else {
+                    continue;
+                };
+                let unclaimed =
+                    (writes && !self.is_claimed_by(task)).then_some("does not follow its home");
+                if let Some(reason) = unclaimed.or_else(|| escapes_fence(&task.spec)) {
+                    return Some(format!("service {} {reason}", task.service_name));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the name and epoch of each volume.
+    pub(super) fn epochs(&self) -> Vec<(String, u64)> {
+        self.members
+            .iter()
+            .map(|m| (m.name(), m.record.epoch))
+            .collect()
+    }
+
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+        self.members
+            .iter()
+            .find(|member| member.volume.name == name)
+    }
+
+    pub(super) fn is_claimed_by(&self, task: &Task) -> bool {
+        let mut claims = task.extensions.volumes.iter();
+        claims.any(|claim| self.member(&claim.name).is_some())
+    }
+
+    /// Returns whether the tasks could run on `node`, regardless of its load.
+    pub(super) fn suits(&self, node: &Node) -> bool {
+        self.requests.iter().all(|request| request.suits(node))
+    }
+
+    pub(super) fn is_promoting(&self) -> bool {
+        self.members
+            .iter()
+            .any(|member| member.record.promotion.is_some())
+    }
+
+    /// Returns the nodes that receive rounds.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = NodeId> {
+        let roles = self.roles.iter();
+        roles.filter_map(|(node, role)| (*role != ReplicaState::Retired).then_some(*node))
+    }
+}
+
+/// Returns why the volume's `failover: auto` has no effect.
+pub fn failover_obstacle(state: &State, volume: &Volume) -> Option<String> {
+    if !asks_for_auto(volume) {
+        return None;
+    }
+    Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new())?.obstacle
+}
+
+fn asks_for_auto(volume: &Volume) -> bool {
+    let protect = volume.extensions.protect.as_ref();
+    protect.is_some_and(|protect| protect.failover == Failover::Auto)
+}
+
+/// Returns the volume's settings if it should have replicas.
+fn policy(state: &State, volume: &Volume) -> Option<Protect> {
+    let protect = *volume.extensions.protect.as_deref()?;
+    let was_removed = || has_vanished(state, volume) && users(state, volume).is_empty();
+    (protect.is_image() && protect.copies > 1 && !was_removed()).then_some(protect)
+}
+
+/// Returns whether a home that had the volume no longer reports it.
+fn has_vanished(state: &State, volume: &Volume) -> bool {
+    let home = volume.body.home.and_then(|home| state.node(&home));
+    let outcome = volume.extensions.outcome.as_ref();
+    outcome.is_none_or(|restore| state.clock().since(restore.at) >= REPORT_DELAY)
+        && pending_promotion(volume).is_none()
+        && home
+            .is_some_and(|home| is_ready(state, home.id) && copy_on(home, &volume.name).is_none())
+}
+
+/// Returns whether the volume has a record of replicas, or should get one. A move keeps the method
+/// with which it began.
+fn is_replicated(state: &State, volume: &Volume) -> bool {
+    let body = &volume.body;
+    let is_image = || {
+        let home = body.home.and_then(|home| state.node(&home));
+        let copy = home.and_then(|home| copy_on(home, &volume.name));
+        copy.is_some_and(|copy| copy.is_image && copy.epoch == body.epoch)
+    };
+    let should_begin = || body.moving.is_none() && policy(state, volume).is_some() && is_image();
+    !volume.extensions.awaits_restore && (volume.extensions.replication.is_some() || should_begin())
+}
+
+/// Returns each node's weakest role. The roles differ after a volume has joined the group.
+fn common_roles(members: &[Member]) -> Roles {
+    let nodes = members
+        .iter()
+        .flat_map(|member| member.record.replicas.keys());
+    let role = |node: &NodeId| {
+        let active = members.iter().map(|member| {
+            let role = member.record.replicas.get(node).copied();
+            role.filter(|role| *role != ReplicaState::Retired)
+        });
+        match active.clone().flatten().max() {
+            None => ReplicaState::Retired,
+            Some(role) if active.flatten().count() == members.len() => role,
+            Some(role) => role.max(ReplicaState::Seeding),
+        }
+    };
+    nodes.map(|node| (*node, role(node))).collect()
+}
+
+/// Returns why a rule in the task's own network namespace would not isolate it.
+fn escapes_fence(spec: &TaskSpec) -> Option<&'static str> {
+    let options = &spec.extensions.options;
+    let has_net_admin = spec.container.cap_add.iter().any(|name| {
+        let name = name.to_ascii_uppercase();
+        matches!(name.trim_start_matches("CAP_"), "ALL" | "NET_ADMIN")
+    });
+
+    if spec.host_network {
+        Some("uses the host's network")
+    } else if matches!(options.network_mode, Some(NetworkMode::Service(_))) {
+        Some("uses another service's network")
+    } else {
+        (options.privileged || has_net_admin).then_some("has the capability NET_ADMIN")
+    }
+}

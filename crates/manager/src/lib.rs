@@ -38,6 +38,7 @@ mod private_images;
 mod problems;
 mod propose;
 mod reconcile;
+mod recovery;
 mod replicate;
 mod root_rotation;
 mod routing;

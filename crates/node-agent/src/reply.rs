@@ -129,6 +129,10 @@ pub(crate) async fn answer(
                 debug!(error, "failed to send volume sizes to the manager");
             }
         }
+        Open::Recovery => match dial_back(&dialer, ticket).await {
+            Ok(stream) => crate::recovery::serve(&context.engine, &context.images, stream).await,
+            Err(error) => debug!(%error, "failed to connect to the manager for a backup"),
+        },
         Open::Containers => match dial_back(&dialer, ticket).await {
             Ok(stream) => serve(stream),
             Err(error) => {

@@ -204,6 +204,8 @@ pub enum Open {
     Snapshot(SnapshotRequest),
     /// A job for restic: [`VolumeFrame`]s. Needs feature level `STORAGE`.
     Backup(Box<backup::Request>),
+    /// The frames of [`recovery`], for the leader's own node. Needs feature level `STORAGE`.
+    Recovery,
 }
 
 /// Selects the records of a task's output.

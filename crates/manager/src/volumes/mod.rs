@@ -15,6 +15,7 @@ mod arrivals;
 mod fence;
 mod group;
 pub(crate) mod groups;
+mod homeless;
 pub(crate) mod merge;
 mod mounts;
 mod moves;
@@ -33,6 +34,7 @@ pub(crate) use self::{
     adopt::adoptions,
     arrivals::{arrivals, required_images},
     fence::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
+    homeless::volumes_without_home,
     mounts::{claims_volumes, has_named_volumes, requests_protection},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},

@@ -1,0 +1,135 @@
+//! Asks the agent of the leader's own node to write or read a cluster backup.
+
+use std::time::Duration;
+
+use shoal_raft_store::State;
+use shoal_transport::{
+    codec::MAX_ENCODED_BYTES,
+    stream::{Stream, read_frame, write_frame},
+};
+use shoal_types::{
+    NodeId,
+    object::File,
+    wire::{
+        Open,
+        backup::Repository,
+        recovery::{Part, Request},
+    },
+};
+use tokio::time::{Instant, sleep};
+
+use super::content::{self, Content, Files};
+use crate::{error_chain, hub::Hub};
+
+/// After an election, the agent must first connect to the new leader.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+const OPEN_RETRY: Duration = Duration::from_millis(100);
+const NO_RESULT: &str = "the leader's node reported no result";
+
+/// Backs up `state`. Returns the backup's ID and size.
+pub(crate) async fn back_up(
+    hub: &Hub,
+    state: &State,
+    node: NodeId,
+    repository: Repository,
+    run: &str,
+) -> Result<(String, u64), String> {
+    let cluster = state.cluster().ok_or("there is no cluster")?.id;
+    let (files, images) = (content::encode(state)?, content::images(state));
+
+    let request = Request::Save {
+        repository,
+        cluster,
+        run: run.to_owned(),
+        images: images.keys().cloned().collect(),
+    };
+    let mut stream = open(hub, node, &request).await?;
+    let parts: Vec<Part> = files
+        .into_iter()
+        .map(|(path, data)| Part::File(path, File::new(data)))
+        .chain([Part::End])
+        .collect();
+    for part in parts {
+        write_frame(&mut stream, &part)
+            .await
+            .map_err(|error| error_chain(&error))?;
+    }
+
+    let Part::Saved { id, bytes, missing } = receive(&mut stream).await? else {
+        return Err(NO_RESULT.to_owned());
+    };
+    match missing
+        .iter()
+        .find(|image| images.get(*image) == Some(&true))
+    {
+        None => Ok((id, bytes)),
+        Some(image) => Err(format!(
+            "the backup lacks the image {image}, which the leader could not fetch: build or load it again"
+        )),
+    }
+}
+
+pub(super) async fn read(
+    hub: &Hub,
+    node: NodeId,
+    repository: Repository,
+    id: String,
+) -> Result<Content, String> {
+    let mut stream = open(hub, node, &Request::Read { repository, id }).await?;
+    let mut files = Files::new();
+    while let Part::File(path, file) = receive(&mut stream).await? {
+        files.insert(path, file.data);
+    }
+    content::decode(&files)
+}
+
+/// Stores the images of the backup of `lost` on `node`.
+pub(super) async fn load_images(
+    hub: &Hub,
+    node: NodeId,
+    repository: Repository,
+    id: String,
+    lost: &State,
+) -> Result<(), String> {
+    let mut images = content::images(lost);
+    if images.is_empty() {
+        return Ok(());
+    }
+
+    images.retain(|_, is_current| *is_current);
+    let images = images.into_keys().collect();
+    let mut stream = open(
+        hub,
+        node,
+        &Request::LoadImages {
+            repository,
+            id,
+            images,
+        },
+    )
+    .await?;
+    receive(&mut stream).await.map(drop)
+}
+
+async fn open(hub: &Hub, node: NodeId, request: &Request) -> Result<Stream, String> {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(mut stream) = hub.open_stream(node, Open::Recovery).await {
+            write_frame(&mut stream, request)
+                .await
+                .map_err(|error| error_chain(&error))?;
+            return Ok(stream);
+        }
+        sleep(OPEN_RETRY).await;
+    }
+    Err("timed out waiting for the leader's node to connect".to_owned())
+}
+
+async fn receive(stream: &mut Stream) -> Result<Part, String> {
+    match read_frame(stream, MAX_ENCODED_BYTES).await {
+        Ok(Some(Part::Failed(message))) => Err(message),
+        Ok(Some(part)) => Ok(part),
+        Ok(None) => Err(NO_RESULT.to_owned()),
+        Err(error) => Err(error_chain(&error)),
+    }
+}

@@ -1,0 +1,236 @@
+//! Writes and reads the backup of the cluster, for the leader on this node.
+//!
+//! The backup is one tar archive: the leader's files, followed by the entries of an image archive.
+//! It passes through restic's standard input and output, so no secret is written to a disk.
+
+use std::{error::Error, io};
+
+use futures_util::TryFutureExt as _;
+use shoal_engine::{Engine, image::ProgressSink};
+use shoal_storage::restic::{Restic, Tags};
+use shoal_transport::{
+    clock,
+    codec::MAX_ENCODED_BYTES,
+    stream::{Stream, read_frame, write_frame},
+};
+use shoal_types::{
+    image::digest_of,
+    object::File,
+    project_files,
+    text::error_chain,
+    wire::{
+        ImageFetch,
+        recovery::{Part, Request},
+    },
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tracing::{debug, warn};
+
+use crate::{backups, images::ClusterImages};
+
+const ARCHIVE: &str = "cluster.tar";
+/// The first entry of an image archive.
+const IMAGES_START: &[u8] = b"oci-layout";
+const BLOCK: usize = 512;
+const PIPE_BYTES: usize = 256 << 10;
+
+/// An error with its causes, as it is reported to the leader.
+struct Failed(String);
+
+impl<E: Error + 'static> From<E> for Failed {
+    fn from(error: E) -> Self {
+        Self(error_chain(&error))
+    }
+}
+
+type Result<T> = std::result::Result<T, Failed>;
+
+pub(crate) async fn serve(engine: &Engine, images: &ClusterImages, mut stream: Stream) {
+    let result = Box::pin(execute(engine, images, &mut stream)).await;
+    let last = result.unwrap_or_else(|error| Part::Failed(error.0));
+    if let Err(error) = write_frame(&mut stream, &last).await {
+        debug!(%error, "failed to report the result of a request for the cluster backup");
+    }
+}
+
+async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) -> Result<Part> {
+    let request: Option<Request> = read_frame(stream, MAX_ENCODED_BYTES).await?;
+    match request.ok_or_else(|| Failed("the leader sent no request".into()))? {
+        Request::Save {
+            repository,
+            cluster,
+            run,
+            images,
+        } => {
+            let files = receive_files(stream).await?;
+            let restic = backups::open(engine, &repository).await?;
+            let tags = Tags {
+                cluster,
+                epoch: 0,
+                run,
+                time: clock::now(),
+            };
+            let work = save(engine, peers, &restic, &tags, &files, images);
+            until_closed(stream, work).await
+        }
+        Request::Read { repository, id } => {
+            let restic = backups::open(engine, &repository).await?;
+            let (mut writer, mut reader) = duplex(PIPE_BYTES);
+            // The images are not needed, so restic is stopped when the files have arrived.
+            let (files, _) = tokio::select! {
+                Err(error) = dump(&restic, &id, &mut writer) => return Err(error),
+                read = read_files(&mut reader) => read?,
+            };
+            for file in files {
+                write_frame(stream, &file).await?;
+            }
+            Ok(Part::End)
+        }
+        Request::LoadImages {
+            repository,
+            id,
+            images,
+        } => {
+            let restic = backups::open(engine, &repository).await?;
+            until_closed(stream, load_images(engine, &restic, &id, &images)).await
+        }
+    }
+}
+
+/// Runs `work`, unless the leader cancels it by closing the stream.
+async fn until_closed(
+    stream: &mut Stream,
+    work: impl Future<Output = Result<Part>>,
+) -> Result<Part> {
+    tokio::select! {
+        result = work => result,
+        _closed = stream.read_u8() => Err(Failed("the leader cancelled the request".into())),
+    }
+}
+
+/// Returns the leader's files as tar entries, without the end of an archive.
+async fn receive_files(stream: &mut Stream) -> Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    loop {
+        let (path, file) = match read_frame(stream, MAX_ENCODED_BYTES).await? {
+            Some(Part::File(path, file)) => (path, file),
+            Some(Part::End) => return Ok(std::mem::take(builder.get_mut())),
+            _ => return Err(Failed("the leader did not send all files".into())),
+        };
+
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(u64::try_from(file.data.len())?);
+        builder.append_data(&mut header, path, file.data.as_slice())?;
+    }
+}
+
+async fn save(
+    engine: &Engine,
+    peers: &ClusterImages,
+    restic: &Restic,
+    tags: &Tags,
+    files: &[u8],
+    images: Vec<String>,
+) -> Result<Part> {
+    let (mut ids, mut missing) = (Vec::new(), Vec::new());
+    for image in images {
+        let fetch = ImageFetch {
+            image,
+            registry_auth: None,
+            is_cluster_image: true,
+        };
+        match peers.prefetch(&fetch).await {
+            Ok(()) => ids.extend(digest_of(&fetch.image).map(str::to_owned)),
+            Err(error) => {
+                let error = error_chain(&error);
+                warn!(
+                    image = fetch.image,
+                    error, "failed to fetch an image for the cluster backup"
+                );
+                missing.push(fetch.image);
+            }
+        }
+    }
+
+    // After an error, the pipe stays open until restic has been stopped. Otherwise restic would
+    // store the truncated archive as a complete backup.
+    let (mut writer, reader) = duplex(PIPE_BYTES);
+    let write = async {
+        writer.write_all(files).await?;
+        engine.images().save(&ids, &mut writer).await?;
+        Ok::<(), Failed>(writer.shutdown().await?)
+    };
+    let upload = restic.backup_stream(ARCHIVE, tags, reader);
+    let (backup, ()) = tokio::try_join!(upload.err_into::<Failed>(), write)?;
+
+    Ok(Part::Saved {
+        id: backup.id,
+        bytes: backup.bytes,
+        missing,
+    })
+}
+
+/// Writes the archive to `pipe`, and closes the pipe only if the archive is complete.
+async fn dump(restic: &Restic, id: &str, pipe: &mut DuplexStream) -> Result<()> {
+    restic.dump(id, ARCHIVE, &mut *pipe).await?;
+    Ok(pipe.shutdown().await?)
+}
+
+/// Returns the leader's files, and the first block of the image archive that follows them.
+async fn read_files(archive: &mut DuplexStream) -> Result<(Vec<Part>, [u8; BLOCK])> {
+    let mut files = Vec::new();
+    loop {
+        let mut block = [0; BLOCK];
+        archive.read_exact(&mut block).await?;
+        let header = tar::Header::from_byte_slice(&block);
+        let path = header.path_bytes().into_owned();
+        if path == IMAGES_START {
+            return Ok((files, block));
+        }
+
+        let size = usize::try_from(header.entry_size()?)?;
+        if size > MAX_ENCODED_BYTES {
+            return Err(Failed(
+                "the backup contains a file that is too large".into(),
+            ));
+        }
+        let mut data = vec![0; size.next_multiple_of(BLOCK)];
+        archive.read_exact(&mut data).await?;
+        data.truncate(size);
+        files.push(Part::File(String::from_utf8(path)?, File::new(data)));
+    }
+}
+
+async fn load_images(
+    engine: &Engine,
+    restic: &Restic,
+    id: &str,
+    references: &[String],
+) -> Result<Part> {
+    let store = engine.images();
+    let (mut writer, mut reader) = duplex(PIPE_BYTES);
+    let load = async move {
+        let (_, first) = read_files(&mut reader).await?;
+        let archive = io::Cursor::new(first).chain(reader);
+        Ok::<_, Failed>(store.load(archive, None, ProgressSink::default()).await?)
+    };
+    // An error of the store, such as a full disk, also breaks restic's pipe, so it comes first.
+    tokio::select! {
+        biased;
+        loaded = load => drop(loaded?),
+        Err(error) = dump(restic, id, &mut writer) => return Err(error),
+    }
+
+    for reference in references {
+        if let Some((name, id)) = reference.split_once('@')
+            && project_files::id_of(reference).is_none()
+            && store.get(id).is_ok()
+        {
+            store.tag(id, name).await?;
+        }
+    }
+    Ok(Part::End)
+}

@@ -16,6 +16,7 @@ pub mod access;
 mod alerts;
 mod allocate;
 mod autoscale;
+mod backups;
 mod certify;
 mod check_cleanup;
 mod clock;
@@ -52,6 +53,10 @@ mod volume_usage;
 mod volumes;
 
 pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
+pub use backups::{
+    BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_statuses,
+    data_without_backup,
+};
 pub use certify::{
     check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,
 };

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    alerts, certify,
+    alerts, backups, certify,
     clock::Clock,
     cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
@@ -154,6 +154,8 @@ impl Manager {
                 tasks,
             }));
             let Inner { port, stop, .. } = &*manager.0;
+            let backups = backups::run(manager.control(), config.node, stop.clone());
+            manager.0.tasks.spawn(backups);
             let certificates = certify::run(manager.control(), port.hub.clone(), stop.clone());
             manager.0.tasks.spawn(certificates);
             Ok(manager)

@@ -23,6 +23,7 @@ use self::{
     replicas::Replicas, reports::Reports, sessions::Sessions, tickets::Tickets, time::ClusterTime,
 };
 use crate::{
+    backups,
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
@@ -40,6 +41,7 @@ pub(crate) struct Hub {
     pub(crate) reports: Reports,
     pub(crate) replicas: Replicas,
     pub(crate) tickets: Tickets,
+    pub(crate) backups: backups::Activity,
     pub(crate) idle: Mutex<IdleServices>,
     /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
     pub(crate) usage: watch::Sender<ClusterUsage>,
@@ -57,6 +59,7 @@ impl Hub {
             reports: Reports::default(),
             replicas: Replicas::default(),
             tickets: Tickets::default(),
+            backups: backups::Activity::default(),
             idle: Mutex::default(),
             problems: watch::Sender::default(),
             shared: Mutex::default(),

@@ -46,6 +46,12 @@ impl VolumeQueue {
                 matters
             }
             ObjectChange::Named { before, after } => {
+                // Backups claim anonymous volumes.
+                self.rescan |= after
+                    .as_ref()
+                    .and_then(kind::BackupConfig::downcast)
+                    .is_some();
+
                 let [old, new] =
                     [before, after].map(|o| o.as_ref().and_then(kind::Volume::downcast));
                 let key = |volume: &Volume| {

@@ -8,7 +8,7 @@ use rand::{Rng, RngExt};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Slot, Timestamp,
-    object::{TaskSlot, Volume, VolumeState},
+    object::{Task, TaskSlot, Volume, VolumeState},
 };
 
 use super::{
@@ -47,6 +47,17 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
         }
     }
 
+    if state
+        .backup_config()
+        .is_some_and(|config| config.body.is_enabled)
+    {
+        found.extend(
+            state
+                .tasks()
+                .filter_map(|task| unclaimed_anonymous(state, task)),
+        );
+    }
+
     let claims = found.into_iter().map(|(name, (home, writer))| {
         let others = tasks_using(state, home, &name).filter_map(|task| match task.slot {
             TaskSlot::Slot(slot) => Some((task.service_name.clone(), slot)),
@@ -62,6 +73,24 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
         )
     });
     claims.collect()
+}
+
+/// The name of a volume, its node, and the service and slot that write to it.
+type Found = (String, (NodeId, (String, Slot)));
+
+/// Anonymous volumes get their record from the slot's next task, but backups need it sooner.
+fn unclaimed_anonymous(state: &State, task: &Task) -> Option<Found> {
+    let TaskSlot::Slot(slot) = task.slot else {
+        return None;
+    };
+    let name = task
+        .anonymous_volume()
+        .filter(|name| state.volume(name).is_none())?;
+    let node = state.node(&task.node?)?;
+    let copy = copy_on(node, &name)?;
+
+    let is_current = task.desired.wants_run() && !copy.was_sent && copy.epoch == 0;
+    (is_current && !copy.is_empty).then(|| (name, (node.id, (task.service_name.clone(), slot))))
 }
 
 /// Returns the change that creates the record of a volume that is in use on `home`.

@@ -35,7 +35,7 @@ pub(crate) use self::{
     arrivals::{arrivals, required_images},
     fence::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
     homeless::volumes_without_home,
-    mounts::{claims_volumes, has_named_volumes, requests_protection},
+    mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},
     restore::{catch_up, outdated, unreported_nodes},

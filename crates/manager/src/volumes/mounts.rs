@@ -105,7 +105,7 @@ pub(super) fn names(task: &Task) -> impl Iterator<Item = String> {
 }
 
 /// Like [`names`], with the volume that has the task's anonymous volumes.
-pub(super) fn used(task: &Task) -> impl Iterator<Item = String> {
+pub(crate) fn used(task: &Task) -> impl Iterator<Item = String> {
     names(task).chain(task.anonymous_volume())
 }
 

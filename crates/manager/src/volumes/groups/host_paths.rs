@@ -56,6 +56,10 @@ pub(super) fn of(spec: &TaskSpec) -> impl Iterator<Item = HostPath<'_>> {
     })
 }
 
+pub(in crate::volumes) fn writes_host_path(spec: &TaskSpec) -> bool {
+    of(spec).any(|path| path.is_written)
+}
+
 /// Returns the host paths that the service mounts, unless it expects other files on each node.
 pub fn bound_data_paths(state: &State, service: &Service) -> BTreeSet<String> {
     let spec = &service.spec;
@@ -97,7 +101,7 @@ fn source(mount: &Mount) -> Option<&Path> {
     is_data(path).then_some(path)
 }
 
-fn is_data(path: &Path) -> bool {
+pub(crate) fn is_data(path: &Path) -> bool {
     let is_socket = path
         .extension()
         .is_some_and(|e| e == "sock" || e == "socket");

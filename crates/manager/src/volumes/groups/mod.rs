@@ -25,10 +25,11 @@ pub use self::forecast::GroupForecast;
 pub(crate) use self::{
     decide::{Decision, GroupPlanner, Progress},
     forecast::{empty_volumes, forecast},
+    host_paths::is_data,
     members::ServiceGroup,
     records::{home_records, membership, volume_records},
     site::{mounts_former_data, writes_path_alone},
     stray_files::stray_files,
 };
-pub(super) use self::{records::is_grouped, survey::Survey};
+pub(super) use self::{host_paths::writes_host_path, records::is_grouped, survey::Survey};
 pub use host_paths::bound_data_paths;

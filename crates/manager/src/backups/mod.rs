@@ -1,0 +1,35 @@
+//! Backups of the volumes and of the cluster itself.
+//!
+//! `subject` lists what is backed up, `plan` gives each node its next job, `retention` selects the
+//! backups to remove, and `status` reports the result. These are pure functions. `run` is the
+//! leader's loop, `jobs` performs its decisions, and the other modules serve users.
+//!
+//! The leader commits a run before it starts, and its result afterwards. A new leader repeats the
+//! request of an unfinished run, which attaches it to the node's job.
+
+mod jobs;
+mod node;
+mod plan;
+mod records;
+mod repository;
+mod requests;
+mod retention;
+mod run;
+mod setup;
+mod status;
+mod subject;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub(crate) use self::{
+    node::{Activity, call, list},
+    repository::volume_repository,
+    run::run,
+};
+pub use self::{
+    requests::Backups,
+    status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
+    subject::data_without_backup,
+    verify::Verification,
+};

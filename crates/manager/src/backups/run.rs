@@ -1,0 +1,128 @@
+//! The leader's loop that starts backups, retention and checks. It is idle without a target.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use shoal_raft_store::State;
+use shoal_transport::clock;
+use shoal_types::{
+    NodeId, Timestamp, Version,
+    object::{BackupConfig, CLUSTER_BACKUP},
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    jobs::Worker,
+    plan::{self, Queue, View},
+    subject::active_config,
+};
+use crate::{Control, recovery};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The delay after a state change, so that a busy cluster's changes are handled in batches.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// The shortest interval at which all specs are compared with the last backup.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs whenever this manager is the leader, until `stop`.
+pub(crate) async fn run(control: Control, node: NodeId, stop: CancellationToken) {
+    control.hub.backups.node.get_or_init(|| node);
+    let mut leading = control.hub.sessions.leading();
+    loop {
+        let is_leading = *leading.borrow_and_update();
+        // All arms are cancel-safe, because every job can be repeated.
+        tokio::select! {
+            () = lead(&control, node), if is_leading => return,
+            changed = leading.changed() => if changed.is_err() { return },
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// Returns when the store stops.
+async fn lead(control: &Control, leader: NodeId) {
+    let mut states = control.watch();
+    loop {
+        control.hub.backups.progress.lock().clear();
+        let config: Option<BackupConfig> = active_config(&states.borrow_and_update()).cloned();
+        if let Some(config) = &config {
+            let worker = Worker {
+                control,
+                leader,
+                config,
+            };
+            run_jobs(worker).await;
+        }
+
+        if states.changed().await.is_err() {
+            return;
+        }
+        sleep(DEBOUNCE).await;
+    }
+}
+
+/// Runs jobs until the settings change or the store stops.
+async fn run_jobs(worker: Worker<'_>) {
+    let mut states = worker.control.watch();
+    let mut busy: BTreeMap<Queue, Vec<String>> = BTreeMap::new();
+    let mut jobs = FuturesUnordered::new();
+    let mut unsaved = Unsaved::default();
+
+    loop {
+        let state = states.borrow_and_update().clone();
+        if active_config(&state).map(|c| c.meta.version) != Some(worker.config.meta.version) {
+            return;
+        }
+
+        let now = clock::now();
+        let next = plan::next_jobs(&View {
+            state: &state,
+            now,
+            unsaved_since: unsaved.since(&state, now),
+            busy: &busy,
+        });
+        drop(state);
+        for (queue, job) in next {
+            busy.insert(queue, job.names.clone());
+            jobs.push(worker.run(job).map(move |()| queue));
+        }
+
+        let changed = async {
+            sleep(DEBOUNCE).await;
+            states.changed().await
+        };
+        tokio::select! {
+            Some(queue) = jobs.next() => { busy.remove(&queue); }
+            changed = changed => if changed.is_err() { return },
+            () = sleep(TICK) => {}
+        }
+    }
+}
+
+/// Finds the changes that the last backup of the cluster lacks.
+#[derive(Default)]
+struct Unsaved {
+    compared: Option<(Instant, Version)>,
+    /// The start of the last backup, and when the state first differed from it.
+    difference: Option<(Timestamp, Timestamp)>,
+}
+
+impl Unsaved {
+    fn since(&mut self, state: &State, now: Timestamp) -> Option<Timestamp> {
+        let record = state.backup_record(CLUSTER_BACKUP)?;
+        let last = record.body.last.as_ref()?;
+        self.difference
+            .take_if(|(backup, _)| *backup != last.started_at);
+
+        let is_due = self.compared.is_none_or(|(at, version)| {
+            version != state.version() && at.elapsed() >= COMPARE_INTERVAL
+        });
+        if is_due && self.difference.is_none() {
+            self.compared = Some((Instant::now(), state.version()));
+            let differs = recovery::fingerprint(state) != last.revision;
+            self.difference = differs.then_some((last.started_at, now));
+        }
+        self.difference.map(|(_, since)| since)
+    }
+}

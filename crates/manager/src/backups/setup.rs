@@ -1,0 +1,202 @@
+//! Requests that turn backups on and off.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{BoxFuture, join_all};
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Id, NodeId,
+    object::{BackupConfig, BackupSettings, BackupState, CLUSTER_BACKUP, Kind, kind},
+    wire::backup::{Action, Failure, FailureKind, Outcome},
+};
+
+use super::{
+    node, records, repository,
+    requests::{Backups, check_writable, config},
+};
+use crate::ControlError;
+
+/// The number of nodes that test the target at the same time.
+const PROBES: usize = 16;
+
+impl Backups {
+    /// Tests the credentials and the key without storing them. Returns an SFTP server's host keys.
+    pub fn prepare(
+        &self,
+        mut settings: BackupSettings,
+    ) -> BoxFuture<'_, Result<Vec<String>, ControlError>> {
+        Box::pin(async move {
+            let (state, leader) = self.lead().await?;
+            check_replacement(&state, &settings)?;
+
+            // Keys that are already pinned are never replaced by those that the server presents.
+            if settings.target.host_keys.is_empty() {
+                let target = settings.target.clone();
+                let prepared = self.test(leader, Action::Prepare { target }).await?;
+                settings.target.host_keys = prepared.host_keys;
+            }
+
+            let repository = repository::named(&settings, CLUSTER_BACKUP);
+            match node::list(&self.0.hub, leader, repository).await {
+                Err(failure) if failure.kind != FailureKind::Missing => {
+                    Err(unusable(&state, leader, &failure))
+                }
+                _ => Ok(settings.target.host_keys),
+            }
+        })
+    }
+
+    /// Tests the target from every node, and turns backups on. Returns the nodes that are down.
+    pub fn enable(
+        &self,
+        settings: BackupSettings,
+    ) -> BoxFuture<'_, Result<Vec<String>, ControlError>> {
+        Box::pin(async move {
+            let (state, leader) = self.lead().await?;
+            check_replacement(&state, &settings)?;
+
+            let probe = repository::probe(&settings);
+            let creations = [repository::named(&settings, CLUSTER_BACKUP), probe.clone()];
+            for repository in creations {
+                let second_password = None;
+                self.test(
+                    leader,
+                    Action::Init {
+                        repository,
+                        second_password,
+                    },
+                )
+                .await?;
+            }
+
+            let (mut nodes, mut untested) = (Vec::new(), Vec::new());
+            for node in state.nodes() {
+                if node::is_down(&state, node.id) {
+                    untested.push(node.description.hostname.clone());
+                } else {
+                    nodes.push(node.id);
+                }
+            }
+            for batch in nodes.chunks(PROBES) {
+                let mut tests = Vec::new();
+                for node in batch {
+                    let repository = probe.clone();
+                    tests.push(self.test(*node, Action::Probe { repository }));
+                }
+                for result in join_all(tests).await {
+                    result?;
+                }
+            }
+
+            let changes = |state: &State| {
+                check_replacement(state, &settings).map(|()| configure(state, &settings))
+            };
+            records::commit(&self.0.store, &changes).await?;
+            Ok(untested)
+        })
+    }
+
+    /// Stops taking backups. The settings remain, so that existing backups can be restored.
+    pub fn disable(&self) -> BoxFuture<'_, Result<(), ControlError>> {
+        Box::pin(async move {
+            self.lead().await?;
+            let changes = |state: &State| -> Result<Vec<Change>, ControlError> {
+                let settings = BackupSettings {
+                    is_enabled: false,
+                    ..config(state)?.body.clone()
+                };
+                Ok(configure(state, &settings))
+            };
+            records::commit(&self.0.store, &changes).await
+        })
+    }
+
+    /// Returns the current size of each volume, if its home answers.
+    pub fn sizes(&self) -> BoxFuture<'_, BTreeMap<String, u64>> {
+        let mut homes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+        for volume in self.0.local_state().volumes() {
+            if let Some(home) = volume.body.home {
+                homes.entry(home).or_default().push(volume.name.clone());
+            }
+        }
+
+        let answers = join_all(
+            homes
+                .into_iter()
+                .map(|(home, names)| self.0.measure_volumes(home, names)),
+        );
+        Box::pin(async move {
+            let sizes = answers.await.into_iter().flatten();
+            sizes
+                .map(|(name, usage)| (name, usage.used_bytes))
+                .collect()
+        })
+    }
+
+    async fn test(&self, node: NodeId, action: Action) -> Result<Outcome, ControlError> {
+        let result = node::perform(&self.0.hub, node, action).await;
+        result.map_err(|failure| unusable(&self.0.store.state(), node, &failure))
+    }
+}
+
+fn unusable(state: &State, node: NodeId, failure: &Failure) -> ControlError {
+    ControlError::precondition(match failure.kind {
+        FailureKind::WrongKey => "the target has backups with another key: use their recovery \
+                                  file, or choose another bucket or path"
+            .to_owned(),
+        _ => format!(
+            "failed to use the target on {}",
+            node::describe(state, node, failure)
+        ),
+    })
+}
+
+fn has_same_backups(old: &BackupSettings, new: &BackupSettings) -> bool {
+    old.key == new.key && old.target.address == new.target.address
+}
+
+fn check_replacement(state: &State, new: &BackupSettings) -> Result<(), ControlError> {
+    check_writable(state)?;
+    match state.backup_config().map(|config| &config.body) {
+        Some(old) if old.is_enabled && !has_same_backups(old, new) => {
+            Err(ControlError::precondition(format!(
+                "backups already go to {}. To change the credentials, use the existing recovery \
+                 file. To change the target, first run \"shoal backup off\"",
+                old.target
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the changes that store `settings`, and that end all runs with the earlier ones.
+pub(super) fn configure(state: &State, settings: &BackupSettings) -> Vec<Change> {
+    let records = state.list::<kind::BackupRecord>();
+    let old = state.backup_config();
+
+    let Some(old) = old.filter(|old| has_same_backups(&old.body, settings)) else {
+        let removals = records.map(|r| Change::remove_named(Kind::BackupRecord, r.id.erase()));
+        let removal = old.map(|old| Change::remove_named(Kind::BackupConfig, old.id.erase()));
+        let new = BackupConfig::new(Id::from_random(rand::random()), "default", settings.clone());
+        return removals
+            .chain(removal)
+            .chain([Change::create_named(new)])
+            .collect();
+    };
+
+    // Only this request lets the leader create a repository again after it has disappeared.
+    let reset = |record: &mut BackupState| {
+        record.is_created = false;
+        record.is_requested = false;
+        record.run = None;
+        if let Some(failure) = &mut record.failure {
+            failure.attempts = 1;
+        }
+    };
+    let mut new = BackupConfig::clone(old);
+    new.body = settings.clone();
+    let resets = records.filter_map(|record| records::edited(state, &record.name, reset));
+    resets
+        .chain([Change::update_named(old.meta.version, new.into())])
+        .collect()
+}

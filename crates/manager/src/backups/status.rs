@@ -1,0 +1,117 @@
+//! The state of the backups, as users see it.
+
+use std::time::Duration;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    Timestamp,
+    object::{BackupFailure, CLUSTER_BACKUP},
+    spec::BackupTimes,
+};
+
+use super::subject::{self, Subject, past};
+
+/// How long after its scheduled time a backup must have succeeded.
+const GRACE: Duration = Duration::from_hours(2);
+/// A dead node's lock blocks retention and checks for half an hour, which is six attempts.
+const TOLERATED_FAILURES: u32 = 6;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupStatus {
+    /// `None` for the backups of the cluster.
+    pub volume: Option<String>,
+    pub times: BackupTimes,
+    /// A backup copies the volume, and pauses its writers.
+    pub pauses: bool,
+    pub last_at: Option<Timestamp>,
+    pub next_at: Option<Timestamp>,
+    /// The size of the files in the last backup.
+    pub size: u64,
+    pub health: BackupHealth,
+    /// Set if the last run failed.
+    pub error: Option<String>,
+    pub damage: Option<String>,
+    /// Set if retention or checks keep failing.
+    pub maintenance_error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupHealth {
+    Off,
+    /// The first backup is not late yet.
+    Pending,
+    Current,
+    /// The first backup has failed or is late.
+    Missing,
+    /// A later backup has failed or is late.
+    Overdue,
+}
+
+impl BackupHealth {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Pending => "pending",
+            Self::Current => "current",
+            Self::Missing => "missing",
+            Self::Overdue => "overdue",
+        }
+    }
+}
+
+impl BackupStatus {
+    /// Returns the name that selects these backups in commands.
+    pub fn name(&self) -> &str {
+        self.volume.as_deref().unwrap_or(CLUSTER_BACKUP)
+    }
+}
+
+/// Returns the status of each volume and of the cluster, or nothing if backups are off.
+pub fn backup_statuses(state: &State, now: Timestamp) -> Vec<BackupStatus> {
+    subject::active_config(state).map_or_else(Vec::new, |_| backup_preview(state, now))
+}
+
+/// Like [`backup_statuses`], but also lists what would be backed up while backups are off.
+pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
+    let is_active = subject::active_config(state).is_some();
+    let subjects = subject::all(state);
+    subjects.iter().map(|s| status(s, is_active, now)).collect()
+}
+
+fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
+    let (record, last) = (&subject.record, subject.last());
+    let expected = match last {
+        Some(last) => subject.next_after(past(last.started_at, now)),
+        None => Some(past(subject.since, now)),
+    };
+    let is_late = record.failure.is_some() || expected.is_none_or(|at| now > at.after(GRACE));
+    let health = match (last, is_late) {
+        _ if !is_active || subject.times == BackupTimes::Off => BackupHealth::Off,
+        (None, false) => BackupHealth::Pending,
+        (None, true) => BackupHealth::Missing,
+        (Some(_), false) => BackupHealth::Current,
+        (Some(_), true) => BackupHealth::Overdue,
+    };
+
+    let message = |failure: &BackupFailure| failure.message.clone();
+    let retention = record
+        .retention_failure
+        .iter()
+        .filter(|_| !subject.keep.all);
+    let mut failures = record.check_failure.iter().chain(retention);
+    let lasting = failures.find(|failure| failure.attempts > TOLERATED_FAILURES);
+    let next_at = subject.due(None, now).filter(|_| is_active);
+
+    BackupStatus {
+        volume: subject.volume.map(|volume| volume.name.clone()),
+        times: subject.times,
+        pauses: subject.volume.is_some() && !subject.is_image(),
+        last_at: last.map(|last| last.started_at),
+        next_at: next_at.map(|at| at.max(now)),
+        size: last.map_or(0, |last| last.bytes),
+        health,
+        error: record.failure.as_ref().map(message),
+        damage: record.damage.clone(),
+        maintenance_error: lasting.filter(|_| health != BackupHealth::Off).map(message),
+    }
+}

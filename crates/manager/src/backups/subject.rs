@@ -1,0 +1,238 @@
+//! What is backed up, and when.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{BackupConfig, BackupFailure, BackupState, CLUSTER_BACKUP, LastBackup, Volume},
+    spec::{BackupTimes, MountKind, Protect, Retention, Schedule, Times},
+    template,
+};
+
+use crate::volumes::groups::is_data;
+
+/// The delay between a new target, volume or spec and its backup. Changes often come in a series.
+const SETTLE: Duration = Duration::from_mins(1);
+/// The delay after a failure doubles from [`SETTLE`] to this limit.
+const MAX_RETRY: Duration = Duration::from_hours(1);
+/// The clocks of two leaders may differ by this much.
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
+
+/// A volume with a home and data, or the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Subject<'a> {
+    pub(super) name: &'a str,
+    /// `None` for the cluster.
+    pub(super) volume: Option<&'a Volume>,
+    pub(super) times: BackupTimes,
+    pub(super) keep: Retention,
+    pub(super) record: BackupState,
+    /// When backups first applied to it.
+    pub(super) since: Timestamp,
+    /// When it last got a new home or new settings.
+    changed_at: Timestamp,
+    jitter: u64,
+}
+
+/// Returns the settings, unless this cluster must not write to the target.
+pub(super) fn active_config(state: &State) -> Option<&BackupConfig> {
+    let config: &BackupConfig = state.backup_config()?;
+    (config.body.is_enabled && !state.is_drill() && !state.is_importing()).then_some(config)
+}
+
+/// Returns the volumes in the order of their names, and then the cluster.
+pub(super) fn all(state: &State) -> Vec<Subject<'_>> {
+    let volumes = state.volumes().filter_map(|v| named(state, &v.name));
+    let mut subjects: Vec<Subject<'_>> = volumes.filter(|s| s.volume.is_some()).collect();
+    subjects.sort_by_key(|subject| subject.name);
+    subjects.extend(named(state, CLUSTER_BACKUP));
+    subjects
+}
+
+pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
+    let config = state.backup_config();
+    let meta = config.map(|config| config.meta).unwrap_or_default();
+    let record = state.backup_record(name).map(|record| record.body.clone());
+    let cluster = Subject {
+        name: CLUSTER_BACKUP,
+        volume: None,
+        times: BackupTimes::Hourly,
+        keep: config.map(|config| config.body.keep).unwrap_or_default(),
+        record: record.unwrap_or_default(),
+        since: meta.created_at,
+        changed_at: meta.updated_at,
+        jitter: hash(state.cluster()?.id.as_str()),
+    };
+    if name == CLUSTER_BACKUP {
+        return Some(cluster);
+    }
+
+    let volume: &Volume = state.volume(name)?;
+    let home = volume.body.home?;
+    let node = state.node(&home);
+    let copy = node.and_then(|node| node.description.extensions.volumes.get(name));
+    if !volume.body.must_exist()
+        || volume.extensions.awaits_restore
+        || copy.is_some_and(|copy| copy.has_options)
+    {
+        return None;
+    }
+
+    let protect = volume.extensions.protect.as_deref();
+    let own_retention = protect.filter(|_| !cluster.keep.all);
+    Some(Subject {
+        name: &volume.name,
+        volume: Some(volume),
+        times: protect.map_or(BackupTimes::Daily, |protect| protect.backup),
+        keep: own_retention.map_or(cluster.keep, |protect| protect.keep),
+        record: cluster.record,
+        since: cluster.since.max(volume.meta.created_at),
+        changed_at: cluster.changed_at.max(volume.body.since),
+        // The volumes of one task have the same home, so they are due together.
+        jitter: hash(home.as_str()),
+    })
+}
+
+impl Subject<'_> {
+    /// Returns the node that writes to the repository.
+    pub(super) fn node(&self, leader: NodeId) -> NodeId {
+        let home = self.volume.and_then(|volume| volume.body.home);
+        home.unwrap_or(leader)
+    }
+
+    /// Returns whether a backup needs neither a pause nor a temporary copy.
+    pub(super) fn is_image(&self) -> bool {
+        let protect = self.volume.and_then(|v| v.extensions.protect.as_deref());
+        protect.is_some_and(Protect::is_image)
+    }
+
+    /// Returns whether a move, restore or conversion is about to replace the data.
+    pub(super) fn is_held(&self) -> bool {
+        self.volume
+            .is_some_and(|volume| volume.body.is_frozen() || volume.extensions.operation.is_some())
+    }
+
+    /// Backups with a lower epoch are of an earlier volume with the same name.
+    pub(super) fn first_epoch(&self) -> u64 {
+        self.volume.map_or(0, |volume| volume.body.first_epoch)
+    }
+
+    pub(super) fn last(&self) -> Option<&LastBackup> {
+        let last = self.record.last.as_ref();
+        last.filter(|last| last.revision >= self.first_epoch())
+    }
+
+    /// Returns the first scheduled time that is later than `after`.
+    pub(super) fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+        let (times, offset) = match self.times {
+            BackupTimes::Off => return None,
+            BackupTimes::Hourly => (Times::Every(3600), self.jitter % 3600),
+            // Between 02:00 and 04:00 UTC.
+            BackupTimes::Daily => (Times::Every(86_400), 7200 + self.jitter % 7200),
+            BackupTimes::At(times) => (times, 0),
+        };
+
+        let offset = Duration::from_secs(offset);
+        let next = Schedule::new(times).next_after(after.before(offset))?;
+        Some(next.after(offset))
+    }
+
+    /// Returns when the next backup should start. `unsaved_since` is the time of the oldest change
+    /// that the last backup of the cluster lacks.
+    pub(super) fn due(
+        &self,
+        unsaved_since: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        if self.record.is_requested {
+            return Some(Timestamp(i64::MIN));
+        }
+        if let Some(failure) = &self.record.failure {
+            let scheduled = self.next_after(past(failure.at, now))?;
+            return Some(scheduled.min(retry_at(failure, now)));
+        }
+
+        let changed_at = past(self.changed_at, now);
+        let last = self.last().filter(|_| self.record.is_created);
+        let scheduled = self.next_after(last.map_or(changed_at, |l| past(l.started_at, now)))?;
+        let unsaved_since = match (last, self.volume) {
+            (None, _) => Some(changed_at),
+            (Some(last), Some(volume)) => {
+                (last.revision != volume.body.epoch).then_some(changed_at)
+            }
+            (Some(_), None) => unsaved_since,
+        };
+        Some(unsaved_since.map_or(scheduled, |since| scheduled.min(since.after(SETTLE))))
+    }
+}
+
+pub(super) fn retry_at(failure: &BackupFailure, now: Timestamp) -> Timestamp {
+    let factor = 2_u32.saturating_pow(failure.attempts.saturating_sub(1));
+    past(failure.at, now).after(SETTLE.saturating_mul(factor).min(MAX_RETRY))
+}
+
+/// Treats a stored time in the future as long ago, so that a wrong clock cannot stop backups.
+pub(super) fn past(time: Timestamp, now: Timestamp) -> Timestamp {
+    if time > now.after(CLOCK_TOLERANCE) {
+        Timestamp::EPOCH
+    } else {
+        time
+    }
+}
+
+/// Returns the same value on every manager and in every release.
+fn hash(id: &str) -> u64 {
+    let step = |sum: u64, byte: u8| sum.wrapping_mul(31).wrapping_add(u64::from(byte));
+    id.bytes().fold(0, step)
+}
+
+/// Describes each mount that tasks can write data to, and that backups cannot cover.
+pub fn data_without_backup(state: &State) -> Vec<String> {
+    let mut found = BTreeSet::new();
+    for task in state.tasks().filter(|task| task.desired.wants_run()) {
+        let Some(node) = task.node.and_then(|node| state.node(&node)) else {
+            continue;
+        };
+
+        let copies = &node.description.extensions.volumes;
+        let has_anonymous_data = task.anonymous_volume().is_some_and(|name| {
+            copies.get(&name).is_some_and(|copy| !copy.is_empty) && named(state, &name).is_none()
+        });
+        if has_anonymous_data && active_config(state).is_some() {
+            found.insert(format!(
+                "an anonymous volume of service {} has no home",
+                task.service_name
+            ));
+        }
+
+        let mounts = task.spec.container.mounts.iter();
+        for mount in mounts.filter(|mount| !mount.read_only) {
+            let (what, why) = match &mount.kind {
+                MountKind::Bind(bind) if is_data(&bind.source) => {
+                    (bind.source.display().to_string(), "is a host path")
+                }
+                MountKind::PluginVolume { name, .. } => (name.clone(), "belongs to a plugin"),
+                MountKind::Volume { name, .. } if !name.is_empty() => {
+                    let name = template::expanded(name, task, &node.description);
+                    let home = state.volume(&name).and_then(|volume| volume.body.home);
+                    let copy = copies.get(&name);
+                    let why = match home {
+                        _ if copy.is_some_and(|copy| copy.has_options) => "has driver options",
+                        None => "has no home",
+                        Some(home) if home != node.id => "is a copy outside the volume's home",
+                        Some(_) if named(state, &name).is_none() => "has no data yet",
+                        Some(_) => continue,
+                    };
+                    (name, why)
+                }
+                _ => continue,
+            };
+            found.insert(format!("{what} of service {} {why}", task.service_name));
+        }
+    }
+
+    let lost = state.volumes().filter(|v| v.extensions.awaits_restore);
+    found.extend(lost.map(|volume| format!("{} waits for a restore", volume.name)));
+    found.into_iter().collect()
+}

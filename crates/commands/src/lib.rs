@@ -14,6 +14,7 @@
 
 mod alert;
 mod audit;
+mod backup;
 mod build;
 mod check;
 mod cli;
@@ -147,6 +148,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
     use container::ContainerCommand;
     use image::ImageCommand;
     match command {
+        TopCommand::Backup(command) => Box::pin(backup::run(session, command)).await,
         TopCommand::Alert(command) => alert::run(session, command).await,
         TopCommand::Builder(command) => build::cache::run(session, command).await,
         TopCommand::Config(command) => object::run_config(session, command).await,

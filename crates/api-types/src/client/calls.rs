@@ -1,6 +1,7 @@
 //! The endpoints of the API, with their request and response types. Optional query parameters are added to the returned [`Call`].
 
 mod alerts;
+mod backups;
 mod containers;
 mod deployments;
 mod images;

@@ -9,6 +9,7 @@
 
 mod alert;
 mod audit;
+mod backup;
 mod common;
 mod container;
 mod deployment;
@@ -43,6 +44,7 @@ mod whole;
 pub use self::{
     alert::*,
     audit::*,
+    backup::*,
     common::{Labelled, Map, Version},
     container::*,
     deployment::*,

@@ -14,7 +14,10 @@ const GROUPS: [(&str, &str); 7] = [
         "Application",
         "config network route secret service stack volume",
     ),
-    ("Cluster", "alert audit events node router swarm token"),
+    (
+        "Cluster",
+        "alert audit backup events node router swarm token",
+    ),
     (
         "Container",
         "attach commit container cp create diff export inspect kill pause port rename restart rm \

@@ -68,6 +68,10 @@ pub trait Control: Send + Sync + 'static {
 
     /// Returns the certificate of the CA of `--api-addr` in PEM. Creates the CA if the cluster has none.
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>>;
+    /// Returns the backup requests, if this manager can reach nodes.
+    fn backups(&self) -> Option<shoal_manager::Backups> {
+        None
+    }
     /// Returns the metrics of this manager's Raft log, if it has one.
     fn raft_stats(&self) -> Option<StoreStats> {
         None

@@ -73,6 +73,10 @@ impl Control for Manager {
         Self::local_state(self)
     }
 
+    fn backups(&self) -> Option<shoal_manager::Backups> {
+        Some(shoal_manager::Backups::new(self.clone()))
+    }
+
     fn raft_stats(&self) -> Option<StoreStats> {
         Some(Self::raft_stats(self))
     }

@@ -53,6 +53,11 @@ pub(super) fn sections() -> Vec<Section> {
             operations: routes(),
         },
         Section {
+            title: "Backups",
+            guides: "See [backups](backup.md). A name is that of a volume, or `_cluster`.",
+            operations: backups(),
+        },
+        Section {
             title: "Alerts",
             guides: "See [alerts](alerts.md).",
             operations: alerts(),
@@ -304,6 +309,42 @@ fn routes() -> Vec<Operation> {
             .optional::<String>("tail", "A number of lines, or `all` (the default).")
             .optional::<bool>("follow", "Keeps streaming new lines.")
             .returns(200, JSON_LINES),
+    ]
+}
+
+fn backups() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/backups", "getBackupOverview")
+            .doc("Returns the state of all backups, without reading the target.")
+            .returns(200, json::<wire::BackupOverview>()),
+        Operation::new("POST /swarm/backups/prepare", "prepareBackups")
+            .doc("Tests a target, creates a directory's marker, and returns SFTP host keys.")
+            .accepts(json::<wire::BackupSetup>())
+            .returns(200, json::<wire::BackupPreview>()),
+        Operation::new("POST /swarm/backups/enable", "enableBackups")
+            .doc("Tests a prepared target from every node, and turns backups on.")
+            .accepts(json::<wire::BackupSetup>())
+            .returns(200, json::<wire::BackupsEnabled>()),
+        Operation::new("POST /swarm/backups/disable", "disableBackups")
+            .doc("Turns backups off, and keeps the existing ones.")
+            .returns(204, Body::Empty),
+        Operation::new("POST /swarm/backups/run", "runBackups")
+            .doc("Requests backups. Returns for each name the value of `Runs` after its run.")
+            .accepts(json::<wire::BackupRunRequest>())
+            .returns(200, json::<std::collections::BTreeMap<String, u64>>()),
+        Operation::new("GET /swarm/backups/{name}/list", "listBackups")
+            .doc("Lists the backups at the target, oldest first.")
+            .returns(200, json::<Vec<wire::StoredBackup>>()),
+        Operation::new("POST /swarm/backups/{name}/verify", "verifyBackup")
+            .doc("Tests a backup, with progress as for a pull. Only a line with `aux` is success.")
+            .optional::<String>("id", "The backup. The default is the newest.")
+            .optional::<bool>("start", "Also runs a task's image on the restored data.")
+            .optional::<bool>("all-data", "Also reads the data of all other backups.")
+            .returns(200, JSON_LINES),
+        Operation::new("POST /swarm/backups/{name}/remove", "removeBackups")
+            .doc("Removes backups and their data, and returns their IDs.")
+            .accepts(json::<wire::BackupRemoval>())
+            .returns(200, json::<Vec<String>>()),
     ]
 }
 

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod audit;
+mod backups;
 mod build;
 mod configs;
 mod containers;

@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, audit, build, configs,
+    alerts, audit, backups, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
@@ -182,6 +182,15 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/alerts/create"    both(alerts::gate),             Admin => alerts::create;
         DELETE "/swarm/alerts/{id}"      both(feature_gate::operations), Admin => alerts::remove;
         POST   "/swarm/alerts/{id}/test" both(feature_gate::operations), Admin => alerts::test;
+
+        GET    "/swarm/backups"               both(backups::gate),      Read  => backups::overview;
+        POST   "/swarm/backups/prepare"       both(backups::slow_gate), Admin => backups::prepare;
+        POST   "/swarm/backups/enable"        both(backups::slow_gate), Admin => backups::enable;
+        POST   "/swarm/backups/disable"       both(backups::gate),      Admin => backups::disable;
+        POST   "/swarm/backups/run"           both(backups::gate),      Admin => backups::run;
+        GET    "/swarm/backups/{name}/list"   both(backups::slow_gate), Admin => backups::list;
+        POST   "/swarm/backups/{name}/verify" both(backups::slow_gate), Admin => backups::verify;
+        POST   "/swarm/backups/{name}/remove" both(backups::slow_gate), Admin => backups::remove;
 
         GET    "/audit"                SelectedNode,                   Admin   => audit::list;
         GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;

@@ -1,0 +1,304 @@
+//! `shoal backup init`. The key is on the user's disk before any repository depends on it.
+
+use std::{
+    fs,
+    io::{self, IsTerminal as _, Write as _},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use shoal_api_types::{
+    client::Client,
+    wire::{BackupOverview, BackupSetup},
+};
+use shoal_types::{
+    object::{RecoveryFile, Sensitive},
+    wire::backup::{Location, Target},
+};
+
+use crate::{
+    error::{CliError, Result},
+    input_files,
+    output::{self, Columns, Row, human, table},
+    platform,
+};
+
+/// A directory with one of these files may be copied into an image.
+const PROJECT_FILES: [&str; 6] = [
+    "Dockerfile",
+    "Containerfile",
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yaml",
+    "docker-compose.yml",
+];
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// File with the CA certificates of an S3 or REST server
+    #[arg(long, value_name = "string")]
+    cacert: Option<PathBuf>,
+    /// Public key of the SFTP server, as "TYPE BASE64" (default: the keys that it presents)
+    #[arg(long, value_name = "list")]
+    host_key: Vec<String>,
+    /// Backups to keep, or "all" (default "24 hourly, 7 daily, 4 weekly, 6 monthly")
+    #[arg(long, value_name = "string")]
+    keep: Option<String>,
+    /// File for the address, the credentials and the key. An existing file keeps its key
+    #[arg(long, value_name = "string")]
+    recovery_file: PathBuf,
+    /// File with the private key for an SFTP server
+    #[arg(long, value_name = "string")]
+    ssh_key: Option<PathBuf>,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[arg(
+        value_name = "TARGET",
+        help = "s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, rest:https://HOST/PATH or a \
+                directory on the nodes (default: the target in the recovery file)"
+    )]
+    target: Option<String>,
+}
+
+const COLUMNS: Columns = Columns {
+    kind: "*formatter.backupPreviewContext",
+    titles: &[
+        ("Name", "NAME"),
+        ("Schedule", "SCHEDULE"),
+        ("Pause", "EXPECTED PAUSE"),
+        ("Space", "TEMPORARY SPACE"),
+    ],
+    table: "{{.Name}}\t{{.Schedule}}\t{{.Pause}}\t{{.Space}}",
+};
+
+pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
+    let path = args.recovery_file.as_path();
+    let existing = read_existing(path)?;
+    let mut file = with_address(existing.clone(), args)?;
+    add_credentials(&mut file.target, args)?;
+    file.validate().map_err(CliError::message)?;
+
+    let preview = api.prepare_backups(&setup(&file, args)).await?;
+    if file.target.host_keys.is_empty() {
+        for key in &preview.host_keys {
+            output::line(format!("Pinning the SFTP server's host key {key}"))?;
+        }
+        file.target.host_keys = preview.host_keys;
+    }
+    print_preview(&preview.overview)?;
+    let asks = !args.yes && io::stdin().is_terminal();
+    if asks && !output::confirm("Turn on these backups?")? {
+        return Err(CliError::message("the backup settings were not changed"));
+    }
+
+    if existing.is_none() {
+        create(path, &file)?;
+    }
+    let name = path.display();
+    let enabled = api
+        .enable_backups(&setup(&file, args))
+        .await
+        .map_err(|error| {
+            CliError::from(error).wrap("", format!("\nKeep {name}, and run the command again."))
+        })?;
+    // Working credentials are replaced only by ones that every node has tested.
+    if existing.is_some_and(|existing| existing != file) {
+        let note = "the cluster has the new settings, but the recovery file was not updated: ";
+        replace(path, &file).map_err(|error| error.wrap(note, ""))?;
+    }
+
+    for node in enabled.untested_nodes {
+        output::note(format!(
+            "WARNING: node {node} is down, so it has not tested the target"
+        ));
+    }
+    output::line(format!(
+        "Backups to {} are on, and start in a minute.\nStore {name} outside the cluster, like a \
+         password. Without it, nobody can read the backups.",
+        file.target
+    ))
+}
+
+/// Reads the recovery file. If there is none, checks that `path` is a safe place for it.
+fn read_existing(path: &Path) -> Result<Option<RecoveryFile>> {
+    let name = path.display();
+    if path.symlink_metadata().is_ok() {
+        let parsed = RecoveryFile::parse(input_files::read_file(path)?.as_bytes());
+        return parsed
+            .map(Some)
+            .map_err(|why| CliError::message(format!("{name}: {why}")));
+    }
+
+    let directory = fs::canonicalize(parent(path)).map_err(CliError::path(parent(path)))?;
+    let mut candidates = directory
+        .ancestors()
+        .flat_map(|d| PROJECT_FILES.map(|file| d.join(file)));
+    match candidates.find(|candidate| candidate.is_file()) {
+        Some(found) => Err(CliError::message(format!(
+            "invalid --recovery-file: {name} is inside the build context of {}, so it could end up \
+             in an image. Choose a path outside the project",
+            found.display()
+        ))),
+        None => Ok(None),
+    }
+}
+
+/// Returns the existing file, or a new one with a new key.
+fn with_address(existing: Option<RecoveryFile>, args: &InitArgs) -> Result<RecoveryFile> {
+    let name = args.recovery_file.display();
+    let address = args.target.as_deref().map(|a| a.trim_end_matches('/'));
+    match (existing, address) {
+        (Some(file), Some(address)) if file.target.address != address => {
+            Err(CliError::message(format!(
+                "{name} is the recovery file of {}: use another file for another target",
+                file.target
+            )))
+        }
+        (Some(file), _) => Ok(file),
+        (None, Some(address)) => Ok(RecoveryFile {
+            version: RecoveryFile::VERSION,
+            key: Sensitive(hex::encode(rand::random::<[u8; 32]>())),
+            target: Target {
+                address: address.to_owned(),
+                ..Target::default()
+            },
+        }),
+        (None, None) => Err(CliError::message(format!(
+            "{name} does not exist: name a target, such as s3:https://HOST/BUCKET"
+        ))),
+    }
+}
+
+/// Applies the flags, and the environment variables that restic would read.
+fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
+    let unchanged = target.clone();
+    let location = unchanged.location().map_err(CliError::message)?;
+    let is_sftp = matches!(location, Location::Sftp { .. });
+    let fail = |message: &str| Err(CliError::message(message));
+    if !is_sftp && (args.ssh_key.is_some() || !args.host_key.is_empty()) {
+        return fail("--ssh-key and --host-key apply only to sftp: targets");
+    }
+    if args.cacert.is_some() && !matches!(location, Location::S3 | Location::Rest) {
+        return fail("--cacert applies only to s3: and rest: targets");
+    }
+
+    if let Some(path) = &args.cacert {
+        target.ca_certificate = input_files::read_file(path)?;
+    }
+    if let Some(path) = &args.ssh_key {
+        target.secret.0 = input_files::read_file(path)?;
+    }
+    if !args.host_key.is_empty() {
+        target.host_keys.clone_from(&args.host_key);
+    }
+
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let set = |field: &mut String, name: &str| {
+        if let Some(value) = variable(name) {
+            *field = value;
+        }
+    };
+    match location {
+        Location::S3 if variable("AWS_SESSION_TOKEN").is_some() => {
+            return fail(
+                "AWS_SESSION_TOKEN is set, but backups need an access key that does not expire",
+            );
+        }
+        Location::S3 => {
+            set(&mut target.user, "AWS_ACCESS_KEY_ID");
+            set(&mut target.secret.0, "AWS_SECRET_ACCESS_KEY");
+            set(&mut target.region, "AWS_DEFAULT_REGION");
+            if target.user.is_empty() || target.secret.0.is_empty() {
+                return fail(
+                    "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                );
+            }
+        }
+        Location::Rest => {
+            set(&mut target.user, "RESTIC_REST_USERNAME");
+            set(&mut target.secret.0, "RESTIC_REST_PASSWORD");
+        }
+        Location::Sftp { .. } if target.secret.0.is_empty() => {
+            return fail("SFTP needs a private key without a passphrase: use --ssh-key FILE");
+        }
+        Location::Directory(_) if target.marker.is_empty() => {
+            target.marker = hex::encode(rand::random::<[u8; 8]>());
+        }
+        Location::Sftp { .. } | Location::Directory(_) => {}
+    }
+    Ok(())
+}
+
+fn setup(file: &RecoveryFile, args: &InitArgs) -> BackupSetup {
+    let RecoveryFile { target, key, .. } = file.clone();
+    BackupSetup {
+        address: target.address,
+        key,
+        user: target.user,
+        secret: Some(target.secret),
+        region: target.region,
+        ca_certificate: target.ca_certificate,
+        host_keys: target.host_keys,
+        marker: target.marker,
+        keep: args.keep.clone().unwrap_or_default(),
+    }
+}
+
+fn print_preview(overview: &BackupOverview) -> Result {
+    let current = overview
+        .repositories
+        .iter()
+        .filter(|r| r.status != "retained");
+    let rows = current.map(|repository| {
+        let pauses = repository.pauses && repository.schedule != "off";
+        let [pause, space] = match repository.size {
+            _ if !pauses => ["none", "none"].map(str::to_owned),
+            Some(size) if size < 1 << 29 => ["under 1s".to_owned(), human::binary_size(size)],
+            Some(size) => [
+                format!("about {}s", size.div_ceil(1 << 30)),
+                human::binary_size(size),
+            ],
+            None => ["about 1s per GiB", "the volume's size"].map(str::to_owned),
+        };
+        Row::default()
+            .with("Name", &repository.name)
+            .with("Schedule", &repository.schedule)
+            .with("Pause", pause)
+            .with("Space", space)
+    });
+
+    table::print("", false, &COLUMNS, &rows.collect::<Vec<_>>())?;
+    output::line(format!("\nRetention: {}", overview.keep))?;
+    super::warn_of_uncovered(overview);
+    Ok(())
+}
+
+fn parent(path: &Path) -> &Path {
+    let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+/// Writes and flushes a new file that only the user can read.
+fn create(path: &Path, content: &RecoveryFile) -> Result {
+    let mut file = platform::create_private_file(path).map_err(CliError::path(path))?;
+    let written = serde_json::to_string_pretty(content)
+        .map_err(io::Error::other)
+        .and_then(|text| writeln!(file, "{text}"))
+        .and_then(|()| file.sync_all());
+    if written.is_err() {
+        // A partial file would block the next attempt.
+        let _ = fs::remove_file(path);
+    }
+
+    // Windows and some network file systems cannot flush a directory.
+    let _ = fs::File::open(parent(path)).and_then(|directory| directory.sync_all());
+    written.map_err(CliError::path(path))
+}
+
+fn replace(path: &Path, content: &RecoveryFile) -> Result {
+    let path = fs::canonicalize(path).map_err(CliError::path(path))?;
+    let new = path.with_extension(format!("{:08x}", rand::random::<u32>()));
+    create(&new, content)?;
+    fs::rename(&new, &path).map_err(CliError::path(&path))
+}

@@ -1,0 +1,151 @@
+//! `shoal backup ls`.
+
+use clap::Args;
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::Client,
+    wire::{BackupOverview, BackupRepository, StoredBackup, Time},
+};
+
+use crate::{
+    error::Result,
+    opts::TableFormat,
+    output::{self, Columns, Row, human, printable, table},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    format: TableFormat,
+    /// Only display names, or the IDs of one volume's backups
+    #[arg(short, long)]
+    quiet: bool,
+    /// A volume, or "_cluster"
+    #[arg(value_name = "VOLUME")]
+    name: Option<String>,
+}
+
+const REPOSITORIES: Columns = Columns {
+    kind: "*formatter.backupRepositoryContext",
+    titles: &[
+        ("Name", "NAME"),
+        ("Schedule", "SCHEDULE"),
+        ("Size", "SIZE"),
+        ("Last", "LAST BACKUP"),
+        ("Next", "NEXT"),
+        ("Status", "STATUS"),
+        ("Error", "ERROR"),
+    ],
+    table: "{{.Name}}\t{{.Schedule}}\t{{.Size}}\t{{.Last}}\t{{.Next}}\t{{.Status}}",
+};
+
+const BACKUPS: Columns = Columns {
+    kind: "*formatter.backupContext",
+    titles: &[
+        ("ID", "ID"),
+        ("Time", "TIME"),
+        ("Size", "SIZE"),
+        ("Cluster", "CLUSTER"),
+        ("Verified", "VERIFIED"),
+    ],
+    table: "{{.ID}}\t{{.Time}}\t{{.Size}}\t{{.Cluster}}\t{{.Verified}}",
+};
+
+pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArgs) -> Result {
+    let format: &str = &args.format;
+    let format = match (format, args.quiet, &args.name) {
+        ("", true, Some(_)) => "{{.ID}}",
+        ("", true, None) => "{{.Name}}",
+        _ => format,
+    };
+    if let Some(name) = &args.name {
+        let rows: Vec<Row> = api
+            .stored_backups(name)
+            .await?
+            .iter()
+            .map(backup_row)
+            .collect();
+        return table::print(format, args.quiet, &BACKUPS, &rows);
+    }
+
+    let rows: Vec<Row> = overview.repositories.iter().map(repository_row).collect();
+    table::print(format, args.quiet, &REPOSITORIES, &rows)?;
+    if !format.is_empty() {
+        return Ok(());
+    }
+
+    let state = if overview.enabled {
+        ""
+    } else {
+        " (backups are off)"
+    };
+    output::line(format!("\nTarget: {}{state}", overview.target))?;
+    for repository in &overview.repositories {
+        let (name, errors) = (&repository.name, errors(repository));
+        if !errors.is_empty() {
+            output::line(format!("ERROR of {name}: {}", printable::one_line(&errors)))?;
+        }
+    }
+    super::warn_of_uncovered(overview);
+    Ok(())
+}
+
+fn errors(repository: &BackupRepository) -> String {
+    let mut errors = vec![
+        repository.error.as_str(),
+        repository.repository_error.as_str(),
+    ];
+    errors.retain(|error| !error.is_empty());
+    errors.join("; ")
+}
+
+fn repository_row(repository: &BackupRepository) -> Row {
+    let now = Timestamp::now();
+    let next = match (
+        &repository.progress,
+        repository.next_at.and_then(Time::to_jiff),
+    ) {
+        (Some(progress), _) if progress.total_bytes > 0 => {
+            let percent = progress.bytes.saturating_mul(100) / progress.total_bytes;
+            format!("{} {percent}%", progress.phase)
+        }
+        (Some(progress), _) => progress.phase.clone(),
+        (None, Some(at)) if at <= now => "due".to_owned(),
+        (None, Some(at)) => {
+            format!(
+                "in {}",
+                human::duration(at.as_second() - now.as_second()).to_lowercase()
+            )
+        }
+        (None, None) => String::new(),
+    };
+
+    Row::default()
+        .with("Name", &repository.name)
+        .with("Schedule", &repository.schedule)
+        .with(
+            "Size",
+            repository.size.map(human::binary_size).unwrap_or_default(),
+        )
+        .with(
+            "Last",
+            human::ago(repository.last_at.and_then(Time::to_jiff), now),
+        )
+        .with("Next", next)
+        .with("Status", &repository.status)
+        .with("Error", errors(repository))
+}
+
+fn backup_row(backup: &StoredBackup) -> Row {
+    let size = (backup.size > 0).then(|| human::binary_size(backup.size));
+    // The time is rounded up, so that a restore to this time selects this backup.
+    let time = backup.time.to_jiff();
+    let time = time.and_then(|t| human::unix(t.as_second() + i64::from(t.subsec_nanosecond() > 0)));
+
+    Row::default()
+        .with("ID", human::short_id(&backup.id))
+        .with("Time", time.unwrap_or_default())
+        .with("Size", size.unwrap_or_default())
+        .with("Cluster", human::short_id(&backup.cluster))
+        .with("Verified", if backup.verified { "yes" } else { "" })
+}

@@ -1,0 +1,163 @@
+//! `shoal backup`: scheduled backups of the volumes and of the cluster.
+
+mod init;
+mod list;
+mod run;
+
+use clap::{Args, Subcommand};
+use shoal_api_types::{
+    client::{Client, ClientError},
+    wire::{BackupOverview, BackupRemoval},
+};
+
+use crate::{
+    error::{CliError, Result},
+    output::{
+        self, human,
+        progress::{self, Board},
+    },
+    session::Session,
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Turn on backups of all volumes and of the cluster, or change their settings
+    Init(init::InitArgs),
+    /// Show the state of all backups, or list the backups of one volume
+    #[command(visible_alias = "list")]
+    Ls(list::ListArgs),
+    /// Stop taking backups, and keep the existing ones
+    Off,
+    /// Remove backups from the target
+    #[command(visible_alias = "remove")]
+    Rm(RemoveArgs),
+    /// Take backups now
+    Run(run::RunArgs),
+    /// Test backups by restoring them into temporary directories
+    Verify(VerifyArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// Remove all backups of the volume
+    #[arg(short, long, conflicts_with = "ids")]
+    all: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[arg(value_name = "VOLUME")]
+    name: String,
+    #[arg(value_name = "BACKUP", required_unless_present = "all")]
+    ids: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// Also read the data of all older backups
+    #[arg(long)]
+    all_data: bool,
+    /// ID of the backup (default: the newest)
+    #[arg(long, value_name = "string", requires = "names")]
+    id: Option<String>,
+    /// Also run the service's image and health check on the restored data, without a network
+    #[arg(long)]
+    start: bool,
+    /// The default is the cluster and all volumes
+    #[arg(value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
+    let api = &session.api;
+    let overview = api.backup_overview().await.map_err(explain)?;
+    match command {
+        BackupCommand::Init(args) => init::init(api, &args).await,
+        _ if overview.target.is_empty() => Err(CliError::message(
+            "the cluster has no backup target: run \"shoal backup init\"",
+        )),
+        BackupCommand::Ls(args) => list::list(api, &overview, &args).await,
+        BackupCommand::Off => {
+            api.disable_backups().await?;
+            let target = overview.target;
+            output::line(format!(
+                "Backups are off. The existing ones remain in {target}."
+            ))
+        }
+        BackupCommand::Rm(args) => remove(api, args).await,
+        BackupCommand::Run(args) => run::run(api, &overview, args).await,
+        BackupCommand::Verify(args) => verify(api, overview, args).await,
+    }
+}
+
+async fn remove(api: &Client, args: RemoveArgs) -> Result {
+    let RemoveArgs {
+        all,
+        force,
+        name,
+        ids,
+    } = args;
+    if all && !force && !output::confirm(&format!("Remove all backups of {name}?"))? {
+        return Err(CliError::message(
+            "no backups were removed: confirm, or use --force",
+        ));
+    }
+
+    // One request sees only the newest few thousand backups.
+    let which = BackupRemoval { ids, all };
+    loop {
+        let removed = api.remove_backups(&name, &which).await?;
+        removed
+            .iter()
+            .try_for_each(|id| output::line(human::short_id(id)))?;
+        if !all || removed.len() < 1000 {
+            return Ok(());
+        }
+    }
+}
+
+async fn verify(api: &Client, overview: BackupOverview, mut args: VerifyArgs) -> Result {
+    if args.names.is_empty() {
+        warn_of_uncovered(&overview);
+        let scheduled = overview
+            .repositories
+            .into_iter()
+            .filter(|r| r.schedule != "off");
+        args.names = scheduled.map(|repository| repository.name).collect();
+    }
+
+    let mut errors = Vec::new();
+    for name in &args.names {
+        let call = api
+            .verify_backup(name)
+            .query("id", args.id.as_deref().unwrap_or_default())
+            .flag("start", args.start)
+            .flag("all-data", args.all_data);
+        match progress::stream(call, Board::on_stderr(false)).await {
+            Ok(serde_json::Value::String(proof)) => output::line(format!("{name}: {proof}"))?,
+            Ok(_) => errors.push(CliError::message(format!(
+                "the verification of {name} was interrupted: run the command again"
+            ))),
+            Err(error) => errors.push(error),
+        }
+    }
+    CliError::all(errors)
+}
+
+fn warn_of_uncovered(overview: &BackupOverview) {
+    for reason in &overview.uncovered {
+        output::note(format!(
+            "WARNING: not backed up: {}",
+            output::printable::one_line(reason)
+        ));
+    }
+}
+
+/// Replaces the "page not found" of Docker and of older releases.
+fn explain(error: ClientError) -> CliError {
+    if error.status() == Some(404) {
+        return CliError::message(
+            "the daemon does not support backups: upgrade it to the release of this client",
+        );
+    }
+    error.into()
+}

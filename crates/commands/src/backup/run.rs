@@ -1,0 +1,113 @@
+//! `shoal backup run`. The cluster performs the runs, so they continue if this command ends.
+
+use std::time::Duration;
+
+use clap::Args;
+use shoal_api_types::{
+    client::Client,
+    wire::{BackupOverview, BackupRepository, BackupRunRequest},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    error::{CliError, Result},
+    output::{
+        self, human,
+        progress::{Board, Fraction, POLL},
+    },
+};
+
+/// How long the cluster may fail to answer, as during an election.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArgs {
+    /// Exit immediately instead of waiting for the backups
+    #[arg(short, long)]
+    detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    /// The default is the cluster and all volumes
+    #[arg(value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) -> Result {
+    let request = BackupRunRequest { names: args.names };
+    let mut pending = api.run_backups(&request).await?;
+    if request.names.is_empty() {
+        super::warn_of_uncovered(overview);
+    }
+    if args.detach {
+        return pending.keys().try_for_each(output::line);
+    }
+
+    let mut board = Board::on_stderr(args.quiet);
+    let (mut saved, mut errors) = (Vec::new(), Vec::new());
+    while !pending.is_empty() {
+        let repositories = poll(api).await?.repositories;
+        for (name, number) in std::mem::take(&mut pending) {
+            let found = repositories.iter().find(|r| r.name == name);
+            let ended = found.filter(|repository| repository.runs >= number);
+
+            if ended.is_none()
+                && let Some(progress) = found.and_then(|r| r.progress.as_ref())
+            {
+                let fraction = (progress.total_bytes > 0).then_some(Fraction {
+                    current: progress.bytes,
+                    total: progress.total_bytes,
+                    counts: true,
+                });
+                board.show(&name, &progress.phase, fraction)?;
+                pending.insert(name, number);
+                continue;
+            }
+
+            board.remove(&name);
+            match outcome(&name, ended) {
+                Ok(line) => saved.push(line),
+                Err(error) => errors.push(error),
+            }
+        }
+    }
+
+    saved.iter().try_for_each(output::line)?;
+    CliError::all(errors)
+}
+
+async fn poll(api: &Client) -> Result<BackupOverview> {
+    let started = Instant::now();
+    loop {
+        sleep(POLL).await;
+        match api.backup_overview().await {
+            Ok(overview) => return Ok(overview),
+            Err(_) if started.elapsed() < OUTAGE_TIMEOUT => {}
+            Err(error) => {
+                let hint = "\nThe backups may still complete: see \"shoal backup ls\"";
+                return Err(CliError::from(error).wrap("", hint));
+            }
+        }
+    }
+}
+
+fn outcome(name: &str, ended: Option<&BackupRepository>) -> Result<String> {
+    let problem = match ended {
+        None => "the run was cancelled, because the volume or the settings changed".to_owned(),
+        Some(ended) if !ended.error.is_empty() => ended.error.clone(),
+        // The new backup may share the damaged data.
+        Some(ended) if ended.status == "damaged" => ended.repository_error.clone(),
+        Some(BackupRepository {
+            last_id,
+            size: Some(size),
+            ..
+        }) => {
+            let (id, size) = (human::short_id(last_id), human::binary_size(*size));
+            return Ok(format!("{name}: saved {size} as backup {id}"));
+        }
+        Some(_) => "the volume was replaced during the run".to_owned(),
+    };
+    Err(CliError::message(format!(
+        "failed to back up {name}: {problem}"
+    )))
+}

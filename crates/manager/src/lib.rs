@@ -88,7 +88,7 @@ pub use volumes::replicas::{
 pub use volumes::{
     claimable_volumes,
     groups::{GroupForecast, bound_data_paths},
-    volume_services,
+    protection_notes, snapshot_volumes, volume_services,
 };
 
 use shoal_types::text::error_chain;

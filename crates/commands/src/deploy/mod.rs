@@ -29,6 +29,7 @@ mod proxies;
 mod pull_policy;
 mod rollback;
 mod service_list;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -127,6 +128,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         architectures,
         notes,
         mut service_notes,
+        protection,
     } = prepare::run(session, args, loaded, Stack(&name)).await?;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
@@ -143,7 +145,8 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
 
     plan::initializers_first(&mut desired.services);
     route_order::apply(&mut desired.services, &existing.services);
-    let plan = plan::plan(desired, &existing, Mode::Project, args.prune);
+    let mut plan = plan::plan(desired, &existing, Mode::Project, args.prune);
+    snapshots::add(&mut plan, &protection.snapshot_volumes);
 
     let mut lines = plan.lines();
     if lines.is_empty() {
@@ -160,6 +163,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         for changed in differences::changed(&plan) {
             lines.extend(service_notes.remove(&changed.spec.name).unwrap_or_default());
         }
+        lines.extend(protection.notes);
         lines.extend(notes);
         lines.extend(differences::notes(api, &plan, desired).await);
     }

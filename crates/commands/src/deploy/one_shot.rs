@@ -87,7 +87,7 @@ pub(super) fn serves(spec: &ServiceSpec) -> bool {
 
 /// Returns whether the service may end for good, and runs another program than the one that its
 /// image's health check tests.
-fn may_be_migration(spec: &ServiceSpec) -> bool {
+pub(super) fn may_be_migration(spec: &ServiceSpec) -> bool {
     let task = &spec.task_template;
     let condition = task.restart_policy.as_ref().map(|p| p.condition.as_str());
     let mut containers = task.container_spec.iter();

@@ -31,6 +31,7 @@ pub(super) struct Prepared<'a> {
     pub(super) notes: Vec<String>,
     /// Lines for a plan that creates or changes a service, by the name of that service.
     pub(super) service_notes: BTreeMap<String, Vec<String>>,
+    pub(super) protection: dry_run::Protection,
 }
 
 pub(super) async fn run<'a>(
@@ -119,7 +120,8 @@ pub(super) async fn run<'a>(
         &deployment.stack,
         args.prune,
     );
-    let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
+    let (replaced, protection) =
+        dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
     loaded.report.check()?;
     let submitter = submitter(session, args);
     architectures
@@ -165,6 +167,7 @@ pub(super) async fn run<'a>(
         architectures,
         notes,
         service_notes,
+        protection,
     })
 }
 

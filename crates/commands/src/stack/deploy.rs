@@ -88,7 +88,9 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     route_order::apply(&mut deployment.desired.services, &existing.services);
     let stack = &deployment.stack;
     let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
-    existing.replaced = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
+    let (replaced, protection) = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
+    existing.replaced = replaced;
+    protection.notes.iter().for_each(output::note);
     let checked = deployment
         .check(&existing)
         .await

@@ -13,13 +13,22 @@ use super::{
 };
 use crate::{error::Result, names::NAMESPACE};
 
+/// The leader's answer about the deployment's protected volumes.
+#[derive(Default)]
+pub(crate) struct Protection {
+    pub(crate) notes: Vec<String>,
+    /// The existing volumes that support snapshots.
+    pub(crate) snapshot_volumes: Vec<String>,
+}
+
 /// Adds everything that the daemon would refuse to the report, and returns the secrets and configs whose content would change.
 pub(crate) async fn check(
     api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
     requests: Vec<DeploymentCheck>,
-) -> Result<Replaced> {
+) -> Result<(Replaced, Protection)> {
+    let mut protection = Protection::default();
     let mut replaced = Replaced::default();
     for request in requests {
         let verdict = match api.check_deployment(&request).await {
@@ -34,6 +43,8 @@ pub(crate) async fn check(
         };
         replaced.secrets.extend(verdict.replaced_secrets);
         replaced.configs.extend(verdict.replaced_configs);
+        protection.notes.extend(verdict.protection_notes);
+        protection.snapshot_volumes.extend(verdict.snapshot_volumes);
         for problem in verdict.problems {
             let kind = problem.kind.to_lowercase();
             let key = key(&loaded.project, stack, &kind, &problem.name);
@@ -41,7 +52,7 @@ pub(crate) async fn check(
             loaded.report.problem(&path, &problem.message);
         }
     }
-    Ok(replaced)
+    Ok((replaced, protection))
 }
 
 /// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{ErrorCode, NetworkCreate, SecretSpec, Service, ServiceSpec},
+    wire::{ErrorCode, NetworkCreate, SecretSpec, Service, ServiceSpec, SnapshotCreate},
 };
 use tokio::time::timeout;
 
@@ -35,6 +35,8 @@ pub(crate) struct Rollout<'a> {
     quiet: bool,
     /// See [`Self::watched`].
     watch: Option<Watch<'a>>,
+    /// The volumes that have a snapshot from this rollout.
+    saved: Vec<String>,
 }
 
 impl Effects for Rollout<'_> {
@@ -55,6 +57,7 @@ impl<'a> Rollout<'a> {
             stack,
             quiet,
             watch: None,
+            saved: Vec::new(),
         }
     }
 
@@ -74,6 +77,7 @@ impl<'a> Rollout<'a> {
             Step::AwaitStop(service) => self.await_stop(service).await?,
             Step::CreateNetwork(network) => self.create_network(network).await?,
             Step::Store(kind, spec, content) => self.store(*kind, spec, content).await?,
+            Step::Snapshot(volume) => self.snapshot(volume).await?,
             Step::PreStart(submission) => {
                 let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
                 return Box::pin(self.run_steps(&submission.pre_start, &spec, old)).await;
@@ -173,6 +177,29 @@ impl<'a> Rollout<'a> {
         {
             let message = format!("the {noun} {name} has changed since the plan was made");
             return Err(CliError::Message(message));
+        }
+        Ok(())
+    }
+
+    /// Volumes that share tasks get their snapshots together, so an earlier step may have taken it.
+    async fn snapshot(&mut self, volume: &str) -> Result {
+        if self.saved.iter().any(|saved| saved == volume) {
+            return Ok(());
+        }
+
+        let request = SnapshotCreate {
+            before_migration: true,
+            ..SnapshotCreate::default()
+        };
+        let created = self.api.create_volume_snapshot(volume, &request).await;
+        let created = created.map_err(failed("take a snapshot of", "volume", volume))?;
+        if created.is_empty() {
+            output::note(format!("Volume {volume} has no data for a snapshot"));
+        }
+        for snapshot in created {
+            let (name, volume) = (snapshot.name, snapshot.volume);
+            output::line(format!("Created snapshot {name} of volume {volume}"))?;
+            self.saved.push(volume);
         }
         Ok(())
     }

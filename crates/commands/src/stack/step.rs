@@ -33,6 +33,8 @@ pub(crate) enum Step {
     CreateNetwork(Box<NetworkCreate>),
     /// Creates or updates a secret or config.
     Store(DataKind, Box<SecretSpec>, Content),
+    /// Takes a snapshot of this volume before a migration.
+    Snapshot(String),
     /// Runs the `pre_start` steps of a service as jobs.
     PreStart(Box<Submission>),
     /// Creates or updates a service.
@@ -181,7 +183,7 @@ impl Step {
             Self::RemoveJobs { service, .. }
             | Self::Await(service, _)
             | Self::Require { service, .. } => Some(service),
-            Self::CreateNetwork(_) | Self::Store(..) => None,
+            Self::CreateNetwork(_) | Self::Store(..) | Self::Snapshot(_) => None,
         }
     }
 
@@ -195,6 +197,7 @@ impl Step {
             Self::Store(kind, spec, Content::Replaced) => {
                 format!("Replace {} {}", kind.singular(), spec.name)
             }
+            Self::Snapshot(volume) => format!("Take a snapshot of volume {volume}"),
             Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),
             Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),
             Self::Submit(submission) => return submission.lines(),

@@ -23,6 +23,7 @@ pub(crate) mod operations;
 mod outage;
 mod placement;
 pub(crate) mod protection;
+mod protection_notes;
 pub(crate) mod replicas;
 mod requests;
 mod restore;
@@ -38,6 +39,7 @@ pub(crate) use self::{
     mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},
+    protection_notes::unprotected,
     restore::{catch_up, outdated, unreported_nodes},
     restore_request::{Restore, cancel_restore, restore_node, restored_labels, start_restore},
 };
@@ -45,6 +47,7 @@ pub use self::{
     fence::knows_sent_copies,
     group::volume_services,
     mounts::claimable_volumes,
+    protection_notes::{protection_notes, snapshot_volumes},
     requests::{VolumeError, move_volume, release_volume, set_volume_home},
     transfers::{Discard, Transfer, TransferredVolume, discards, transfers},
 };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_manager::{DryRun, GroupForecast};
+use shoal_manager::{DryRun, GroupForecast, protection_notes, snapshot_volumes};
 use shoal_types::object::{Kind, kind};
 
 use super::{
@@ -92,6 +92,8 @@ pub(super) async fn check(
     if found.is_empty() && !names.is_empty() {
         verdict.groups = run.groups(&names).into_iter().map(group).collect();
         verdict.empty_volumes = run.empty_volumes(&names);
+        verdict.protection_notes = protection_notes(run.state(), &names);
+        verdict.snapshot_volumes = snapshot_volumes(run.state(), &names);
         verdict.architectures = names
             .iter()
             .map(|name| (name.clone(), run.architectures(name)))

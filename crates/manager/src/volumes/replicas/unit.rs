@@ -8,9 +8,9 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId,
+    NodeId, TaskState,
     object::{Move, Node, ReplicaState, Replication, SnapshotId, Task, Volume},
-    spec::{Failover, NetworkMode, Protect, TaskSpec},
+    spec::{Failover, MountKind, NetworkMode, Protect, TaskSpec},
     wire::ImageFetch,
 };
 
@@ -20,14 +20,11 @@ use crate::{
     volumes::{
         arrivals::image_fetch,
         group::{Group, copy_on, users},
-        groups::{ServiceGroup, Survey},
-        restore, split,
+        groups::{ServiceGroup, Survey, writes_host_path},
+        mounts, restore, split,
         transfers::is_ready,
     },
 };
-
-/// The time that a node may need to report a volume that it has restored.
-const REPORT_DELAY: Duration = Duration::from_secs(20);
 
 pub(super) type Roles = BTreeMap<NodeId, ReplicaState>;
 
@@ -60,6 +57,8 @@ pub(super) struct Unit {
     pub(super) every: Duration,
     pub(super) max_loss: Duration,
     pub(super) is_automatic: bool,
+    /// No task runs on the home, and one on a former home has not ended, as after a restore.
+    pub(super) has_former_writer: bool,
     /// Why `failover: auto` has no effect.
     obstacle: Option<String>,
     /// The home may not have the current data, so nothing is copied or promoted.
@@ -146,6 +145,7 @@ impl Unit {
             every: shortest(|policy| policy.every),
             max_loss: shortest(|policy| policy.max_loss),
             is_automatic: false,
+            has_former_writer: false,
             obstacle: None,
             is_held: volumes
                 .iter()
@@ -157,6 +157,18 @@ impl Unit {
         if volumes.iter().any(|volume| asks_for_auto(volume)) && unit.wanted > 0 {
             unit.obstacle = unit.find_obstacle(state);
             unit.is_automatic = unit.obstacle.is_none();
+
+            let tasks = group
+                .users
+                .iter()
+                .flat_map(|user| state.tasks_of(user.service.id));
+            let (here, elsewhere): (Vec<_>, Vec<_>) = tasks
+                .filter(|task| !task.status.state.is_terminal() && unit.is_claimed_by(task))
+                .partition(|task| task.node == Some(home));
+            unit.has_former_writer = !elsewhere.is_empty()
+                && here
+                    .iter()
+                    .all(|task| task.status.state < TaskState::Running);
         }
         Some(unit).filter(|unit| !unit.members.is_empty())
     }
@@ -195,6 +207,13 @@ impl Unit {
                     (writes && !self.is_claimed_by(task)).then_some("does not follow its home");
                 if let Some(reason) = unclaimed.or_else(|| escapes_fence(&task.spec)) {
                     return Some(format!("service {} {reason}", task.service_name));
+                }
+                if let Some(other) = mounts::names(task).find(|other| {
+                    self.member(other).is_none() && split::access(state, task, other) == Some(true)
+                }) {
+                    return Some(format!(
+                        "its tasks also use the volume {other}, which has no replica"
+                    ));
                 }
             }
         }
@@ -261,9 +280,7 @@ fn policy(state: &State, volume: &Volume) -> Option<Protect> {
 /// Returns whether a home that had the volume no longer reports it.
 fn has_vanished(state: &State, volume: &Volume) -> bool {
     let home = volume.body.home.and_then(|home| state.node(&home));
-    let outcome = volume.extensions.outcome.as_ref();
-    outcome.is_none_or(|restore| state.clock().since(restore.at) >= REPORT_DELAY)
-        && pending_promotion(volume).is_none()
+    pending_promotion(volume).is_none()
         && home
             .is_some_and(|home| is_ready(state, home.id) && copy_on(home, &volume.name).is_none())
 }
@@ -301,14 +318,32 @@ fn common_roles(members: &[Member]) -> Roles {
 }
 
 /// Returns why a rule in the task's own network namespace would not isolate it.
-fn escapes_fence(spec: &TaskSpec) -> Option<&'static str> {
+pub(crate) fn escapes_fence(spec: &TaskSpec) -> Option<&'static str> {
     let options = &spec.extensions.options;
     let has_net_admin = spec.container.cap_add.iter().any(|name| {
         let name = name.to_ascii_uppercase();
         matches!(name.trim_start_matches("CAP_"), "ALL" | "NET_ADMIN")
     });
 
-    if spec.host_network {
+    // The host sends the traffic of network file systems.
+    let mut written = spec
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.read_only);
+    let writes_externally = written.any(|mount| match &mount.kind {
+        MountKind::Volume {
+            driver_options: options,
+            ..
+        } => !options.is_empty() && options.get("type").is_none_or(|kind| kind != "tmpfs"),
+        other => other.plugin().is_some(),
+    });
+
+    if writes_externally {
+        Some("writes to a volume with a plugin or mount options")
+    } else if writes_host_path(spec) {
+        Some("writes to a host path")
+    } else if spec.host_network {
         Some("uses the host's network")
     } else if matches!(options.network_mode, Some(NetworkMode::Service(_))) {
         Some("uses another service's network")

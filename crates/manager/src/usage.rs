@@ -8,6 +8,8 @@ use shoal_types::{
     wire::{History, NodeUsage, RequestRates, Sample, TaskUsage, VolumeUsage},
 };
 
+use crate::ReplicaProgress;
+
 /// A report expires after this many of its node's sampling intervals, or of default intervals if those are longer.
 const MAX_AGE_INTERVALS: u32 = 4;
 const MAX_INTERVAL: Duration = Duration::from_hours(1);
@@ -17,6 +19,8 @@ const MAX_INTERVAL: Duration = Duration::from_hours(1);
 pub struct ClusterUsage {
     nodes: BTreeMap<NodeId, Arc<NodeReport>>,
     volumes: Arc<BTreeMap<String, VolumeUsage>>,
+    /// By volume. The leader measures these itself.
+    pub(crate) replicas: BTreeMap<String, Vec<ReplicaProgress>>,
 }
 
 /// A node's measurements, as the leader received them.
@@ -87,6 +91,12 @@ impl ClusterUsage {
     /// Returns the last measurement of a protected or backed-up volume, if its home is up.
     pub fn volume(&self, name: &str) -> Option<&VolumeUsage> {
         self.volumes.get(name)
+    }
+
+    /// Returns the progress of the volume's replica on `node`, or of its promotion there.
+    pub fn replica(&self, volume: &str, node: NodeId) -> Option<&ReplicaProgress> {
+        let mut replicas = self.replicas.get(volume)?.iter();
+        replicas.find(|replica| replica.node == node)
     }
 
     pub(crate) fn set_volume(&mut self, name: &str, usage: Option<VolumeUsage>) {

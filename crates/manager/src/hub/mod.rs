@@ -96,6 +96,7 @@ impl Hub {
     pub(crate) fn recent_usage(&self) -> ClusterUsage {
         let mut usage = self.usage.borrow().clone();
         usage.expire(self.clock.steady());
+        usage.replicas = self.replicas.progress();
         usage
     }
 

@@ -41,6 +41,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     check_overlay(findings);
     super::anonymous::check(findings);
+    super::protection::check(findings);
+    super::backups::check(findings);
     volumes::check(findings);
     super::restore::check(findings);
     for alert in state.list::<kind::Alert>() {

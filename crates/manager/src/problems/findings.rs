@@ -93,6 +93,25 @@ impl Findings<'_> {
             .affects(service)
     }
 
+    /// Adds a condition whose object is the volume `name`. It affects a service that mounts it.
+    pub(super) fn add_volume(
+        &mut self,
+        kind: ProblemKind,
+        name: &str,
+        message: &str,
+        command: String,
+    ) -> &mut Finding {
+        let state = self.state;
+        let volume = state.volume(name).into_iter();
+        let mut users = volume.flat_map(|volume| volume.body.users.keys());
+
+        let finding = self.add(kind, name, message, command);
+        match users.find_map(|user| state.service_named(user)) {
+            Some(service) => finding.affects(service),
+            None => finding,
+        }
+    }
+
     /// Returns whether the previous pass found this condition. A lower threshold then keeps it from flapping.
     pub(super) fn was_found(&self, kind: ProblemKind, object: &str) -> bool {
         self.previous.contains_key(&(kind, object.to_owned()))

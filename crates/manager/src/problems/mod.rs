@@ -4,6 +4,7 @@
 //! leader's loop in `run` publishes its result, which the API, the alerts and the metrics read.
 
 mod anonymous;
+mod backups;
 mod cluster;
 mod deployments;
 mod failures;
@@ -12,6 +13,7 @@ mod groups;
 mod hosts;
 mod limits;
 pub(crate) mod problem;
+mod protection;
 mod restore;
 mod routes;
 mod run;

@@ -45,6 +45,10 @@ kinds! {
     VolumeUnconfirmed: "volume_unconfirmed", "volume", critical true;
     VolumeSplit: "volume_split", "volume", critical true;
     VolumeLeftBehind: "volume_left_behind", "volume", critical true;
+    VolumeDamaged: "volume_damaged", "volume", critical true;
+    VolumeSpaceLow: "volume_space_low", "volume", critical true;
+    BackupDamaged: "backup_damaged", "backup", critical true;
+    BackupMissing: "backup_missing", "backup", critical true;
     CrashLoop: "crash_loop", "service", critical true;
     ReplicasMissing: "replicas_missing", "service", critical true;
     RunFailed: "run_failed", "service", critical true;
@@ -57,6 +61,14 @@ kinds! {
     ClusterTimeAhead: "cluster_time_ahead", "swarm", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
     SubnetOverlap: "subnet_overlap", "network", critical false;
+    ProgramMissing: "program_missing", "node", critical false;
+    BackupOverdue: "backup_overdue", "backup", critical false;
+    BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;
+    RestoreFailed: "restore_failed", "volume", critical false;
+    VolumeFailedOver: "volume_failed_over", "volume", critical false;
+    VolumeUnprotected: "volume_unprotected", "volume", critical false;
+    ReplicaLagging: "replica_lagging", "volume", critical false;
+    FailoverUnavailable: "failover_unavailable", "volume", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     LimitIgnored: "limit_ignored", "node", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;

@@ -106,7 +106,7 @@ pub(crate) fn manager_ahead(state: &State, usage: &ClusterUsage) -> Option<Strin
     ahead.map(|node| node_name(state, node))
 }
 
-fn rounded(duration: Duration) -> String {
+pub(super) fn rounded(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
     let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);

@@ -13,6 +13,8 @@ use super::{
     cluster::BRIEFLY,
     findings::{Findings, node_name, quoted},
     problem::ProblemKind,
+    protection::{failover_advice, is_former_copy},
+    time::rounded,
 };
 use crate::{
     schedule::Request,
@@ -20,7 +22,7 @@ use crate::{
 };
 
 /// Commands that select or discard data appear only in messages, next to their consequences.
-const LIST_VOLUMES: &str = "shoal volume ls --cluster";
+pub(super) const LIST_VOLUMES: &str = "shoal volume ls --cluster";
 /// The number of services or nodes that a message names.
 const MAX_NAMES: usize = 4;
 /// How long a drain may take before it is listed.
@@ -110,10 +112,20 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
         all => format!("{} wait for their data", list(all)),
     };
 
-    let restore = format!(
-        "To restore a backup: shoal volume import --node NODE --input FILE {name}; shoal volume home {name} NODE. \
-         Without a backup, \"shoal volume release {name}\" starts with an empty or outdated volume"
-    );
+    let record = state.backup_record(&volume.name);
+    let last_backup = record.and_then(|record| record.body.last.as_ref());
+    let restore = match (failover_advice(findings, volume), last_backup) {
+        (Some(advice), _) => format!("If that node is off, {advice}"),
+        (None, Some(last)) => format!(
+            "\"shoal volume restore {name} --from latest\" continues with the backup from {} ago, \
+             and loses later writes",
+            rounded(findings.now.since(last.started_at))
+        ),
+        (None, None) => format!(
+            "To restore a backup: shoal volume import --node NODE --input FILE {name}; shoal volume home {name} NODE. \
+             Without a backup, \"shoal volume release {name}\" starts with an empty or outdated volume"
+        ),
+    };
     // A machine that left and joined again has a new ID.
     let rejoined = state.volume_copies(&volume.name).find(|(node, copy)| {
         node.status.state == NodeState::Ready && copy.epoch == volume.body.epoch
@@ -295,6 +307,12 @@ fn check_left_behind(
     };
 
     let earlier = state.distinct_copies(name).filter(|(node, copy)| {
+        if state
+            .volume(name)
+            .is_some_and(|v| is_former_copy(v, node.id, *copy))
+        {
+            return false;
+        }
         if copy.epoch != 0 {
             return node.id != home.id && claim.is_none_or(|claim| copy.epoch < claim.first_epoch);
         }

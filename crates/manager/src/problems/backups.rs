@@ -1,0 +1,82 @@
+//! The problems of backups, and of the programs that storage needs.
+
+use shoal_types::object::NodeState;
+
+use super::{
+    findings::{Findings, node_name, quoted},
+    problem::ProblemKind,
+    time::rounded,
+};
+use crate::{BackupHealth, BackupStatus, backup_statuses};
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    check_programs(findings);
+    for status in backup_statuses(findings.state, findings.now) {
+        check_repository(findings, &status);
+    }
+}
+
+fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
+    let name = status.name();
+    let command = |verb: &str| format!("shoal backup {verb} {}", quoted(name));
+
+    if let Some(damage) = &status.damage {
+        let message = format!("has a damaged repository, so a restore may fail: {damage}");
+        findings.add_volume(
+            ProblemKind::BackupDamaged,
+            name,
+            &message,
+            command("verify --all-data"),
+        );
+    }
+
+    let age = status.last_at.map(|at| findings.now.since(at));
+    let symptom = match (&status.health, age) {
+        (BackupHealth::Overdue, Some(age)) => Some((
+            ProblemKind::BackupOverdue,
+            format!("last succeeded {} ago", rounded(age)),
+        )),
+        (BackupHealth::Missing | BackupHealth::Overdue, _) => {
+            Some((ProblemKind::BackupMissing, "has never succeeded".to_owned()))
+        }
+        _ => None,
+    };
+    if let Some((kind, symptom)) = symptom {
+        let message = match &status.error {
+            Some(error) => format!("{symptom}: {error}"),
+            None => symptom,
+        };
+        findings.add_volume(kind, name, &message, command("run"));
+    } else if let Some(error) = &status.maintenance_error {
+        let message = format!("succeeds, but old backups cannot be checked or removed: {error}");
+        findings.add_volume(
+            ProblemKind::BackupMaintenanceFailing,
+            name,
+            &message,
+            command("ls"),
+        );
+    }
+}
+
+/// Any node can become a home, so a missing restic is reported before a backup fails.
+fn check_programs(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    let has_backups = state.backup_config().is_some_and(|c| c.body.is_enabled);
+    for node in state.nodes() {
+        let reported = &node.description.extensions;
+        let lacks = |program: &str| {
+            reported.missing_programs.contains(program) && node.status.state != NodeState::Down
+        };
+        let message = if lacks("btrfs") && reported.volumes.values().any(|copy| copy.is_image) {
+            "cannot replicate its protected volumes. Install the package btrfs-progs on it"
+        } else if has_backups && lacks("restic") {
+            "cannot take or restore backups. Install the package restic on it"
+        } else {
+            continue;
+        };
+
+        let command = "shoal volume ls --cluster".to_owned();
+        let name = node_name(state, node);
+        findings.add(ProblemKind::ProgramMissing, &name, message, command);
+    }
+}

@@ -45,7 +45,7 @@ const INDENT: &str = "          ";
 pub(crate) async fn run(session: &Session, args: &StatusArgs) -> Result {
     // A lost quorum is listed as a problem, so it needs no warning.
     let api = session.api.clone().on_warning(|_| {});
-    let (problems, summary) = match of_swarm(&api, &args.stack).await {
+    let (problems, summary) = match of_swarm(&api, &args.stack, args.format.is_empty()).await {
         Err(error @ CliError::Refused { status: 503, .. }) if args.stack.is_empty() => {
             let info = api.info().await?;
             if info.swarm.control_available {
@@ -79,7 +79,7 @@ pub(crate) fn explain(error: ClientError) -> CliError {
     }
 }
 
-async fn of_swarm(api: &Client, stack: &str) -> Result<(Vec<Problem>, String)> {
+async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<Problem>, String)> {
     let query = OverviewQuery {
         stack: stack.to_owned(),
         ..OverviewQuery::default()
@@ -92,6 +92,12 @@ async fn of_swarm(api: &Client, stack: &str) -> Result<(Vec<Problem>, String)> {
     let problems = api.problems(stack).await?;
     let is_stale = problems.iter().any(|problem| problem.kind == "quorum_lost");
     let prefix = if is_stale { "Last known: " } else { "" };
+    if counts.volumes_without_backups > 0 && shows_hints {
+        output::note(format!(
+            "Hint: this cluster has {} and no backups. To set them up, see: shoal backup init --help",
+            plural(counts.volumes_without_backups, "volume")
+        ));
+    }
     Ok((problems, format!("{prefix}{}.", totals(&counts))))
 }
 

@@ -66,7 +66,7 @@ object! {
     /// A copy of a protected volume that follows the home's.
     VolumeReplica {
         node: VolumeNode = "Node";
-        /// `eligible`, `behind`, `damaged`, `seeding`, `diverged` or `retired`.
+        /// `eligible`, `behind`, `damaged`, `seeding`, `promoting`, `diverged` or `retired`.
         state: String = "State";
         /// The age of the replica's data. Absent until the current leader has completed a round.
         lag_seconds: Option<u64> = "LagSeconds" omitempty;
@@ -119,5 +119,25 @@ object! {
     VolumesPruned {
         deleted: Option<Vec<String>> = "VolumesDeleted";
         reclaimed: u64 = "SpaceReclaimed";
+    }
+}
+
+impl SwarmVolume {
+    /// Returns the replicas that the cluster keeps up to date.
+    pub fn active_replicas(&self) -> impl Iterator<Item = &VolumeReplica> {
+        let replicas = self.replicas.iter();
+        replicas.filter(|replica| !matches!(replica.state.as_str(), "diverged" | "retired"))
+    }
+}
+
+impl VolumeReplica {
+    /// Returns the lag, such as `8s`, or the state of a replica that has no usable data.
+    pub fn lag_text(&self) -> String {
+        match (self.state.as_str(), self.lag_seconds) {
+            ("eligible" | "behind", Some(seconds @ ..120)) => format!("{seconds}s"),
+            ("eligible" | "behind", Some(seconds)) => format!("{}m", seconds / 60),
+            ("eligible" | "behind", None) => "unknown".to_owned(),
+            (state, _) => state.to_owned(),
+        }
     }
 }

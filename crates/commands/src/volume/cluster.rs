@@ -37,9 +37,19 @@ const COLUMNS: Columns = Columns {
         ("Status", "STATUS"),
         ("Services", "SERVICES"),
         ("Copies", "COPIES"),
+        ("Size", "SIZE"),
+        ("Lag", "LAG"),
+        ("LastBackup", "LAST BACKUP"),
         ("Error", "ERROR"),
     ],
     table: "{{.Name}}\t{{.Home}}\t{{.Status}}\t{{.Services}}\t{{.Copies}}\t{{.Error}}",
+};
+
+/// The table for a cluster that protects or backs up a volume.
+const PROTECTED_COLUMNS: Columns = Columns {
+    table: "{{.Name}}\t{{.Home}}\t{{.Status}}\t{{.Services}}\t{{.Copies}}\t{{.Size}}\t{{.Lag}}\t\
+            {{.LastBackup}}\t{{.Error}}",
+    ..COLUMNS
 };
 
 pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
@@ -54,7 +64,12 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
     } else {
         &args.format
     };
-    table::print(format, args.quiet, &COLUMNS, &rows)
+
+    let is_plain = volumes.iter().all(|volume| {
+        volume.size.is_none() && volume.replicas.is_empty() && volume.backup_state.is_empty()
+    });
+    let columns = if is_plain { COLUMNS } else { PROTECTED_COLUMNS };
+    table::print(format, args.quiet, &columns, &rows)
 }
 
 fn row(volume: &SwarmVolume) -> Row {
@@ -64,6 +79,17 @@ fn row(volume: &SwarmVolume) -> Row {
     };
     let mut nodes: Vec<String> = volume.copies.iter().map(describe).collect();
     nodes.sort_by(|a, b| human::natural(a, b));
+
+    let (mut lags, mut error) = (Vec::new(), &volume.move_error);
+    for replica in volume.active_replicas() {
+        nodes.push(format!("{} (replica)", replica.node.hostname));
+        lags.push(replica.lag_text());
+        if error.is_empty() {
+            error = &replica.error;
+        }
+    }
+
+    let size = volume.size.map(|size| human::size(size, 3));
     Row::default()
         .with("Name", &volume.name)
         .with(
@@ -76,7 +102,21 @@ fn row(volume: &SwarmVolume) -> Row {
         .with("Status", status(volume))
         .with("Services", volume.services.join(","))
         .with("Copies", nodes.join(", "))
-        .with("Error", &volume.move_error)
+        .with("Size", size.unwrap_or_default())
+        .with("Lag", lags.join(", "))
+        .with("LastBackup", last_backup(volume))
+        .with("Error", error)
+}
+
+fn last_backup(volume: &SwarmVolume) -> String {
+    let Some(time) = volume.last_backup else {
+        return volume.backup_state.clone();
+    };
+    let ago = human::ago(time.to_jiff(), jiff::Timestamp::now());
+    match volume.backup_state.as_str() {
+        "current" => ago,
+        state => format!("{ago} ({state})"),
+    }
 }
 
 fn status(volume: &SwarmVolume) -> String {
@@ -108,6 +148,9 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         tokio::time::sleep(POLL).await;
     };
     if let Some(home) = volume.home.filter(|home| home.id == target) {
+        if !volume.replicas.is_empty() {
+            super::failover::wait_for_promotion(session, name, &target).await?;
+        }
         return board.show(name, &format!("moved to {}", home.hostname), None);
     }
     let reason = match volume.move_error.as_str() {

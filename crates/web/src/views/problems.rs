@@ -86,7 +86,7 @@ fn location(problem: &wire::Problem) -> Option<Location> {
         "service" => View::Service.of(&problem.object),
         "node" => View::Node.of(&problem.object),
         "swarm" => View::Nodes.list(),
-        "volume" => View::Volumes.list(),
+        "volume" | "backup" => View::Volumes.list(),
         "route" | "certificate" => View::Routes.list(),
         _ => return None,
     })

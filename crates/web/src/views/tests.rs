@@ -92,6 +92,13 @@ fn sample(text: &str) -> Data {
                 phase: text().as_str().into(),
             }),
             move_error: text(),
+            backup_state: text(),
+            replicas: vec![wire::VolumeReplica {
+                node: node(),
+                state: text(),
+                error: text(),
+                ..Default::default()
+            }],
             ..Default::default()
         }],
         runs: vec![wire::RunRow {

@@ -1,22 +1,25 @@
 //! The list of named volumes and the nodes that have their data.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, VolumeState};
+use shoal_api_types::wire::{Condition, SwarmVolume, VolumeState};
 
 use super::{
     context::Context,
+    format,
     icons::Icon,
     table::{self, Column},
     widgets::{self, Heading},
 };
 use crate::location::View;
 
-const COLUMNS: [Column; 5] = [
+const COLUMNS: [Column; 7] = [
     Column::new("Volume").sorted("name"),
     Column::text("Status").sorted("condition"),
     Column::name("Home"),
     Column::name("Other copies"),
     Column::name("Services"),
+    Column::number("Size"),
+    Column::text("Last backup"),
 ];
 
 pub(super) fn view(context: &Context) -> Markup {
@@ -37,7 +40,7 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
     let rows = context.overview.volumes.iter().map(|volume| {
         let condition = match volume.status {
             VolumeState::Ready => Condition::Healthy,
-            VolumeState::Moving => Condition::Changing,
+            VolumeState::Moving | VolumeState::Restoring | VolumeState::Converting | VolumeState::Promoting => Condition::Changing,
             VolumeState::Unavailable | VolumeState::Missing | VolumeState::Split => Condition::Failing,
             _ => Condition::Idle,
         };
@@ -57,10 +60,29 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
                 @for copy in others {
                     div { (copy.node.hostname) @if !copy.kind.is_empty() { span.tag { (copy.kind) } } }
                 }
+                @for replica in volume.active_replicas() {
+                    div { (replica.node.hostname) span.tag { "replica: " (replica.lag_text()) } }
+                    (widgets::detail(Condition::Warning, &replica.error))
+                }
             },
             html! { @for service in &volume.services { div { (widgets::link(View::Service, service)) } } },
+            html! { @if let Some(size) = volume.size { (format::size(size)) } },
+            last_backup(context, volume),
         ];
         (format!("volume-{}", volume.name), cells)
     });
     table::table(paged.then_some(context), &COLUMNS, rows.collect())
+}
+
+fn last_backup(context: &Context, volume: &SwarmVolume) -> Markup {
+    let (condition, text) = match volume.backup_state.as_str() {
+        "current" => (Condition::Healthy, ""),
+        "" => (Condition::Idle, "none"),
+        state @ ("off" | "pending") => (Condition::Idle, state),
+        state => (Condition::Failing, state),
+    };
+    html! {
+        @if let Some(time) = volume.last_backup { (context.time(time)) }
+        (widgets::detail(condition, text))
+    }
 }

@@ -106,6 +106,9 @@ fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let mut documented: Vec<&str> = rows.filter(is_own).collect();
+    // `storage::protect` checks the series that need a protected volume.
+    documented
+        .retain(|name| !name.starts_with("shoal_volume_") && !name.starts_with("shoal_backup_"));
     exported.sort_unstable();
     documented.sort_unstable();
     assert_eq!(exported, documented);

@@ -1,3 +1,4 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
 mod oracle_slow;
+mod protect;

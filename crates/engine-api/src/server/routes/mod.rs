@@ -33,4 +33,5 @@ pub(super) mod table;
 mod tasks;
 mod tokens;
 mod usage;
+mod volume_protection;
 mod volumes;

@@ -9,6 +9,7 @@ use shoal_types::{
     object::{NodeState, VolumeState},
 };
 
+use super::volume_protection::VolumeFacts;
 use crate::{
     server::{
         backend::Backend,
@@ -37,7 +38,10 @@ pub(crate) async fn list(
     let wanted = names
         .into_iter()
         .filter(|name| filters.any("name", |pattern| matches(pattern, name)));
-    Ok(Json(wanted.map(|name| show(&state, name)).collect()))
+
+    let usage = manager.usage();
+    let facts = VolumeFacts::new(&state, &usage);
+    Ok(Json(wanted.map(|name| facts.show(name)).collect()))
 }
 
 pub(crate) async fn inspect(
@@ -48,7 +52,8 @@ pub(crate) async fn inspect(
     if state.volume(&name).is_none() && state.volume_copies(&name).next().is_none() {
         return Err(ApiError::not_found("volume", &name));
     }
-    Ok(Json(show(&state, &name)))
+    let usage = backend.manager()?.usage();
+    Ok(Json(VolumeFacts::new(&state, &usage).show(&name)))
 }
 
 /// Starts a move, and returns without waiting for it.

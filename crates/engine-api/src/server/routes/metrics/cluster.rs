@@ -37,6 +37,7 @@ pub(super) fn write(swarm: &ActiveSwarm, out: &mut Exposition) {
         nodes(swarm, &state, out);
         service_tasks(&state, out);
         certificates(&state, out);
+        super::volumes::write(&state, &control.usage(), out);
     }
 }
 
@@ -194,6 +195,6 @@ fn service_labels(service: &Service) -> [(&str, &str); 2] {
     ]
 }
 
-fn seconds(time: Timestamp) -> u64 {
+pub(super) fn seconds(time: Timestamp) -> u64 {
     time.since(Timestamp::EPOCH).as_secs()
 }

@@ -4,6 +4,7 @@ mod cluster;
 mod containers;
 mod node;
 mod text;
+mod volumes;
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     convert,
-    server::routes::{route_status, swarm_volumes},
+    server::routes::{route_status, volume_protection::VolumeFacts},
     wire::{self, Condition, OverviewTable},
 };
 
@@ -92,6 +92,11 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
             counts.ready_nodes += 1;
             add(&mut total, Some(capacity(node)));
         }
+    }
+    let state = scope.state;
+    if state.backup_config().is_none() && !scope.is_narrowed {
+        let with_home = state.volumes().filter(|volume| volume.body.home.is_some());
+        counts.volumes_without_backups = with_home.count() as u64;
     }
     counts.capacity = total.unwrap_or_default();
     counts
@@ -303,8 +308,9 @@ fn volumes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::SwarmVolume> {
     });
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| all[index].to_owned());
     let selected = service_names(scope);
+    let facts = VolumeFacts::new(scope.state, scope.usage);
     let row = |index: usize| {
-        let mut volume = swarm_volumes::show(scope.state, all[index]);
+        let mut volume = facts.show(all[index]);
         volume
             .services
             .retain(|name| !scope.is_narrowed || selected.contains(name.as_str()));

@@ -1,4 +1,6 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
+mod images;
+mod images_slow;
 mod oracle_slow;
 mod protect;

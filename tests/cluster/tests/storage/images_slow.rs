@@ -1,0 +1,92 @@
+//! Images after power cuts, on full disks and in moves.
+
+use std::{fs, process::Command};
+
+use cluster_tests::{
+    Cluster, Role,
+    line::{shoal, try_shoal},
+    wait_for,
+};
+
+use super::images::{create_logger, loop_devices, path, read, wait_starts};
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_missing_image_never_starts_empty() {
+    let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(4));
+    cluster.form(1);
+    create_logger(&cluster);
+    let host = cluster.host_mut(0);
+    shoal(host, "volume snapshot create data one");
+
+    host.cut_power();
+    let (image, aside) = (path(host, "data/image"), host.path("disk/aside"));
+    fs::rename(&image, &aside).unwrap();
+    host.boot();
+
+    let message = "cannot use the image of volume data";
+    let tasks = || try_shoal(host, "service ps --no-trunc db").stdout;
+    wait_for("the task's error", tasks, |text| text.contains(message));
+    let error =
+        try_shoal(host, "run --rm --network none -v data:/data busybox true").refusal("run");
+    assert!(error.contains(message), "{error}");
+    try_shoal(
+        host,
+        &format!("volume export --output {} data", host.path("data.tar")),
+    )
+    .refusal("export");
+    assert!(!path(host, "data/_data").exists());
+
+    fs::rename(aside, image).unwrap();
+    wait_starts(host, 2);
+    assert_eq!(read(host, "data/fs/snapshots/one/log"), "start\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn an_image_that_cannot_grow_is_reported() {
+    let cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(3));
+    cluster.form(1);
+    create_logger(&cluster);
+    let host = cluster.host(0);
+
+    let filled = Command::new("fallocate")
+        .arg("-l1750M")
+        .arg(path(host, "data/_data/large"))
+        .status();
+    assert!(filled.unwrap().success());
+
+    let status = || try_shoal(host, "status").stdout;
+    wait_for("the problem", status, |text| {
+        text.contains("not enough disk space")
+    });
+    shoal(host, "volume snapshot create data one");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn an_image_without_replicas_moves_and_returns() {
+    let cluster = Cluster::new(2);
+    cluster.init(0, &[]);
+    create_logger(&cluster);
+    cluster.join(1, Role::Worker, 0);
+    cluster.wait_ready(0, 2);
+
+    for (target, starts) in [(1, 2), (0, 3)] {
+        let (node, host) = (Cluster::hostname(target), cluster.host(target));
+        shoal(cluster.host(0), &format!("volume move data {node}"));
+        wait_starts(host, starts);
+
+        shoal(
+            cluster.host(0),
+            &format!("volume snapshot create data {node}"),
+        );
+        assert_eq!(
+            read(host, &format!("data/fs/snapshots/{node}/log"))
+                .lines()
+                .count(),
+            starts
+        );
+        wait_for("one image", || loop_devices(host), |count| *count == 1);
+    }
+}

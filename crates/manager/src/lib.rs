@@ -63,8 +63,8 @@ pub use certify::{
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use confine::{Confinement, Refusal, limit_stored_credentials, mark_restored};
 pub use control::{
-    ClusterSettings, Control, ControlError, DryRun, RootSettings, Rotation, Unavailable,
-    new_unlock_key,
+    ClusterSettings, Control, ControlError, DryRun, RestorePlan, RestoreRequest, RootSettings,
+    Rotation, Snapshots, Unavailable, new_unlock_key,
 };
 pub use init::{Founding, InitError, InitOptions};
 pub use liveness::LivenessConfig;
@@ -85,6 +85,7 @@ pub use volumes::replicas::{
     FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle,
     pending_promotion,
 };
+pub use volumes::restore_points::RestorePoint;
 pub use volumes::{
     claimable_volumes,
     groups::{GroupForecast, bound_data_paths},

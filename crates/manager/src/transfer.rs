@@ -3,6 +3,7 @@
 //! The state records each move and its phase, so this loop keeps nothing that a new leader would need. It runs one job for each move
 //! that has data to copy, commits the result, and drops a job as soon as the state no longer asks for it.
 
+pub(crate) mod operations;
 pub(crate) mod relay;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -44,6 +45,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
         // All arms are cancel-safe, because every step of a move can be repeated.
         tokio::select! {
             () = run_passes(&store, &hub), if is_leading => return,
+            () = operations::run(&store, &hub), if is_leading => return,
             () = discard_expired(&store, &hub), if is_leading => return,
             changed = leading.changed() => if changed.is_err() { return },
             () = stop.cancelled() => return,

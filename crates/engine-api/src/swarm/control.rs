@@ -168,6 +168,10 @@ pub trait Control: Send + Sync + 'static {
             message,
         })))
     }
+    /// Returns the handle for snapshots and restores, if this manager can reach nodes.
+    fn storage(&self) -> Option<shoal_manager::Control> {
+        None
+    }
     /// Returns a handle whose writes fail unless the lease is held, if the manager stores leases.
     fn under_lease(&self, _id: LeaseId) -> Option<Arc<dyn Control>> {
         None

@@ -240,6 +240,10 @@ impl Control for Manager {
         Box::pin(Self::change_lease(self, id, request))
     }
 
+    fn storage(&self) -> Option<Self> {
+        Some(self.clone())
+    }
+
     fn under_lease(&self, id: LeaseId) -> Option<Arc<dyn Control>> {
         Some(Arc::new(Self::under_lease(self, id)))
     }

@@ -17,11 +17,13 @@ mod named;
 pub(crate) mod network;
 mod node;
 mod protect;
+mod restore;
 mod root;
 mod router;
 mod router_listener;
 mod routes;
 pub(crate) mod service;
+mod snapshot;
 pub(crate) mod usage;
 pub(crate) mod validate;
 mod volume;
@@ -32,5 +34,7 @@ pub use self::{
     dry_run::DryRun,
     error::{ControlError, Unavailable},
     handle::Control,
+    restore::{RestorePlan, RestoreRequest},
     root::RootSettings,
+    snapshot::Snapshots,
 };

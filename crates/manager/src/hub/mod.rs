@@ -8,14 +8,14 @@ mod sessions;
 mod tickets;
 mod time;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
     NodeId,
-    wire::{Assignments, NodeUsage, Open},
+    wire::{Assignments, NodeUsage, Open, backup},
 };
 use tokio::sync::watch;
 
@@ -47,6 +47,8 @@ pub(crate) struct Hub {
     pub(crate) usage: watch::Sender<ClusterUsage>,
     /// `None` unless this manager is the leader.
     pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
+    /// The progress of the downloads for restores, by volume.
+    pub(crate) restores: Mutex<BTreeMap<String, backup::Progress>>,
     shared: Mutex<SharedParts>,
 }
 
@@ -62,6 +64,7 @@ impl Hub {
             backups: backups::Activity::default(),
             idle: Mutex::default(),
             problems: watch::Sender::default(),
+            restores: Mutex::default(),
             shared: Mutex::default(),
             usage: watch::Sender::default(),
         }
@@ -77,6 +80,7 @@ impl Hub {
         self.sessions.stop();
         self.reports.clear();
         self.replicas.clear();
+        self.restores.lock().clear();
         self.time.restart();
         *self.idle.lock() = IdleServices::default();
         *self.shared.lock() = SharedParts::default();

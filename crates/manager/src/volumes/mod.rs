@@ -27,6 +27,7 @@ mod protection_notes;
 pub(crate) mod replicas;
 mod requests;
 mod restore;
+pub(crate) mod restore_points;
 mod restore_request;
 pub(crate) mod split;
 mod transfers;

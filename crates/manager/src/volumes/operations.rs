@@ -109,18 +109,34 @@ pub(crate) fn advance(state: &State, volume: &Volume, now: Timestamp) -> Option<
         return Some(failed(volume, error, now));
     }
 
-    if let Some(problem) = outage::problem(state, operation.node) {
+    if let Some(error) = lost_node(state, operation.node) {
         // The home may have replaced its copy already, so only its answer can end the operation.
         let is_undecided = operation.phase == OperationPhase::Installing
             && volume.body.home == Some(operation.node)
             && state.node(&operation.node).is_some();
-        let error = format!("node {} {problem}", node_name(state, operation.node));
         return (!is_undecided).then(|| failed(volume, error, now));
     }
 
     let has_stopped = operation.phase == OperationPhase::Stopping
         && obstructing_tasks(state, volume).next().is_none();
     has_stopped.then(|| entered(volume, OperationPhase::Installing))
+}
+
+/// Describes a node that is down or was removed.
+pub(crate) fn lost_node(state: &State, node: NodeId) -> Option<String> {
+    let problem = outage::problem(state, node)?;
+    Some(format!("node {} {problem}", node_name(state, node)))
+}
+
+/// Returns the name of a volume that is being restored from this snapshot of `volume`.
+pub(crate) fn reader_of(state: &State, volume: &str, snapshot: &str) -> Option<String> {
+    let (volume, snapshot) = (volume.to_owned(), snapshot.to_owned());
+    let source = OperationSource::Snapshot { volume, snapshot };
+
+    let mut volumes = state.volumes();
+    let reader =
+        volumes.find(|v| current(v).is_some_and(|operation| operation.source == source))?;
+    Some(reader.name.clone())
 }
 
 /// Returns the nodes on which no task may use the volume at present.

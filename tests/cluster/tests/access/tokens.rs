@@ -187,6 +187,7 @@ fn fill(path: &str, id: &str) -> String {
     let path = path.replace("{id}", id).replace("{*name}", "INVALID");
     path.replace("{name}", "missing")
         .replace("{link}", "missing")
+        .replace("{snapshot}", "missing")
 }
 
 /// Creates a service of `stack` on `node`, with a network, a secret and a config.

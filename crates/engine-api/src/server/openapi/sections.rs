@@ -48,6 +48,11 @@ pub(super) fn sections() -> Vec<Section> {
             operations: volumes(),
         },
         Section {
+            title: "Snapshots and restores",
+            guides: "See [restoring a volume](restore.md).",
+            operations: snapshots(),
+        },
+        Section {
             title: "Routes",
             guides: "See [domains and HTTPS](routing.md) and [certificates](certificates.md).",
             operations: routes(),
@@ -218,6 +223,36 @@ fn images() -> Vec<Operation> {
                  have fewer.",
             )
             .returns(200, json::<wire::ImageCopies>()),
+    ]
+}
+
+fn snapshots() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/volumes/{name}/snapshots", "listSnapshots")
+            .doc("Lists a volume's snapshots on all nodes, oldest first.")
+            .returns(200, json::<wire::SnapshotList>()),
+        Operation::new("POST /swarm/volumes/{name}/snapshots", "createSnapshot")
+            .doc(
+                "Takes a snapshot of the volume and of the other protected volumes of its tasks. \
+                 Without `BeforeMigration`, it requires the admin role.",
+            )
+            .accepts(json::<wire::SnapshotCreate>())
+            .returns(200, json::<Vec<wire::VolumeSnapshot>>()),
+        Operation::new(
+            "DELETE /swarm/volumes/{name}/snapshots/{snapshot}",
+            "removeSnapshot",
+        )
+        .doc("Removes a snapshot."),
+        Operation::new("POST /swarm/volumes/{name}/restore", "restoreVolume")
+            .doc("Starts a restore from a snapshot or backup, and returns without waiting.")
+            .with(dry_run)
+            .accepts(json::<wire::RestoreRequest>())
+            .returns(200, json::<wire::RestorePlan>()),
+        Operation::new("GET /swarm/volumes/{name}/restore", "getRestore")
+            .doc("Returns the progress or the result of the last restore into the volume.")
+            .returns(200, json::<wire::RestoreStatus>()),
+        Operation::new("DELETE /swarm/volumes/{name}/restore", "cancelRestore")
+            .doc("Cancels a restore, unless the node is already replacing the data."),
     ]
 }
 

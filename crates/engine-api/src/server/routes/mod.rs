@@ -34,4 +34,5 @@ mod tasks;
 mod tokens;
 mod usage;
 mod volume_protection;
+mod volume_snapshots;
 mod volumes;

@@ -11,7 +11,7 @@ use super::{
     deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, registry_auth, services, swarm,
-    swarm_router, swarm_volumes, system, tasks, tokens, usage, volumes,
+    swarm_router, swarm_volumes, system, tasks, tokens, usage, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -168,6 +168,13 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
         POST   "/swarm/volumes/{name}/failover" Cluster,     Admin => failover::start;
         POST   "/swarm/volumes/{name}/gather"  both(feature_gate::projects), Admin => swarm_volumes::gather;
+
+        GET    "/swarm/volumes/{name}/snapshots"            both(backups::gate), Read             => volume_snapshots::list;
+        POST   "/swarm/volumes/{name}/snapshots"            both(backups::gate), Deploy(Filtered) => volume_snapshots::create;
+        DELETE "/swarm/volumes/{name}/snapshots/{snapshot}" both(backups::gate), Admin            => volume_snapshots::remove;
+        GET    "/swarm/volumes/{name}/restore"              both(backups::gate), Read             => volume_snapshots::restore_status;
+        POST   "/swarm/volumes/{name}/restore"              both(backups::gate), Admin            => volume_snapshots::restore;
+        DELETE "/swarm/volumes/{name}/restore"              both(backups::gate), Admin            => volume_snapshots::cancel_restore;
 
         GET    "/swarm/problems"    both(feature_gate::overview), Inspect(Filtered) => overview::problems;
         GET    "/swarm/overview"    both(feature_gate::overview), Inspect(Filtered) => overview::overview;

@@ -4,6 +4,7 @@ mod anonymous;
 mod discovery;
 mod groups;
 mod maintenance;
+mod operations;
 mod world;
 mod writers;
 

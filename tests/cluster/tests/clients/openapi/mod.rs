@@ -34,6 +34,7 @@ fn every_endpoint_in_the_openapi_spec_responds_as_documented() {
     archives(api);
     alerts(host, api);
     volume_homes(host, api);
+    snapshots(host, api);
     access(api);
 
     api.assert_all_called();
@@ -142,6 +143,29 @@ fn volume_homes(host: &Host, api: &mut Client<'_>) {
 
     shoal(host, "service scale --detach shop_web=0");
     api.call("releaseVolume", &[data]);
+}
+
+fn snapshots(host: &Host, api: &mut Client<'_>) {
+    let mount = "src=safe,dst=/data,volume-label=shoal.protect=true";
+    shoal(
+        host,
+        &format!("service create --detach --name safe --mount {mount} shoal/hello"),
+    );
+    host.wait_running("safe", 1);
+
+    let (safe, copy) = (("name", "safe"), ("name", "restored"));
+    api.send_json("createSnapshot", &[safe], json!({"Name": "one"}));
+    api.call("listSnapshots", &[safe]);
+    api.send_json(
+        "restoreVolume",
+        &[safe],
+        json!({"From": "one", "As": "restored"}),
+    );
+    let status = || api.call("getRestore", &[copy]);
+    wait_for("the restore", status, |status| status["Phase"].is_null());
+
+    api.attempt("cancelRestore", &[copy], &[]).unwrap_err();
+    api.call("removeSnapshot", &[safe, ("snapshot", "one")]);
 }
 
 fn access(api: &mut Client<'_>) {

@@ -4,3 +4,5 @@ mod images;
 mod images_slow;
 mod oracle_slow;
 mod protect;
+mod restore;
+mod restore_slow;

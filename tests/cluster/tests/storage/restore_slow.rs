@@ -1,0 +1,66 @@
+//! Restores with lost nodes, killed daemons and damaged backups.
+
+use std::fs;
+
+use cluster_tests::Cluster;
+
+use super::restore::{assert_refused, back_up, create_service, file, shoal, wait_log};
+
+#[test]
+fn a_backup_replaces_a_lost_home() {
+    let mut cluster = Cluster::formed(1, 1);
+    create_service(&cluster);
+    back_up(&cluster);
+    cluster.host_mut(1).kill_daemon();
+    cluster.wait_status(0, 1, "Down");
+
+    shoal(&cluster, "volume restore data --from latest");
+    wait_log(&cluster, 0, "data", "start start");
+
+    cluster.host_mut(1).start();
+    wait_log(&cluster, 1, "data", "start stop");
+    let volumes = shoal(&cluster, "volume ls --cluster");
+    assert!(volumes.contains("node2 (separate)"), "{volumes}");
+}
+
+#[test]
+fn a_restore_survives_a_killed_leader() {
+    let mut cluster = Cluster::formed(1, 1);
+    create_service(&cluster);
+    back_up(&cluster);
+    let hold = file(&cluster, 1, "data", "hold");
+    fs::write(&hold, "").unwrap();
+
+    shoal(&cluster, "volume restore data --from latest --detach");
+    cluster.host_mut(0).kill_daemon();
+    cluster.host_mut(0).start();
+    wait_log(&cluster, 1, "data", "start stop");
+
+    cluster.host_mut(0).kill_daemon();
+    fs::remove_file(hold).unwrap();
+    cluster.host_mut(0).start();
+    wait_log(&cluster, 1, "data", "start start");
+}
+
+#[test]
+fn a_cancelled_or_failed_restore_keeps_the_data() {
+    let cluster = Cluster::formed(1, 0);
+    create_service(&cluster);
+    let target = back_up(&cluster);
+    let hold = file(&cluster, 0, "data", "hold");
+    fs::write(&hold, "").unwrap();
+
+    shoal(&cluster, "volume restore data --from latest --detach");
+    wait_log(&cluster, 0, "data", "start stop");
+    shoal(&cluster, "volume restore data --cancel");
+    fs::remove_file(hold).unwrap();
+    wait_log(&cluster, 0, "data", "start stop start");
+
+    fs::remove_dir_all(format!("{target}/volumes/data/data")).unwrap();
+    assert_refused(
+        &cluster,
+        "volume restore data --from latest",
+        "failed to restore",
+    );
+    wait_log(&cluster, 0, "data", "start stop start");
+}

@@ -418,6 +418,7 @@ fn commands_flags_and_links_in_the_manual_exist() {
         "docs/confinement.md",
         "docs/containers.md",
         "docs/deploy.md",
+        "docs/export.md",
         "docs/from-swarm.md",
         "docs/keys.md",
         "docs/logs.md",

@@ -1,4 +1,4 @@
-//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` and `docs/backup.md`
+//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` and `docs/export.md`
 //! work. `databases_slow` has the long form.
 
 use std::{fs, net::SocketAddr, thread};
@@ -155,7 +155,7 @@ impl Database {
     }
 
     fn run_recipe(&mut self, via: usize, heading: &str, place: &str) -> String {
-        let page = Runbook::read("docs/backup.md").unwrap();
+        let page = Runbook::read("docs/export.md").unwrap();
         let script = page.block(heading, place);
         self.cluster.host_mut(via).operate(script, &[])
     }

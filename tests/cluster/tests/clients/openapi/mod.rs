@@ -33,6 +33,7 @@ fn every_endpoint_in_the_openapi_spec_responds_as_documented() {
     deployments(host, api);
     archives(api);
     alerts(host, api);
+    backups(host, api);
     volume_homes(host, api);
     snapshots(host, api);
     access(api);
@@ -118,6 +119,23 @@ fn archives(api: &mut Client<'_>) {
 
     api.send("storeProjectFiles", &[STACK, digest], &archive);
     api.call("findProjectFiles", &[STACK, digest]);
+}
+
+fn backups(host: &Host, api: &mut Client<'_>) {
+    let name = [("name", "_cluster")];
+    std::fs::create_dir(host.path("backups")).unwrap();
+    let setup = json!({"Address": host.path("backups"), "Key": "0".repeat(64), "Marker": "a1"});
+    api.send_json("prepareBackups", &[], setup.clone());
+    api.send_json("enableBackups", &[], setup);
+
+    api.send_json("runBackups", &[], json!({"Names": ["_cluster"]}));
+    let overview = || api.call("getBackupOverview", &[]).to_string();
+    wait_for("the backup", overview, |text| text.contains("LastID"));
+    api.call("disableBackups", &[]);
+
+    api.call("listBackups", &name);
+    api.call("verifyBackup", &name);
+    api.send_json("removeBackups", &name, json!({"All": true}));
 }
 
 fn alerts(host: &Host, api: &mut Client<'_>) {

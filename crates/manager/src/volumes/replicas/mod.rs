@@ -15,6 +15,8 @@ mod record;
 mod replicator;
 mod roles;
 mod rounds;
+#[cfg(test)]
+mod simulation;
 mod tracker;
 mod unit;
 

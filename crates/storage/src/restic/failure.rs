@@ -171,3 +171,60 @@ pub(super) fn local(action: &str, error: &io::Error) -> Failure {
     };
     Failure::new(kind, format!("failed to {action}: {cause}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::{object::Sensitive, wire::backup::Target};
+
+    use super::*;
+
+    #[test]
+    fn only_a_definite_answer_means_a_missing_repository() {
+        for (cause, kind) in [
+            (
+                "Stat: The specified key does not exist.",
+                FailureKind::Missing,
+            ),
+            (
+                "stat /r/config: no such file or directory",
+                FailureKind::Missing,
+            ),
+            (
+                "dial tcp: lookup s3: no such host",
+                FailureKind::Unreachable,
+            ),
+            (
+                "The Access Key Id you provided does not exist",
+                FailureKind::Denied,
+            ),
+            ("context canceled", FailureKind::Other),
+        ] {
+            let output = format!("Fatal: unable to open config file: {cause}");
+            assert_eq!(classify(&output).0, kind, "{cause}");
+        }
+    }
+
+    #[test]
+    fn a_lost_connection_neither_causes_nor_hides_damage() {
+        let lost = "read: connection reset by peer\nFatal: repository contains errors";
+        assert_eq!(classify(lost).0, FailureKind::Unreachable);
+
+        let both = format!("{lost}\nPack ID does not match");
+        assert_eq!(classify(&both).0, FailureKind::Damaged);
+    }
+
+    #[test]
+    fn quoted_output_has_no_secrets_or_control_characters() {
+        let repository = Repository {
+            target: Target {
+                secret: Sensitive("p@ss".to_owned()),
+                ..Target::default()
+            },
+            path: "cluster".to_owned(),
+            password: Sensitive("hunter2".to_owned()),
+        };
+
+        let line = "Fatal: rest:http://me:p%40ss@host/a p@ss hunter2 \x1b[2K";
+        assert_eq!(quote(&repository, line), "rest:http://host/a *** *** [2K");
+    }
+}

@@ -113,6 +113,7 @@ impl<'a> Worker<'a> {
             };
 
             let repository = repository::named(settings, name);
+            let _lock = self.control.hub.backups.lock(name).await;
             let creation = repository::creation(settings, repository.clone());
             if !record.is_created
                 && let Err(failure) = self.perform(self.leader, creation).await
@@ -127,6 +128,7 @@ impl<'a> Worker<'a> {
                 volumes.push(Source {
                     volume: name.clone(),
                     epoch: run.revision,
+                    is_adopted: state.volume(name).is_some_and(|v| !v.body.has_data),
                     repository,
                 });
             }

@@ -167,9 +167,8 @@ impl Worker {
             return Err(failed(VolumeError::NotLocal { name }));
         }
 
-        // A volume that was claimed while in use gets its epoch with the next task.
         let (found, expected) = (volume.epoch, source.epoch);
-        if found == expected || (found == 0 && volumes.has_task_data(&name)) {
+        if found == expected || source.is_adopted {
             return Ok(());
         }
         Err(failed(VolumeError::Stale {

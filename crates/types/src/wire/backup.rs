@@ -84,6 +84,8 @@ pub struct Source {
     pub volume: String,
     /// The epoch that the node's copy must have.
     pub epoch: u64,
+    /// The volume was claimed while in use, so its copy gets the epoch only with the next task.
+    pub is_adopted: bool,
     pub repository: Repository,
 }
 

@@ -23,6 +23,13 @@ impl Volumes {
         check_name(copy.name)?;
         self.check_replaceable(copy)?;
         let staged = self.staged(copy.name);
+        if is_image && let Some(data) = self.stage_return(copy.name)? {
+            self.discard(&staged);
+            return Ok(data);
+        }
+
+        self.unstage_return(copy.name);
+        self.refuse_snapshots(copy.name, &self.dir.join(copy.name))?;
         let data = staged.join("_data");
         if !data.exists() || Image::at(&staged).exists() != is_image {
             self.discard(&staged);
@@ -44,6 +51,21 @@ impl Volumes {
             is_image: Image::at(&staged).exists(),
             ..Record::new(labels)
         };
+        if !staged.exists() {
+            let _changing = self.changing.lock();
+            if self.check_replaceable(copy)? && is_used() {
+                let name = copy.name.to_owned();
+                return Err(VolumeError::Busy { name });
+            }
+            return self.publish_return(
+                copy.name,
+                &Record {
+                    is_image: true,
+                    ..record
+                },
+            );
+        }
+
         let path = staged.join("volume.json");
         write_record(&path, &record).map_err(failed("write", &path))?;
         let marker = staged.join(UNTOUCHED);
@@ -67,12 +89,16 @@ impl Volumes {
     /// Deletes the staged copy of `name`, or the volume that [`Self::publish`] has replaced with it.
     pub(crate) fn unstage(&self, name: &str) -> Result<(), VolumeError> {
         check_name(name)?;
+        self.unstage_return(name);
         self.discard(&self.staged(name));
         Ok(())
     }
 
     /// Deletes all staged copies.
     pub(crate) fn unstage_all(&self) -> Result<(), VolumeError> {
+        for volume in self.named()?.iter().filter(|volume| volume.is_image) {
+            self.unstage_return(&volume.name);
+        }
         self.clear(INCOMING)
     }
 
@@ -94,7 +120,6 @@ impl Volumes {
         let is_empty =
             !record.is_image && entries.is_ok_and(|mut entries| entries.next().is_none());
         if record.options.is_empty() && (is_redundant || (is_empty && record.epoch < copy.epoch)) {
-            self.refuse_diverged(copy.name, &self.dir.join(copy.name))?;
             return Ok(true);
         }
         let name = copy.name.to_owned();

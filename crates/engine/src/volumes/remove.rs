@@ -51,7 +51,8 @@ impl Volumes {
                 return Err(VolumeError::Touched { name });
             }
             if redundant.is_some() {
-                self.refuse_diverged(name, &self.dir.join(name))?;
+                self.refuse_replaced(name)?;
+                self.refuse_snapshots(name, &self.dir.join(name))?;
             }
             refuse_used(name, users())?;
             if volume.has_options() {

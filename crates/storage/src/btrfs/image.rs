@@ -179,7 +179,10 @@ impl Image {
         device.remove();
         Err(match errno {
             Errno::NODEV => io::Error::other("this node's kernel does not support btrfs"),
-            _ => context("failed to mount it; see the kernel's log")(errno.into()),
+            _ => io::Error::other(format!(
+                "failed to mount {}: {errno}; see the kernel's log",
+                self.file().display()
+            )),
         })
     }
 

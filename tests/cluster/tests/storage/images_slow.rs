@@ -71,6 +71,7 @@ fn an_image_without_replicas_moves_and_returns() {
     create_logger(&cluster);
     cluster.join(1, Role::Worker, 0);
     cluster.wait_ready(0, 2);
+    shoal(cluster.host(0), "volume snapshot create data first");
 
     for (target, starts) in [(1, 2), (0, 3)] {
         let (node, host) = (Cluster::hostname(target), cluster.host(target));
@@ -89,4 +90,8 @@ fn an_image_without_replicas_moves_and_returns() {
         );
         wait_for("one image", || loop_devices(host), |count| *count == 1);
     }
+    assert_eq!(
+        read(cluster.host(0), "data/fs/snapshots/first/log"),
+        "start\n"
+    );
 }

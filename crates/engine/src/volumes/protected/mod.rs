@@ -9,6 +9,7 @@ mod capture;
 mod maintenance;
 pub(super) mod replication;
 mod requests;
+mod returning;
 mod roles;
 mod snapshots;
 mod staging;

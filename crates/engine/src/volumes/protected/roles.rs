@@ -143,7 +143,7 @@ impl Volumes {
         btrfs::snapshot(&image.live(), &path, true).map_err(in_image(name))
     }
 
-    /// Deletes a replica's image, if there is one. Fails if it has diverged data.
+    /// Deletes a replica's image, if there is one. Fails if it has lasting snapshots.
     pub fn remove_replica(&self, name: &str) -> Result<(), VolumeError> {
         check_name(name)?;
         let _changing = self.changing.lock();
@@ -153,7 +153,7 @@ impl Volumes {
     fn remove_replica_locked(&self, name: &str) -> Result<(), VolumeError> {
         let replica = self.replica_at(name);
         if replica.directory().exists() {
-            self.refuse_diverged(name, replica.directory())?;
+            self.refuse_snapshots(name, replica.directory())?;
             self.discard(&self.move_to_trash(replica.directory())?);
             self.notify(name);
         }

@@ -143,8 +143,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Fails if the volume's directory holds diverged data, which only a user may delete.
-    pub(in crate::volumes) fn refuse_diverged(
+    /// Fails if the volume's directory holds snapshots that only a user may delete.
+    pub(in crate::volumes) fn refuse_snapshots(
         &self,
         name: &str,
         directory: &Path,
@@ -155,14 +155,25 @@ impl Volumes {
         }
 
         self.mount_top(&image).map_err(in_image(name))?;
-        let all = subvolumes(&image).map_err(in_image(name))?;
-        match all.iter().find(|stored| stored.is(SnapshotKind::Diverged)) {
-            None => Ok(()),
-            Some(Stored { name: snapshot, .. }) => Err(VolumeError::Snapshot(format!(
-                "this node's copy of volume {name} has writes that a failover abandoned; if you do \
-                 not need them, run \"shoal volume snapshot rm {name} {snapshot}\""
-            ))),
-        }
+        refuse_lasting(name, &subvolumes(&image).map_err(in_image(name))?)
+    }
+
+    /// Fails if the node has data that a restore has replaced. It is listed only beside a copy.
+    pub(in crate::volumes) fn refuse_replaced(&self, name: &str) -> Result<(), VolumeError> {
+        refuse_lasting(name, &self.replaced_volumes(name)?)
+    }
+}
+
+fn refuse_lasting(name: &str, all: &[Stored]) -> Result<(), VolumeError> {
+    match all
+        .iter()
+        .find(|stored| !stored.is(SnapshotKind::Migration))
+    {
+        None => Ok(()),
+        Some(Stored { name: snapshot, .. }) => Err(VolumeError::Snapshot(format!(
+            "this node's earlier copy of volume {name} has a snapshot; if you do not need it, run \
+             \"shoal volume snapshot rm {name} {snapshot}\""
+        ))),
     }
 }
 

@@ -1,9 +1,9 @@
 //! After an automatic failover, the former home acknowledges nothing and keeps its last writes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt};
 
 use cluster_tests::{
-    Cluster,
+    Cluster, binary, inside,
     line::{shoal, try_shoal},
     wait_for,
 };
@@ -128,6 +128,67 @@ fn a_rebooted_home_starts_nothing_without_a_manager() {
 
     let is_stale = |entry: &Entry| entry.host == old.host && entry.at > booted;
     assert!(!journal.entries().iter().any(is_stale));
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_failover_after_a_shutdown_loses_no_write() {
+    // Each daemon has its own /run, so that the test can imitate systemd's shutdown.
+    let programs = tempfile::tempdir().unwrap();
+    let wrapper = format!(
+        r#"[ "$1" = daemon ] || exec {0} "$@"
+        export PATH={1}:$PATH
+        exec unshare --mount sh -ec 'mount -t tmpfs tmpfs /run; exec "$@"' sh {0} "$@""#,
+        binary().display(),
+        programs.path().display()
+    );
+    for (name, script) in [("systemctl", "echo stopping"), ("shoal", wrapper.as_str())] {
+        let path = programs.path().join(name);
+        fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    let mut cluster = Cluster::with_hosts(3, |_, mut host| {
+        host.set_binary(&programs.path().join("shoal"));
+        Ok(host)
+    });
+    cluster.form(3);
+    let journal = Journal::start(&cluster, &["failover=auto", "every=30s"]);
+    let old = wait_armed(&cluster, &journal);
+
+    let host = cluster.host_mut(old.host);
+    fs::create_dir_all(format!(
+        "/proc/{}/root/run/systemd/system",
+        host.daemon_pid()
+    ))
+    .unwrap();
+    host.stop_daemon();
+    host.cut_power();
+    let new = journal.wait("a write on a new home", |entry| entry.host != old.host);
+
+    let written = journal.entries();
+    let kept = inside(
+        &cluster.wait_running(new.host, "db", 1)[0],
+        &["cat", "/data/log"],
+    );
+    assert!(written.iter().all(|entry| kept.contains(&entry.line)));
+    cluster.host_mut(old.host).boot();
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn demoting_the_third_manager_removes_the_fence() {
+    let (cluster, journal) = start();
+    let old = wait_armed(&cluster, &journal);
+
+    shoal(cluster.host(0), "node demote node3");
+    wait_volume(&cluster, 0, "manual failover", |volume| {
+        is_replicated(volume) && volume["FailoverArmed"] != true
+    });
+
+    let ended = uptime();
+    let later = journal.wait("the end of the last lease", |entry| entry.at > ended + 2500);
+    assert_eq!(later.task_started, old.task_started);
 }
 
 fn start() -> (Cluster, Journal) {

@@ -1,10 +1,13 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
 mod backups;
+mod fencing_slow;
 mod images;
 mod images_slow;
 mod installer;
+mod journal;
 mod oracle_slow;
 mod protect;
 mod restore;
 mod restore_slow;
+mod rounds;

@@ -73,6 +73,7 @@ pub use manager::{
 };
 pub use orchestrate::is_outdated;
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
+pub use recovery::{RecoveredVolume, RecoveryPlan, RecoveryRequest};
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,

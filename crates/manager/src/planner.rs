@@ -275,6 +275,13 @@ impl Planner {
                 }
             }
         }
+        if draft.state.is_importing() {
+            // The objects stay queued until the recovery has stored all of them.
+            return Plan {
+                commands: into_commands(draft, now),
+                wake_at: None,
+            };
+        }
         self.plan_nodes(&mut draft);
         if let Some(change) = root_rotation::advance(&draft.state, rng) {
             self.push(&mut draft, change);

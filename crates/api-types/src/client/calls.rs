@@ -8,6 +8,7 @@ mod images;
 mod networks;
 mod overview;
 mod plugins;
+mod recovery;
 mod routes;
 mod snapshots;
 mod swarm;

@@ -25,6 +25,7 @@ mod network;
 mod node;
 mod overview;
 mod plugin;
+mod recovery;
 mod route;
 pub mod schema;
 mod secret;
@@ -58,6 +59,7 @@ pub use self::{
     node::*,
     overview::*,
     plugin::*,
+    recovery::*,
     route::*,
     secret::*,
     service::*,

@@ -93,7 +93,7 @@ enum Next {
 impl Certifier {
     pub(super) fn plan(&mut self, view: &View<'_>, rng: &mut impl Rng) -> Plan {
         let mut plan = Plan::default();
-        let Some(cluster) = view.state.cluster() else {
+        let Some(cluster) = view.state.cluster().filter(|_| !view.state.is_importing()) else {
             return plan;
         };
         self.note_version(cluster.meta.version);
@@ -148,6 +148,8 @@ impl Certifier {
             let new = Certificate::new(id, name, CertificateState::default());
             plan.changes.push(Change::create_named(new));
         }
+        // A drill must not use production's ACME account or change its DNS records.
+        ready.retain(|job| !view.state.is_drill() || is_local_host(&job.certificate.name));
         plan.jobs = self.start(ready, view.now);
         plan
     }

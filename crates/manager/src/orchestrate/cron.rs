@@ -30,7 +30,7 @@ pub(super) fn decide(view: &ServiceView<'_>, schedule: &Schedule) -> ServicePlan
     // Of several missed times, only the newest can start a run.
     if let Some(due) = schedule.last_between(runs.handled_until, view.now) {
         let overlaps = is_active && schedule.overlap == Overlap::Skip;
-        if overlaps || view.now.since(due) > schedule.late {
+        if overlaps || view.state.is_drill() || view.now.since(due) > schedule.late {
             steps.push(RunStep::Skip { due });
         } else {
             let (number, due) = (runs.last + 1, Some(due));

@@ -148,7 +148,8 @@ impl Planner {
         placers: &mut Placers,
         rng: &mut impl Rng,
     ) {
-        if let Some(reason) = operations::hold(&draft.state, task) {
+        let held = operations::hold(&draft.state, task);
+        if let Some(reason) = held.or_else(|| crate::recovery::held_task(&draft.state, task)) {
             task.status.err = reason;
             return;
         }

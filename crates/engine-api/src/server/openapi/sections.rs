@@ -298,6 +298,14 @@ fn volumes() -> Vec<Operation> {
             )
             .accepts(TAR)
             .returns(200, json::<wire::Volume>()),
+        Operation::new("POST /swarm/recover", "recoverSwarm")
+            .doc(
+                "Fills an empty swarm from the backup of a lost one, and starts the restores of \
+                 its volumes. An equal request continues an interrupted recovery.",
+            )
+            .with(dry_run)
+            .accepts(json::<wire::RecoveryRequest>())
+            .returns(200, json::<wire::RecoveryPlan>()),
         Operation::new("POST /swarm/volumes/{name}/gather", "gatherVolume")
             .doc(
                 "Gathers the tasks of a split volume on one node, and lists the copies to merge \

@@ -19,6 +19,7 @@ mod networks;
 mod nodes;
 mod overview;
 mod plugins;
+mod recovery;
 mod registry_auth;
 mod route_labels;
 mod route_status;

@@ -10,7 +10,7 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, overview, plugins, registry_auth, services, swarm,
+    metrics, named, networks, nodes, overview, plugins, recovery, registry_auth, services, swarm,
     swarm_router, swarm_volumes, system, tasks, tokens, usage, volume_snapshots, volumes,
 };
 use crate::server::{
@@ -153,6 +153,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
         POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
         POST   "/swarm/reset-clock"        both(feature_gate::hosting), Admin   => swarm::reset_clock;
+        POST   "/swarm/recover"            both(recovery::gate),        Admin   => recovery::recover;
         POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
         POST   "/host-paths/check"                Node,        Admin   => host_paths::check;
 
@@ -166,7 +167,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
-        POST   "/swarm/volumes/{name}/failover" Cluster,     Admin => failover::start;
+        POST   "/swarm/volumes/{name}/failover" both(backups::gate),     Admin   => failover::start;
         POST   "/swarm/volumes/{name}/gather"  both(feature_gate::projects), Admin => swarm_volumes::gather;
 
         GET    "/swarm/volumes/{name}/snapshots"            both(backups::gate), Read             => volume_snapshots::list;

@@ -1,0 +1,46 @@
+//! The recovery of a lost swarm. Docker lacks these objects.
+
+use shoal_types::object::Sensitive;
+
+use super::{
+    common::{Map, object},
+    time::Time,
+};
+
+object! {
+    RecoveryRequest {
+        /// The content of the recovery file.
+        recovery_file: Sensitive = "RecoveryFile";
+        /// Backups after this time are ignored.
+        at: Option<Time> = "At" omitempty;
+        /// Disables backups, alerts, schedules, certificate orders and the tasks' outbound traffic.
+        drill: bool = "Drill" omitempty;
+    }
+
+    RecoveryPlan {
+        /// The ID of the cluster backup.
+        backup_id: String = "BackupID";
+        backup_time: Time = "BackupTime";
+        /// The release that wrote the backup.
+        release: String = "Release";
+        /// The IDs of the services that are expected to start.
+        services: Vec<String> = "Services";
+        /// The hostname of each lost node, with that of the node that gets its labels and volumes.
+        nodes: Map = "Nodes";
+        /// The volumes that have not got their data yet.
+        volumes: Vec<RecoveredVolume> = "Volumes";
+        warnings: Vec<String> = "Warnings";
+    }
+
+    RecoveredVolume {
+        name: String = "Name";
+        /// Why the volume cannot be restored. The other fields are then empty.
+        error: String = "Error" omitempty;
+        /// The hostname of the new home.
+        node: String = "Node" omitempty;
+        backup_id: String = "BackupID" omitempty;
+        backup_time: Option<Time> = "BackupTime" omitempty;
+        /// The total length of the files, in bytes.
+        size: u64 = "Size" omitempty;
+    }
+}

@@ -1,0 +1,90 @@
+//! The recovery of a lost swarm from its backup. Docker lacks this endpoint.
+
+use std::time::Duration;
+
+use axum::{Extension, response::Response};
+use shoal_manager::{RecoveryPlan, RecoveryRequest, State};
+use shoal_types::{NodeId, format::FeatureLevel, object::RecoveryFile};
+
+use super::feature_gate;
+use crate::{
+    server::{
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        forward::leader_proxy::LeaderRequest,
+        query::Query,
+    },
+    wire,
+};
+
+/// The leader responds when it has downloaded all images.
+const TIMEOUT: Duration = Duration::from_hours(6);
+
+pub(crate) async fn gate(
+    backend: Backend,
+    Extension(mut leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    feature_gate::require(&backend, FeatureLevel::STORAGE)?;
+    leader.extend_timeout(TIMEOUT);
+    leader.send().await
+}
+
+pub(crate) async fn recover(
+    backend: Backend,
+    query: Query,
+    Json(request): Json<wire::RecoveryRequest>,
+) -> ApiResult<Json<wire::RecoveryPlan>> {
+    let manager = backend
+        .manager()?
+        .storage()
+        .ok_or_else(ApiError::not_a_manager)?;
+    let node = backend.managed_swarm()?.node;
+    let file = RecoveryFile::parse(request.recovery_file.0.as_bytes());
+    let request = RecoveryRequest {
+        file: file.map_err(|error| ApiError::bad_request(error).with_field("RecoveryFile"))?,
+        at: request.at.and_then(|at| at.0),
+        is_drill: request.drill,
+        is_dry_run: query.flag("dryRun"),
+    };
+
+    let plan = manager.recover(node, request).await?;
+    Ok(Json(show(&manager.local_state(), plan)))
+}
+
+fn show(state: &State, plan: RecoveryPlan) -> wire::RecoveryPlan {
+    let hostname = |id: NodeId| {
+        state
+            .node(&id)
+            .map_or_else(|| id.to_string(), |node| node.description.hostname.clone())
+    };
+    let volumes = plan.volumes.into_iter().map(|volume| match volume.source {
+        Ok((backup, node)) => wire::RecoveredVolume {
+            name: volume.name,
+            error: String::new(),
+            node: hostname(node),
+            backup_id: backup.id,
+            backup_time: Some(backup.time.into()),
+            size: backup.bytes,
+        },
+        Err(error) => wire::RecoveredVolume {
+            name: volume.name,
+            error,
+            ..wire::RecoveredVolume::default()
+        },
+    });
+
+    wire::RecoveryPlan {
+        backup_id: plan.backup.id,
+        backup_time: plan.backup.time.into(),
+        release: plan.release,
+        services: plan.services.iter().map(ToString::to_string).collect(),
+        nodes: plan
+            .nodes
+            .into_iter()
+            .map(|(old, new)| (old, hostname(new)))
+            .collect(),
+        volumes: volumes.collect(),
+        warnings: plan.warnings,
+    }
+}

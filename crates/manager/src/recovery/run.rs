@@ -1,0 +1,261 @@
+//! Executes a recovery on the leader. Every step is derived from the state, so a repeated request
+//! continues an interrupted one.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::BoxFuture;
+use shoal_raft_store::{Change, State};
+use shoal_transport::clock;
+use shoal_types::{
+    NodeId, ServiceId, Timestamp,
+    format::FeatureLevel,
+    object::{Recovery, RecoveryFile},
+    wire::backup::{Backup, FailureKind, Repository},
+};
+
+use super::{
+    archive,
+    content::Content,
+    hold::outside_access,
+    import::{self, Import},
+    volumes::{self, Listings, RecoveredVolume},
+    warnings,
+};
+use crate::{
+    backups,
+    control::{Control, ControlError},
+    draft::Draft,
+    propose,
+};
+
+#[derive(Debug, Clone)]
+pub struct RecoveryRequest {
+    pub file: RecoveryFile,
+    /// Backups after this time are ignored.
+    pub at: Option<Timestamp>,
+    pub is_drill: bool,
+    /// Only the plan is computed.
+    pub is_dry_run: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct RecoveryPlan {
+    pub backup: Backup,
+    /// The release that wrote the backup.
+    pub release: String,
+    /// The services that are expected to start. A drill leaves some out.
+    pub services: Vec<ServiceId>,
+    /// The successor of each lost node, by the lost node's hostname.
+    pub nodes: BTreeMap<String, NodeId>,
+    pub volumes: Vec<RecoveredVolume>,
+    pub warnings: Vec<String>,
+}
+
+impl RecoveryRequest {
+    /// Fails unless the cluster is empty, or is the result of an equal request.
+    pub(super) fn check(&self, state: &State) -> Result<(), ControlError> {
+        state.admit(FeatureLevel::STORAGE)?;
+        let problem = match state.recovery() {
+            None if import::is_empty(state) => return Ok(()),
+            None => "the servers belong to a swarm that is in use",
+            Some(known) if known.is_drill && !self.is_drill => "the servers run a drill",
+            Some(known) if !known.is_drill && self.is_drill => {
+                "the servers run a recovered swarm, not a drill"
+            }
+            Some(known) if known.at != self.at => {
+                "the servers were recovered with another value of --at"
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(ControlError::precondition(format!(
+            "{problem}: use empty servers"
+        )))
+    }
+
+    fn repository(&self, path: String) -> Repository {
+        Repository {
+            target: self.file.target.clone(),
+            path,
+            password: self.file.key.clone(),
+        }
+    }
+}
+
+impl Control {
+    /// Fills this cluster from a backup, and starts the restores of its volumes. `node` is the
+    /// leader's own node.
+    pub fn recover(
+        &self,
+        node: NodeId,
+        request: RecoveryRequest,
+    ) -> BoxFuture<'_, Result<RecoveryPlan, ControlError>> {
+        Box::pin(async move {
+            let run = Run {
+                control: self,
+                node,
+                request,
+            };
+            run.execute().await
+        })
+    }
+}
+
+struct Run<'a> {
+    control: &'a Control,
+    node: NodeId,
+    request: RecoveryRequest,
+}
+
+impl Run<'_> {
+    async fn execute(&self) -> Result<RecoveryPlan, ControlError> {
+        let (hub, store) = (&self.control.hub, &self.control.store);
+        let state = self.control.state().await?;
+        self.request.check(&state)?;
+
+        let repository = self.request.repository("cluster".to_owned());
+        let backup = self.find_backup(&state, repository.clone()).await?;
+        let unreadable = |error: String| {
+            ControlError::precondition(format!(
+                "failed to read the cluster backup {:.8}: {error}",
+                backup.id
+            ))
+        };
+        let content = archive::read(hub, self.node, repository.clone(), backup.id.clone()).await;
+        let content = content.map_err(unreadable)?;
+        let listings = self.list_volumes(&content).await?;
+        if !self.request.is_dry_run && (state.recovery().is_none() || state.is_importing()) {
+            let loaded = archive::load_images(
+                hub,
+                self.node,
+                repository,
+                backup.id.clone(),
+                &content.state,
+            );
+            loaded.await.map_err(unreadable)?;
+        }
+
+        let (plan, changes) = self.plan(&store.state(), backup, &content, &listings)?;
+        if self.request.is_dry_run {
+            return Ok(plan);
+        }
+
+        for change in changes {
+            store.propose(propose::command(vec![change])).await?;
+        }
+        for volume in &plan.volumes {
+            if let Ok((backup, _)) = &volume.source {
+                let change = volumes::start(&store.state(), &volume.name, backup, clock::now());
+                self.commit(change.map_err(ControlError::precondition)?)
+                    .await?;
+            }
+        }
+        self.commit(import::finish(&store.state())).await?;
+        Ok(plan)
+    }
+
+    async fn commit(&self, change: Option<Change>) -> Result<(), ControlError> {
+        if let Some(change) = change {
+            self.control
+                .store
+                .propose(propose::command(vec![change]))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn find_backup(
+        &self,
+        state: &State,
+        repository: Repository,
+    ) -> Result<Backup, ControlError> {
+        let listed = backups::list(&self.control.hub, self.node, repository).await;
+        let all = listed.map_err(|error| {
+            ControlError::precondition(format!("failed to list the cluster's backups: {error}"))
+        })?;
+
+        let found = match state.recovery() {
+            Some(known) => all.iter().find(|backup| backup.id == known.backup).ok_or(
+                "the servers were recovered from a backup that this target does not have: use empty servers",
+            ),
+            None if all.is_empty() => Err("the target has no backup of the cluster"),
+            None => volumes::choose(&all, None, self.request.at).ok_or("all backups of the cluster are newer than the time of --at"),
+        };
+        found.cloned().map_err(ControlError::precondition)
+    }
+
+    /// One damaged repository does not prevent the recovery of everything else.
+    async fn list_volumes(&self, content: &Content) -> Result<Listings, ControlError> {
+        let mut listings = Listings::new();
+        for name in volumes::names(content) {
+            let repository = self.request.repository(format!("volumes/{name}"));
+            let listing = match backups::list(&self.control.hub, self.node, repository).await {
+                Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
+                Err(error) if error.kind == FailureKind::Unreachable => {
+                    return Err(ControlError::precondition(format!(
+                        "failed to list the backups of volume {name}: {error}"
+                    )));
+                }
+                listed => listed.map_err(|error| format!("failed to list its backups: {error}")),
+            };
+            listings.insert(name, listing);
+        }
+        Ok(listings)
+    }
+
+    /// Returns the plan, and the changes that remain to be imported.
+    fn plan(
+        &self,
+        state: &State,
+        backup: Backup,
+        content: &Content,
+        listings: &Listings,
+    ) -> Result<(RecoveryPlan, Vec<Change>), ControlError> {
+        // The cluster may have changed while the backup was read.
+        self.request.check(state)?;
+        let (lost, now) = (&content.state, clock::now());
+        let recovery = state.recovery().cloned().unwrap_or_else(|| Recovery {
+            backup: backup.id.clone(),
+            at: self.request.at,
+            nodes: import::map_nodes(lost, state),
+            is_drill: self.request.is_drill,
+            is_importing: true,
+        });
+        if recovery.backup != backup.id {
+            return Err(ControlError::precondition(
+                "another recovery has just started on these servers",
+            ));
+        }
+
+        let mut draft = Draft::new(state.clone(), now);
+        if recovery.is_importing {
+            let import = Import {
+                lost,
+                recovery: &recovery,
+                file: &self.request.file,
+                image_holder: self.node,
+            };
+            import.add_to(&mut draft)?;
+            volumes::add_records(&mut draft, lost, &recovery, listings, &mut rand::rng())?;
+        }
+
+        let volumes = volumes::plan(&draft.state, lost, listings, now);
+        let started = lost
+            .services()
+            .filter(|old| !recovery.is_drill || outside_access(lost, &old.spec.task).is_none());
+        let nodes = lost.nodes().filter_map(|old| {
+            Some((
+                old.description.hostname.clone(),
+                *recovery.nodes.get(&old.id)?,
+            ))
+        });
+        let plan = RecoveryPlan {
+            backup,
+            release: content.release.clone(),
+            services: started.map(|old| old.id).collect(),
+            nodes: nodes.collect(),
+            warnings: warnings::list(lost, &draft.state, &volumes, &self.control.usage()),
+            volumes,
+        };
+        Ok((plan, draft.into_changes()))
+    }
+}

@@ -1,0 +1,303 @@
+use shoal_raft_store::{Change, Command, State};
+use shoal_types::{
+    ClusterId, Desired, Id, TaskState, Timestamp, Version,
+    format::FeatureLevel,
+    object::{
+        Cluster, File, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust, Volume, VolumeState,
+        kind,
+    },
+    spec::{NetworkAttachmentSpec, ServiceMode},
+    wire::backup::{Backup, Target},
+};
+
+use super::{
+    RecoveryRequest, content, fingerprint,
+    import::{self, Import},
+    volumes::{self, Listings},
+};
+use crate::{
+    draft::Draft,
+    planner::Planner,
+    testing::{cluster_changes, network_id, node, node_id, service_id, service_spec, task},
+};
+
+const NOW: Timestamp = Timestamp(1_000_000);
+
+fn apply(state: &mut State, changes: Vec<Change>) {
+    let version = Version(state.version().0 + 1);
+    state.apply(version, &Command { at: NOW, changes }).unwrap();
+}
+
+fn add_node(state: &mut State, number: u32) {
+    let mut node = Box::new(node(number));
+    node.description.extensions.feature_level = FeatureLevel::CURRENT;
+    node.spec
+        .labels
+        .insert(format!("label-{number}"), String::new());
+    apply(state, vec![Change::CreateNode(node)]);
+}
+
+/// A cluster with two nodes, a replaced secret, a volume, an updated service and a finished job.
+fn lost_cluster() -> State {
+    let mut state = State::default();
+    apply(&mut state, cluster_changes());
+    add_node(&mut state, 1);
+    add_node(&mut state, 2);
+
+    let secret = |id, data: &str| Secret::new(Id::from_random([id; 17]), "key", File::new(data));
+    apply(&mut state, vec![Change::create_named(secret(9, "old"))]);
+    let changes = Change::replace_named(
+        state.version(),
+        secret(9, "old").into(),
+        secret(1, "new").into(),
+    );
+    apply(&mut state, changes);
+
+    let body = VolumeState {
+        has_data: true,
+        ..VolumeState::new(Some(node_id(2)), 7, [].into(), NOW)
+    };
+    let volume = Volume::new(Id::from_random([2; 17]), "data", body);
+    apply(&mut state, vec![Change::create_named(volume)]);
+
+    let (id, mut spec) = (
+        service_id(1),
+        Box::new(service_spec("web", ServiceMode::Replicated { replicas: 1 })),
+    );
+    apply(
+        &mut state,
+        vec![Change::CreateService {
+            id,
+            spec: spec.clone(),
+        }],
+    );
+    spec.task.networks.push(NetworkAttachmentSpec {
+        network: network_id(3),
+        aliases: Vec::new(),
+    });
+    let version = state.version();
+    apply(
+        &mut state,
+        vec![Change::UpdateServiceSpec { id, version, spec }],
+    );
+
+    let mode = ServiceMode::ReplicatedJob {
+        max_concurrent: 1,
+        total_completions: 1,
+    };
+    let (id, spec) = (service_id(2), Box::new(service_spec("migrate", mode)));
+    apply(&mut state, vec![Change::CreateService { id, spec }]);
+    let mut done = Task {
+        spec_version: state.version(),
+        node: Some(node_id(1)),
+        desired: Desired::Complete,
+        ..task(2, 1)
+    };
+    done.status.state = TaskState::Complete;
+    apply(&mut state, vec![Change::CreateTask(Box::new(done))]);
+    state
+}
+
+fn new_cluster() -> State {
+    let mut state = State::default();
+    let cluster = Cluster::new(ClusterId::from_random([5; 17]), Trust::default());
+    apply(&mut state, vec![Change::CreateCluster(Box::new(cluster))]);
+    add_node(&mut state, 5);
+    state
+}
+
+fn request(is_drill: bool) -> RecoveryRequest {
+    let file = RecoveryFile {
+        version: 1,
+        target: Target::default(),
+        key: Sensitive::default(),
+    };
+    RecoveryRequest {
+        file,
+        at: None,
+        is_drill,
+        is_dry_run: false,
+    }
+}
+
+/// Returns the changes that import what `state` lacks.
+fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
+    let lost = &content::decode(&content::encode(&lost_cluster()).unwrap())
+        .unwrap()
+        .state;
+    let recovery = &Recovery {
+        nodes: import::map_nodes(lost, state),
+        is_drill,
+        is_importing: true,
+        ..Recovery::default()
+    };
+    let import = Import {
+        lost,
+        recovery,
+        file: &request(is_drill).file,
+        image_holder: node_id(5),
+    };
+    let listings = Listings::from([("data".to_owned(), Ok(vec![backup(1, 20, 1)]))]);
+
+    let mut draft = Draft::new(state.clone(), NOW);
+    import.add_to(&mut draft).unwrap();
+    volumes::add_records(&mut draft, lost, recovery, &listings, &mut rand::rng()).unwrap();
+    draft.into_changes()
+}
+
+fn recovered(is_drill: bool) -> State {
+    let mut state = new_cluster();
+    let changes = remaining(&state, is_drill);
+    apply(&mut state, changes);
+    let finish = import::finish(&state).unwrap();
+    apply(&mut state, vec![finish]);
+    state
+}
+
+fn backup(cluster: u8, epoch: u64, time: i64) -> Backup {
+    Backup {
+        id: time.to_string(),
+        time: Timestamp(time),
+        cluster: ClusterId::from_random([cluster; 17]),
+        epoch,
+        run: String::new(),
+        files: 0,
+        bytes: 0,
+    }
+}
+
+fn plan(state: &State) -> Vec<Command> {
+    Planner::new(state)
+        .decide(state, Vec::new(), NOW, &mut rand::rng())
+        .commands
+}
+
+#[test]
+fn a_recovered_cluster_keeps_its_own_identity() {
+    let state = recovered(false);
+    assert_eq!(
+        state.cluster().unwrap().id,
+        new_cluster().cluster().unwrap().id
+    );
+    let labels: Vec<&String> = state
+        .nodes()
+        .flat_map(|node| node.spec.labels.keys())
+        .collect();
+    assert_eq!(labels, ["label-1", "label-2", "label-5"]);
+    assert_eq!(
+        state.get_by_name::<kind::Secret>("key").unwrap().body.data,
+        b"new"
+    );
+    assert!(state.service_named("web").unwrap().previous.is_some());
+
+    let volume = state.volume("data").unwrap();
+    assert_eq!(
+        (volume.body.home, volume.body.epoch),
+        (Some(node_id(5)), 21)
+    );
+    assert!(volume.extensions.awaits_restore);
+}
+
+#[test]
+fn an_interrupted_import_continues_and_starts_nothing() {
+    let mut state = new_cluster();
+    for left in (1..=remaining(&state, false).len()).rev() {
+        let mut changes = remaining(&state, false);
+        assert_eq!(changes.len(), left);
+        changes.truncate(1);
+        apply(&mut state, changes);
+        assert_eq!(plan(&state), []);
+    }
+    assert_eq!(remaining(&state, false), []);
+}
+
+#[test]
+fn a_finished_job_does_not_run_again() {
+    let mut state = recovered(false);
+    for command in plan(&state) {
+        apply(&mut state, command.changes);
+    }
+
+    let states = |service| -> Vec<TaskState> {
+        state
+            .tasks_of(service_id(service))
+            .map(|task| task.status.state)
+            .collect()
+    };
+    assert_eq!(states(1), [TaskState::Assigned]);
+    assert_eq!(states(2), [TaskState::Complete]);
+}
+
+#[test]
+fn only_empty_or_equally_recovered_swarms_are_accepted() {
+    for (state, expected) in [
+        (new_cluster(), [true, true]),
+        (lost_cluster(), [false, false]),
+        (recovered(false), [true, false]),
+        (recovered(true), [false, true]),
+    ] {
+        assert_eq!(
+            [false, true].map(|is_drill| request(is_drill).check(&state).is_ok()),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_drill_holds_tasks_on_the_host_network() {
+    let mut task = task(1, 2);
+    assert_eq!(super::held_task(&recovered(true), &task), None);
+    task.spec.host_network = true;
+    assert!(super::held_task(&recovered(true), &task).is_some());
+    assert_eq!(super::held_task(&recovered(false), &task), None);
+}
+
+#[test]
+fn the_highest_epoch_outranks_a_newer_backup() {
+    let backups = [
+        backup(2, 1, 5),
+        backup(1, 2, 10),
+        backup(1, 3, 20),
+        backup(1, 2, 30),
+        backup(2, 9, 40),
+    ];
+    for (at, expected) in [
+        (None, Some("20")),
+        (Some(19), Some("10")),
+        (Some(9), Some("5")),
+        (Some(4), None),
+    ] {
+        let chosen = volumes::choose(&backups, Some(backups[1].cluster), at.map(Timestamp));
+        assert_eq!(chosen.map(|backup| backup.id.as_str()), expected);
+    }
+}
+
+#[test]
+fn a_backup_with_missing_objects_is_rejected() {
+    let mut files = content::encode(&lost_cluster()).unwrap();
+    assert_eq!(files["secrets/key"], b"new");
+    files.remove("state/00000001").unwrap();
+    assert!(
+        content::decode(&files)
+            .unwrap_err()
+            .contains("8 of 12 objects")
+    );
+}
+
+#[test]
+fn starting_tasks_does_not_change_the_fingerprint() {
+    let mut state = lost_cluster();
+    let before = fingerprint(&state);
+    let started = Task {
+        spec_version: state.service_named("web").unwrap().spec_version,
+        ..task(1, 2)
+    };
+    apply(&mut state, vec![Change::CreateTask(Box::new(started))]);
+    assert_eq!(fingerprint(&state), before);
+
+    apply(
+        &mut state,
+        vec![Change::RemoveService { id: service_id(1) }],
+    );
+    assert_ne!(fingerprint(&state), before);
+}

@@ -1,0 +1,119 @@
+//! Lists what a recovery cannot bring back, and what may keep services from running.
+
+use std::collections::BTreeSet;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    TaskId,
+    object::{Service, Task, UpdateState, kind},
+    spec::stack_of,
+};
+
+use super::{content::host_paths, hold::outside_access, volumes::RecoveredVolume};
+use crate::{schedule::Request, usage::ClusterUsage};
+
+/// `state` includes the imported objects.
+pub(super) fn list(
+    lost: &State,
+    state: &State,
+    volumes: &[RecoveredVolume],
+    usage: &ClusterUsage,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_locked = |state: &State| state.cluster().is_some_and(|own| own.unlock_key.is_some());
+    if is_locked(lost) && !is_locked(state) {
+        warnings.push(
+            "the new swarm is not locked. To lock it: shoal swarm update --autolock".to_owned(),
+        );
+    }
+    if lost.encrypts_traffic() && !state.encrypts_traffic() {
+        warnings.push(
+            "unlike the lost swarm, the new one does not encrypt the traffic between nodes"
+                .to_owned(),
+        );
+    }
+
+    for service in lost.services() {
+        let name = &service.spec.name;
+        let problems = of_service(lost, state, service).into_iter();
+        warnings.extend(problems.map(|problem| format!("service {name} {problem}")));
+    }
+
+    warnings.extend(volumes.iter().filter_map(|volume| of_volume(lost, volume)));
+    for node in state.nodes() {
+        let sources = volumes
+            .iter()
+            .filter_map(|volume| volume.source.as_ref().ok());
+        let own = sources.filter(|(_, target)| *target == node.id);
+        let needed = own.fold(0, |sum: u64, (backup, _)| sum.saturating_add(backup.bytes));
+        if let Some(machine) = usage.node(node.id).map(|report| &report.usage.machine)
+            && machine.disk_total_bytes > 0
+            && machine.disk_used_bytes.saturating_add(needed) > machine.disk_total_bytes
+        {
+            let name = &node.description.hostname;
+            warnings.push(format!(
+                "node {name} has too little free space for its volumes"
+            ));
+        }
+    }
+
+    let copies = lost
+        .nodes()
+        .flat_map(|node| &node.description.extensions.volumes);
+    let others = copies.filter(|(name, copy)| {
+        (copy.has_options || !copy.is_empty) && state.volume(name).is_none()
+    });
+    let others: BTreeSet<&str> = others.map(|(name, _)| name.as_str()).collect();
+    if !others.is_empty() {
+        let names = Vec::from_iter(others).join(", ");
+        warnings.push(format!(
+            "these volumes had no home, and are not restored: {names}"
+        ));
+    }
+    warnings
+}
+
+fn of_service(lost: &State, state: &State, service: &Service) -> Vec<String> {
+    let (spec, mut problems) = (&service.spec, Vec::new());
+    let request = Request::of(&Task::new(TaskId::MIN, service.id, spec.task.clone()));
+    if !state.nodes().any(|node| request.suits(node)) {
+        let constraints = spec.task.placement.constraints.join(", ");
+        problems.push(format!(
+            "matches no node: check its platforms, devices and constraints [{constraints}]"
+        ));
+    }
+    for path in host_paths(service) {
+        problems.push(format!(
+            "mounts the host path {path}, which is not in the backup"
+        ));
+    }
+    if let Some(access) = outside_access(lost, &spec.task).filter(|_| state.is_drill()) {
+        problems.push(format!("uses {access}, so a drill does not start it"));
+    }
+
+    let update = service.update.as_ref().map(|update| update.state);
+    if matches!(update, Some(UpdateState::Updating | UpdateState::Paused)) {
+        problems.push("had an unfinished update, and starts with the new spec".to_owned());
+    }
+    problems
+}
+
+/// Returns a warning if the volume's data may have an older schema than its services expect.
+fn of_volume(lost: &State, volume: &RecoveredVolume) -> Option<String> {
+    let (backup, _) = volume.source.as_ref().ok()?;
+    let mut users = lost.volume(&volume.name)?.body.users.keys();
+    let stack = users.find_map(|name| stack_of(&lost.service_named(name)?.spec.labels));
+
+    let deployments = lost
+        .list::<kind::Deployment>()
+        .filter(|own| stack_of(&own.labels) == stack);
+    let jobs = lost
+        .tasks()
+        .filter(|task| stack_of(&task.service_labels) == stack);
+    let times = deployments
+        .map(|own| own.body.deployed_at)
+        .chain(jobs.map(|task| task.status.at));
+    (times.max()? > backup.time).then(|| {
+        format!("the backup of volume {} precedes the last deployment, whose migrations may have to run again", volume.name)
+    })
+}

@@ -45,6 +45,7 @@ mod platform;
 mod plugin;
 pub mod probe;
 mod prune;
+mod recover;
 mod remote;
 mod route;
 mod router;
@@ -169,6 +170,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(deploy::run(session, &args)).await,
+        TopCommand::Recover(args) => Box::pin(recover::run(session, &args)).await,
         TopCommand::Audit(args) => audit::run(session, args).await,
         TopCommand::Doctor {
             containers: true,

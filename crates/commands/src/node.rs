@@ -1,6 +1,6 @@
 //! `shoal node …`.
 
-mod add;
+pub(crate) mod add;
 mod remove;
 
 use base64::{Engine, engine::general_purpose::STANDARD};

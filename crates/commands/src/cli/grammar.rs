@@ -171,6 +171,8 @@ pub(crate) enum TopCommand {
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },
+    /// Rebuild a lost swarm from its backups, on empty servers
+    Recover(crate::recover::RecoverArgs),
     /// Remove one or more containers
     Rm(container::RemoveArgs),
     /// Remove one or more images

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Cluster",
-        "alert audit backup events node router swarm token",
+        "alert audit backup events node recover router swarm token",
     ),
     (
         "Container",

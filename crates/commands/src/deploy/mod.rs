@@ -35,7 +35,7 @@ mod tests;
 mod transaction;
 mod undo;
 mod upgraded;
-mod urls;
+pub(crate) mod urls;
 
 use std::io::{self, IsTerminal as _};
 

@@ -227,11 +227,11 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
 }
 
 /// A service that was scaled to zero is not expected to answer.
-fn is_broken(route: &Route) -> bool {
+pub(crate) fn is_broken(route: &Route) -> bool {
     route.state == RouteState::Waiting && (route.desired_tasks > 0 || route.port == 0)
 }
 
-fn summary(route: &Route) -> String {
+pub(crate) fn summary(route: &Route) -> String {
     let tasks = match route.state {
         RouteState::Asleep => "asleep".to_owned(),
         _ if route.port == 0 => "redirects".to_owned(),

@@ -22,6 +22,7 @@ pub(super) struct Selection {
     store: Store,
     /// Whether the servers join the swarm of the selected daemon. Otherwise, they join their own swarm or create one.
     pub(super) uses_session: bool,
+    becomes_current: bool,
     /// The context to save, which may not be stored yet. There is none if `--host` or the local socket selects the swarm.
     context: Option<Context>,
 }
@@ -49,10 +50,6 @@ impl Selection {
         servers: &[SshAddress],
     ) -> Result<Self> {
         let store = Store::new(&session.config)?;
-        let overlaps = |context: &Context| {
-            let own = ssh_addresses(context);
-            own.iter().any(|address| is_among(address, servers))
-        };
         let (uses_session, context) = if name.is_some() {
             (false, None)
         } else if session.context == DEFAULT {
@@ -70,9 +67,32 @@ impl Selection {
             return Ok(Self {
                 store,
                 uses_session,
+                becomes_current: !uses_session,
                 context,
             });
         }
+        Self::of_servers(store, name, servers)
+    }
+
+    /// A drill does not become the current context, so that the next deployment reaches production.
+    pub(super) fn for_recovery(
+        session: &Session,
+        name: Option<&str>,
+        servers: &[SshAddress],
+        is_drill: bool,
+    ) -> Result<Self> {
+        Ok(Self {
+            becomes_current: !is_drill,
+            ..Self::of_servers(Store::new(&session.config)?, name, servers)?
+        })
+    }
+
+    /// Selects the servers' own swarm.
+    fn of_servers(store: Store, name: Option<&str>, servers: &[SshAddress]) -> Result<Self> {
+        let overlaps = |context: &Context| {
+            let own = ssh_addresses(context);
+            own.iter().any(|address| is_among(address, servers))
+        };
         let first = &servers[0];
         let new = |name: &str| Context::new(name, first.to_string(), Vec::new());
         let context = match name {
@@ -93,7 +113,8 @@ impl Selection {
         };
         Ok(Self {
             store,
-            uses_session,
+            uses_session: false,
+            becomes_current: true,
             context,
         })
     }
@@ -124,7 +145,7 @@ impl Selection {
         };
         context.set_hosts(host, addresses.collect())?;
         self.store.save(&context)?;
-        if !self.uses_session {
+        if self.becomes_current {
             self.store.set_current(&context.name)?;
             output::line(format!("The current context is {}.", context.name))?;
             for name in [
@@ -139,6 +160,11 @@ impl Selection {
                     ));
                 }
             }
+        } else if !self.uses_session {
+            output::line(format!(
+                "To select this swarm, add --context {} to a command.",
+                context.name
+            ))?;
         }
         Ok(())
     }

@@ -21,8 +21,14 @@ use std::{
     path::PathBuf,
 };
 
-use futures_util::{FutureExt, future::join_all};
-use shoal_api_types::wire::{Node, NodeRole, SwarmInfo};
+use futures_util::{
+    FutureExt,
+    future::{LocalBoxFuture, join_all},
+};
+use shoal_api_types::{
+    client::Client,
+    wire::{Node, NodeRole, RecoveryRequest, SwarmInfo},
+};
 
 use self::{
     context::Selection,
@@ -43,18 +49,25 @@ const MAX_SERVERS: usize = 50;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
-    /// Linux program to install (default: the one that came with this client)
-    #[arg(long, value_name = "file")]
-    binary: Option<PathBuf>,
-    /// Network interface for traffic between nodes (default: a private network, if the servers share one)
-    #[arg(long, value_name = "string")]
-    interface: Option<String>,
     /// Ignore the selected swarm, and save the servers' swarm as this context
     #[arg(long, value_name = "string")]
     name: Option<String>,
     /// Do not run test containers on the nodes
     #[arg(long)]
     no_check: bool,
+    #[command(flatten)]
+    servers: ServerArgs,
+}
+
+// The arguments that `shoal recover` has too.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ServerArgs {
+    /// Linux program to install (default: the one that came with this client)
+    #[arg(long, value_name = "file")]
+    binary: Option<PathBuf>,
+    /// Network interface for traffic between nodes (default: a private network, if the servers share one)
+    #[arg(long, value_name = "string")]
+    interface: Option<String>,
     /// Address at which other nodes reach a server behind 1:1 NAT (format: "<host>=<ip>")
     #[arg(long, value_name = "list")]
     public_addr: Vec<String>,
@@ -69,14 +82,52 @@ pub(crate) struct AddArgs {
     servers: Vec<String>,
 }
 
+/// The rest of a recovery. Its client works only until the future completes.
+type Continuation<'a> = &'a (dyn Fn(Client) -> LocalBoxFuture<'a, Result> + 'a);
+
+/// What the servers are added for.
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    Add { with_containers: bool },
+    Recover(&'a RecoveryRequest, Continuation<'a>),
+}
+
 pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
+    let purpose = Purpose::Add {
+        with_containers: !args.no_check,
+    };
+    install(session, &args.servers, args.name.as_deref(), purpose).await
+}
+
+/// Creates a swarm of the servers, whichever swarm is selected, and calls `then` with its API.
+pub(crate) async fn for_recovery<'a>(
+    session: &Session,
+    args: &ServerArgs,
+    name: Option<&str>,
+    request: &'a RecoveryRequest,
+    then: Continuation<'a>,
+) -> Result {
+    install(session, args, name, Purpose::Recover(request, then)).await
+}
+
+async fn install(
+    session: &Session,
+    args: &ServerArgs,
+    name: Option<&str>,
+    purpose: Purpose<'_>,
+) -> Result {
     let addresses = parse(&args.servers)?;
     let names: Vec<&str> = addresses
         .iter()
         .map(|address| address.host.as_str())
         .collect();
     let public = nat::assign(&args.public_addr, &names)?;
-    let selection = Selection::of(session, args.name.as_deref(), &addresses).await?;
+    let selection = match purpose {
+        Purpose::Add { .. } => Selection::of(session, name, &addresses).await?,
+        Purpose::Recover(request, _) => {
+            Selection::for_recovery(session, name, &addresses, request.drill)?
+        }
+    };
     let servers = connect(addresses).await?;
     let mut programs: Vec<Program> = Vec::new();
     let mut program_of = Vec::new();
@@ -90,7 +141,10 @@ pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
         }
     }
     let programs: Vec<&Program> = program_of.into_iter().map(|at| &programs[at]).collect();
-    let result = add(session, args, selection, &servers, &programs, &public).boxed_local();
+    let result = add(
+        session, args, purpose, selection, &servers, &programs, &public,
+    )
+    .boxed_local();
     let result = result.await;
     join_all(servers.iter().map(Server::remove_upload)).await;
     result
@@ -230,7 +284,8 @@ fn place<'a>(
 /// `programs` has the program for each server, and `public` its value of `--public-addr`.
 async fn add(
     session: &Session,
-    args: &AddArgs,
+    args: &ServerArgs,
+    purpose: Purpose<'_>,
     selection: Selection,
     servers: &[Server],
     programs: &[&Program],
@@ -240,6 +295,10 @@ async fn add(
     let uploads = uploads.map(|(server, program)| prepare(server, program).boxed_local());
     let states = all(uploads.collect()).await?;
     let existing = find_swarm(session, &selection, servers, &states).await?;
+    if let (Purpose::Recover(request, _), Some(swarm)) = (purpose, &existing) {
+        // This refuses a swarm that is in use, before its servers are changed.
+        swarm.api.recover(request, true).await?;
+    }
     let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
     let nodes = nodes.unwrap_or_default();
     let members = members(servers, &states, &nodes)?;
@@ -308,9 +367,19 @@ async fn add(
     if listed_members > 0 {
         network.verify(&hosts).await?;
     }
-    finish::run(&swarm.api, servers, !args.no_check)
-        .boxed_local()
-        .await
+    match purpose {
+        Purpose::Add { with_containers } => {
+            finish::run(&swarm.api, servers, with_containers)
+                .boxed_local()
+                .await
+        }
+        Purpose::Recover(_, then) => {
+            finish::run(&swarm.api, servers, false)
+                .boxed_local()
+                .await?;
+            then(swarm.api.clone()).await
+        }
+    }
 }
 
 /// Runs the installer on one member at a time, and stops at the first that does not become healthy.

@@ -1,0 +1,205 @@
+//! `shoal recover`: creates a swarm on empty servers, and fills it from the backup of a lost one.
+//!
+//! The leader derives each step from its state, so a repeated run continues an interrupted one.
+
+mod wait;
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use futures_util::FutureExt as _;
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{RecoveryPlan, RecoveryRequest, Time},
+};
+use shoal_types::object::{RecoveryFile, Sensitive};
+
+use crate::{
+    deploy::urls,
+    error::{CliError, Result},
+    input_files,
+    node::add::{self, ServerArgs},
+    output::{self, human, printable::one_line},
+    session::Session,
+};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// Ignore backups after this time (e.g. "2026-01-02T13:23:00Z")
+    #[arg(long, value_name = "string", value_parser = parse_time)]
+    at: Option<Time>,
+    /// Rehearse without backups, alerts, schedules, certificate orders or outbound traffic
+    #[arg(long)]
+    drill: bool,
+    /// Save the new swarm as this context (default: the first server's name)
+    #[arg(long, value_name = "string")]
+    name: Option<String>,
+    /// Seconds to wait for the services after the volumes are restored
+    #[arg(long, value_name = "int", default_value_t = 300)]
+    timeout: u32,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[arg(value_name = "RECOVERY_FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    servers: ServerArgs,
+}
+
+/// A relative time is not accepted, because a repeated run would mean another one.
+fn parse_time(text: &str) -> std::result::Result<Time, String> {
+    let local = || {
+        text.parse::<DateTime>()
+            .ok()?
+            .to_zoned(TimeZone::system())
+            .ok()
+    };
+    let time = text
+        .parse::<Timestamp>()
+        .ok()
+        .or_else(|| Some(local()?.timestamp()));
+    let nanos = time.and_then(|time| i64::try_from(time.as_nanosecond()).ok());
+    let nanos = nanos.ok_or("expected a date and a time, such as 2026-01-02T13:23:00Z")?;
+    Ok(Time(Some(shoal_types::Timestamp(nanos))))
+}
+
+pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
+    let text = input_files::read_file(&args.file)?;
+    RecoveryFile::parse(text.as_bytes())
+        .map_err(|error| CliError::message(format!("{}: {error}", args.file.display())))?;
+
+    let request = &RecoveryRequest {
+        recovery_file: Sensitive(text),
+        at: args.at,
+        drill: args.drill,
+    };
+    let then = |api| recover(api, args, request).boxed_local();
+    add::for_recovery(session, &args.servers, args.name.as_deref(), request, &then).await
+}
+
+async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> Result {
+    output::note("Reading the backups");
+    let shown = api.recover(request, true).await?;
+    output::line(if args.drill {
+        "\nPlan for a drill:"
+    } else {
+        "\nPlan:"
+    })?;
+    for line in describe(&shown, Timestamp::now()) {
+        output::line(format!("  {}", one_line(&line)))?;
+    }
+    output::line("")?;
+    if !args.yes && !output::confirm("Apply this plan?")? {
+        return Err(CliError::message(
+            "The plan was not applied, because there was no confirmation. Pass --yes to skip the prompt.",
+        ));
+    }
+
+    output::note("Loading the images, secrets and services");
+    let applied = async {
+        let plan = api.recover(request, false).await?;
+        wait::until_settled(&api, &plan, Duration::from_secs(args.timeout.into())).await
+    };
+    let problems = applied.await.map_err(|error: CliError| {
+        error.wrap(
+            "",
+            "\nThe recovery is unfinished. To continue it, run the command again.",
+        )
+    })?;
+
+    report_routes(&api, args.drill).await?;
+    if !problems.is_empty() {
+        let lines: Vec<_> = problems.iter().map(|problem| one_line(problem)).collect();
+        return Err(CliError::message(format!(
+            "The recovery is incomplete:\n  {}\nFix these problems, and run the command again.",
+            lines.join("\n  ")
+        )));
+    }
+    output::line(if args.drill {
+        "The drill succeeded. Its servers hold your secrets and data, so delete them when you are done."
+    } else {
+        "The swarm is recovered, and continues its backups to the same target."
+    })
+}
+
+fn describe(plan: &RecoveryPlan, now: Timestamp) -> Vec<String> {
+    let backup = |id: &str, time: Time| {
+        let age = human::ago(time.to_jiff(), now).to_lowercase();
+        format!("backup {id:.8} ({age})")
+    };
+
+    let mut lines = vec![format!(
+        "Restore the services, secrets, certificates and images from {}, written by Shoal {}",
+        backup(&plan.backup_id, plan.backup_time),
+        plan.release
+    )];
+    for (old, new) in &plan.nodes {
+        lines.push(format!("Replace node {old} with {new}"));
+    }
+    for volume in &plan.volumes {
+        let name = &volume.name;
+        lines.push(match volume.backup_time {
+            Some(time) => format!(
+                "Restore volume {name} ({}) on {} from {}",
+                human::binary_size(volume.size),
+                volume.node,
+                backup(&volume.backup_id, time)
+            ),
+            None => format!(
+                "WARNING: volume {name} cannot be restored: {}",
+                volume.error
+            ),
+        });
+    }
+    lines.extend(
+        plan.warnings
+            .iter()
+            .map(|warning| format!("WARNING: {warning}")),
+    );
+    lines
+}
+
+/// The URLs are not requested, because their names still lead to the old servers.
+async fn report_routes(api: &Client, is_drill: bool) -> Result {
+    let routes = api.routes(&Filters::default()).await?;
+    for route in &routes {
+        output::line(format!("{}  {}", route.url, urls::summary(route)))?;
+    }
+
+    let nodes = api.router().await?.nodes;
+    let addresses: Vec<&str> = nodes.iter().map(|node| node.addr.as_str()).collect();
+    let (Some(route), Some(address)) = (routes.first(), addresses.first()) else {
+        return Ok(());
+    };
+    if is_drill {
+        let target = human::host_port(address, "");
+        return output::line(format!(
+            "Do not change your DNS records. To try the application: curl --connect-to ::{target} {}",
+            route.url
+        ));
+    }
+
+    let hosts: BTreeSet<&str> = routes.iter().map(|route| route.host.as_str()).collect();
+    for host in hosts.into_iter().filter(|host| *host != "*") {
+        output::line(format!(
+            "DNS: point {host} to {}, or to the public addresses of those servers",
+            addresses.join(", ")
+        ))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_absolute_times_select_a_backup() {
+        let time = parse_time("2026-01-02T13:23:00+01:00").unwrap();
+        assert_eq!(time.to_string(), "2026-01-02T12:23:00Z");
+        assert!(parse_time("2026-01-02 13:23").is_ok());
+        for text in ["", "2h", "0001-01-01T00:00:00Z"] {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+}

@@ -24,6 +24,10 @@ use crate::{
 };
 
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Kills the daemon, and removes its containers, networks and mounts.
+const PURGE: &str = "[ -e /var/lib/shoal ] && [ -x /usr/local/bin/shoal ] || exit 0
+    pid=$(cat /run/shoal.pid) && kill -9 $pid && while [ -e /proc/$pid ]; do sleep 0.02; done
+    shoal purge";
 
 /// The servers `node1`, `node2`… on one switch, and a laptop in another subnet. The laptop can log in to each server as `root`,
 /// and as `admin`, who may use `sudo`.
@@ -141,6 +145,11 @@ impl Servers {
         self.try_shoal(args).success(&format!("shoal {args:?}"))
     }
 
+    /// Runs a shell script on the laptop.
+    pub fn try_sh(&self, script: &str) -> Output {
+        run(self.command("sh").args(["-ec", script]))
+    }
+
     pub fn try_shoal(&self, args: &[&str]) -> Output {
         run(self.command("shoal").args(args))
     }
@@ -227,6 +236,13 @@ impl Server {
         run(self.command("sh").args(["-ec", script]))
     }
 
+    /// Kills the daemon, and deletes its program and all of its data.
+    #[track_caller]
+    pub fn wipe(&self) {
+        self.sh(PURGE);
+        self.sh("rm -rf /var/lib/shoal /run/shoal.pid /usr/local/bin/shoal");
+    }
+
     /// Creates or replaces a file on the server.
     #[track_caller]
     pub fn write(&self, path: &str, text: &str) {
@@ -260,11 +276,8 @@ impl Drop for Server {
         }
         // Only cgroups outlive the namespaces, and `purge` removes them. Skip it if sshd never
         // started, because the server may then still have the test machine's root directory.
-        let purge = "[ -e /var/lib/shoal ] && [ -x /usr/local/bin/shoal ] || exit 0
-            pid=$(cat /run/shoal.pid) && kill -9 $pid && while [ -e /proc/$pid ]; do sleep 0.02; done
-            shoal purge";
         let has_started = self.sshd_log().contains("Server listening");
-        let purged = has_started.then(|| self.try_sh(purge));
+        let purged = has_started.then(|| self.try_sh(PURGE));
         // When PID 1 ends, the kernel ends all other processes of the server, and then `unshare` exits.
         let parent = self.unshare.id();
         let mut pids = processes(|_| true).into_iter();

@@ -1,6 +1,7 @@
 //! The tutorial: `shoal node add` and `shoal deploy` take three empty servers to HTTPS. The CA is `pebble`.
 
 mod internet_slow;
+mod recover;
 
 use std::{fs, net::Ipv4Addr, process::Stdio};
 

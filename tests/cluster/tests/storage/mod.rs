@@ -8,6 +8,7 @@ mod installer;
 mod journal;
 mod oracle_slow;
 mod protect;
+mod recover_slow;
 mod restore;
 mod restore_slow;
 mod rounds;

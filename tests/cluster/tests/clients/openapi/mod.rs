@@ -132,6 +132,13 @@ fn backups(host: &Host, api: &mut Client<'_>) {
     let overview = || api.call("getBackupOverview", &[]).to_string();
     wait_for("the backup", overview, |text| text.contains("LastID"));
     api.call("disableBackups", &[]);
+    let target = json!({"address": host.path("backups"), "marker": "a1"});
+    let file = json!({"version": 1, "target": target, "key": "0".repeat(64)});
+    let request = json!({"RecoveryFile": file.to_string()}).to_string();
+    let refusal = api
+        .attempt("recoverSwarm", &[], request.as_bytes())
+        .unwrap_err();
+    assert!(refusal.to_string().contains("in use"), "{refusal}");
 
     api.call("listBackups", &name);
     api.call("verifyBackup", &name);

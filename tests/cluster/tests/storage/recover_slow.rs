@@ -1,0 +1,213 @@
+//! Drills, earlier times, missing data and refusals of `shoal recover`. `node1` is production.
+
+use std::fs;
+
+use cluster_tests::{
+    S3, Servers, busybox_tar,
+    line::{contains_all, refused},
+    wait_for,
+};
+
+const PROJECT: &str = r#"
+name: app
+services:
+  web:
+    image: busybox:musl
+    init: true
+    command: httpd -f -p 80 -h /data
+    ports: ["8080:80"]
+    volumes: ["data:/data", "fast:/fast", "./site:/site:ro"]
+    secrets: [key]
+    deploy: {update_config: {monitor: 100ms}}
+    depends_on: {seed: {condition: service_completed_successfully}}
+  seed:
+    image: busybox:musl
+    command: sh -c 'echo seed >>/data/log; echo image >/fast/log'
+    volumes: ["data:/data", "fast:/fast"]
+volumes:
+  data:
+  fast: {x-protect: true}
+secrets:
+  key: {file: key}
+"#;
+
+struct Site {
+    s3: S3,
+    servers: Servers,
+}
+
+impl Site {
+    fn new() -> Self {
+        let servers = Servers::new(2);
+        let s3 = S3::start(servers.laptop(), Servers::laptop_address());
+        let site = Self { s3, servers };
+
+        let busybox = busybox_tar(site.servers.home()).unwrap();
+        let credentials = S3::CREDENTIALS
+            .map(|(key, value)| format!("{key}={value}"))
+            .join(" ");
+        site.sh("mkdir -p app/site; echo page >app/site/page; echo hunter2-hunter2 >app/key");
+        fs::write(site.servers.home().join("app/compose.yaml"), PROJECT).unwrap();
+        site.sh("shoal node add --no-check root@node1");
+        site.sh(&format!(
+            "shoal import {} busybox:musl; cd app; shoal deploy --yes",
+            busybox.display()
+        ));
+        site.sh(&format!(
+            "{credentials} shoal backup init {} --recovery-file rec; shoal backup run",
+            site.s3.target()
+        ));
+        site
+    }
+
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        self.servers.try_sh(script).success(script)
+    }
+
+    /// Lists the bucket with its times, so that a temporary lock file also changes the result.
+    fn bucket(&self) -> String {
+        self.sh(&format!(
+            "find {} -printf '%p %T@\\n' | sort",
+            self.s3.bucket().display()
+        ))
+    }
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_drill_serves_the_data_without_side_effects() {
+    let site = Site::new();
+    refused(
+        &site
+            .servers
+            .try_sh("shoal recover --drill -y rec root@node1 root@node2"),
+        "in use",
+    );
+    let connect = format!(
+        "shoal exec app_web nc -w 3 {} 9000 -e true",
+        Servers::laptop_address()
+    );
+    site.sh(&connect);
+    site.servers.server(0).wipe();
+    let before = site.bucket();
+
+    site.sh(&format!(
+        "sed -E 's/[0-9a-f]{{64}}/{}/' rec >wrong",
+        "0".repeat(64)
+    ));
+    refused(
+        &site
+            .servers
+            .try_sh("shoal recover --drill -y wrong root@node2"),
+        "key",
+    );
+    refused(
+        &site.servers.try_sh("shoal recover --drill rec root@node2"),
+        "no confirmation",
+    );
+    contains_all(
+        &site.sh("shoal recover --drill -y rec root@node2"),
+        &["The drill succeeded"],
+    );
+    assert_eq!(site.sh("shoal context show").trim(), "node1");
+
+    site.sh("shoal context use node2");
+    let url = format!("http://{}:8080/log", site.servers.server(1).address());
+    assert_eq!(site.servers.laptop().get(&url).unwrap().trim(), "seed");
+    let files = site.sh("shoal exec app_web cat /fast/log /site/page /run/secrets/key");
+    assert_eq!(files, "image\npage\nhunter2-hunter2\n");
+    refused(&site.servers.try_sh(&connect), "refused");
+    refused(&site.servers.try_sh("shoal backup run"), "drill");
+    refused(
+        &site.servers.try_sh("shoal recover -y rec root@node2"),
+        "run a drill",
+    );
+    assert_eq!(site.bucket(), before);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn an_earlier_time_is_recovered_and_backed_up_again() {
+    let site = Site::new();
+    let append = |text: &str| {
+        site.sh(&format!(
+            "shoal exec app_web sh -c 'echo {text} >>/data/log'"
+        ))
+    };
+    let log = || site.sh("shoal exec app_web cat /data/log");
+    let at = site.sh("sleep 1; date -u +%FT%TZ; sleep 1");
+    append("mistake");
+    site.sh("shoal backup run");
+    site.servers.server(0).wipe();
+
+    refused(
+        &site
+            .servers
+            .try_sh("shoal recover -y --at 2020-01-01 rec root@node2"),
+        "newer than",
+    );
+    let recover = format!("shoal recover -y --at {} rec root@node2", at.trim());
+    site.sh(&recover);
+    append("after");
+    site.sh(&recover);
+    assert_eq!(log(), "seed\nafter\n");
+
+    site.sh("shoal backup run");
+    site.servers.server(1).wipe();
+    site.sh("shoal recover -y rec root@node1");
+    assert_eq!(log(), "seed\nafter\n");
+    site.sh("cd app; shoal deploy --yes; shoal status");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn missing_and_damaged_backups_keep_their_tasks_waiting() {
+    let site = Site::new();
+    site.servers.server(0).wipe();
+    let volumes = site.s3.bucket().join("volumes");
+    let (packs, aside) = (volumes.join("app_data/data"), volumes.join("aside"));
+    fs::remove_dir_all(volumes.join("app_fast")).unwrap();
+    fs::rename(&packs, &aside).unwrap();
+
+    let failed = site
+        .servers
+        .try_sh("shoal recover -y --timeout 0 rec root@node2");
+    refused(&failed, "volume app_fast is missing: it has no backup");
+    refused(&failed, "volume app_data is missing");
+    refused(&failed, "service app_web runs 0 of 1 tasks");
+
+    fs::rename(&aside, &packs).unwrap();
+    site.sh("shoal volume release app_fast; shoal recover -y rec root@node2");
+    let read = || {
+        site.servers
+            .try_sh("shoal exec app_web sh -c 'cat /data/log; ls /fast'")
+            .stdout
+    };
+    wait_for("the restored data", read, |text| text == "seed\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn restic_and_tar_read_the_cluster_backup() {
+    let site = Site::new();
+    let key = site.sh("grep -oE '[0-9a-f]{64}' rec");
+    let mut restic = site.s3.restic("cluster", key.trim());
+    let archive = restic
+        .args(["dump", "latest", "/cluster.tar"])
+        .output()
+        .unwrap()
+        .stdout;
+    fs::write(site.servers.home().join("cluster.tar"), archive).unwrap();
+
+    let text = site.sh("mkdir out; cd out; tar -xf ../cluster.tar; cat secrets/* backup.json services/* index.json");
+    contains_all(
+        &text,
+        &[
+            "hunter2-hunter2",
+            "app_data",
+            "httpd",
+            "application/vnd.oci",
+        ],
+    );
+}

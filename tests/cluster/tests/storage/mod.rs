@@ -1,6 +1,8 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
 mod backups;
+mod failover;
+mod failover_slow;
 mod fencing_slow;
 mod images;
 mod images_slow;

@@ -165,6 +165,7 @@ fn volume_homes(host: &Host, api: &mut Client<'_>) {
     api.call("setVolumeHome", &[data, home]);
     // A successful move needs a second node, and its response has no body.
     api.attempt("moveVolume", &[data, home], &[]).unwrap_err();
+    api.attempt("failOverVolume", &[data], &[]).unwrap_err();
 
     shoal(host, "service scale --detach shop_web=0");
     api.call("releaseVolume", &[data]);

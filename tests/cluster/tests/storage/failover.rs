@@ -1,0 +1,98 @@
+//! A user promotes a replica.
+
+use cluster_tests::{
+    Cluster,
+    line::{contains_all, refused, shoal, try_shoal},
+    wait_for,
+};
+
+use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
+
+#[test]
+fn a_replica_replaces_a_lost_home_on_request() {
+    let mut cluster = Cluster::formed(1, 1);
+    let [manager, worker] = [0, 1].map(Cluster::hostname);
+    shoal(
+        cluster.host(0),
+        &format!("node update --availability pause {manager}"),
+    );
+    let journal = Journal::start(&cluster, &[]);
+    let first = journal.wait("a write", |entry| entry.host == 1);
+    refused(
+        &try_shoal(cluster.host(0), "volume failover -y data"),
+        "has no replica",
+    );
+    refused(
+        &try_shoal(cluster.host(0), "volume failover -y other"),
+        "not found",
+    );
+
+    shoal(
+        cluster.host(0),
+        &format!("node update --availability active {manager}"),
+    );
+    wait_volume(&cluster, 0, "the replica", is_replicated);
+    refused(
+        &try_shoal(cluster.host(0), "volume failover -y data"),
+        "shoal volume move data",
+    );
+
+    cluster.host_mut(1).cut_power();
+    let tasks = || shoal(cluster.host(0), "service ps --no-trunc db");
+    wait_for("the waiting task", tasks, |tasks| {
+        tasks.contains("shoal volume failover data")
+    });
+    let plan = shoal(cluster.host(0), "volume failover --dry-run data");
+    contains_all(
+        &plan,
+        &[&format!("from {worker} to {manager}"), "are lost", "is off"],
+    );
+    refused(
+        &try_shoal(cluster.host(0), "volume failover data"),
+        "Nothing was changed",
+    );
+    refused(
+        &try_shoal(
+            cluster.host(0),
+            &format!("volume failover -y data {worker}"),
+        ),
+        "has no replica",
+    );
+
+    shoal(cluster.host(0), "volume failover -y data");
+    assert!(lines(&cluster, 0, "data").contains(&first.line));
+    journal.wait("a write on the new home", |entry| entry.host == 0);
+
+    cluster.host_mut(1).boot();
+    wait_volume(&cluster, 0, "the former home's replica", is_replicated);
+    contains_all(
+        &shoal(cluster.host(0), "volume snapshot ls data"),
+        &["diverged-"],
+    );
+
+    shoal(cluster.host(0), "volume failover --force -y data");
+    journal.wait("a write on the first home", |entry| entry.host == 1);
+    journal.assert_one_writer();
+}
+
+#[test]
+fn removing_a_volume_removes_its_replica() {
+    let cluster = Cluster::formed(1, 1);
+    let home = Journal::start(&cluster, &[]).wait("a write", |_| true).host;
+    wait_volume(&cluster, 0, "the replica", is_replicated);
+    let replica = directory(&cluster, 1 - home, ".replicas/data");
+
+    shoal(cluster.host(0), "service rm db");
+    let containers = || shoal(cluster.host(home), "ps -aq");
+    wait_for("the end of the task", containers, |ids| {
+        ids.trim().is_empty()
+    });
+    assert!(replica.exists());
+
+    shoal(cluster.host(home), "volume rm data");
+    let volumes = || shoal(cluster.host(0), "volume ls --cluster -q");
+    wait_for("the end of the record", volumes, |names| {
+        names.trim().is_empty()
+    });
+    assert!(!replica.exists());
+}

@@ -94,6 +94,14 @@ if wants router; then
     ln -s "$work/conda/bin/caddy" "$work/conda/bin/traefik" "$work/tools/bin"
 fi
 
+if wants storage; then
+    for program in restic btrfs mmdebstrap; do
+        command -v $program >/dev/null || die "the storage case needs $program: run tests/run.sh --prepare, or choose other cases with --case"
+    done
+    "$here/../tests/images.sh" postgres >&2
+    export POSTGRES_IMAGE=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/images/postgres.tar
+fi
+
 compose=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python/bin/docker-compose
 if [ -x "$compose" ]; then
     mkdir -p "$work/tools/bin"

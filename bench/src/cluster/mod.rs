@@ -16,6 +16,7 @@ mod machines;
 mod node;
 mod overview;
 mod router;
+mod storage;
 mod tasks;
 mod traffic;
 mod volume;
@@ -59,6 +60,8 @@ pub(crate) enum Case {
     Images,
     /// A 1 GiB volume moves to another node, compared with tar.
     Volume,
+    /// Backups, replication and failover of PostgreSQL, compared with restic and a directory.
+    Storage,
     /// The router, compared with nginx, HAProxy, Caddy and Traefik.
     Router,
     /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
@@ -151,6 +154,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         eprintln!("bench: {:?}", Case::Bodies);
         if let Err(error) = router::measure_bodies(plan, &ours, report).await {
             report.note(format!("{:?}: {error:#}", Case::Bodies));
+        }
+    }
+    if plan.wants(Case::Storage) {
+        eprintln!("bench: {:?}", Case::Storage);
+        if let Err(error) = storage::measure(plan, &ours, report).await {
+            report.note(format!("{:?}: {error:#}", Case::Storage));
         }
     }
     let mut many = Vec::new();
@@ -309,7 +318,12 @@ async fn one_swarm(
                 (stored, Vec::new())
             }
             // These cases create their own swarms.
-            Case::Agents | Case::Creates | Case::Overview | Case::Router | Case::Bodies => continue,
+            Case::Agents
+            | Case::Creates
+            | Case::Overview
+            | Case::Router
+            | Case::Bodies
+            | Case::Storage => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };
                 let span = Duration::from_millis(span);

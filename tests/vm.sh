@@ -25,7 +25,7 @@ ACCEL=${ACCEL:-tcg}
 case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
 # Packages that a user's host may have. Their services are disabled.
 PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs,qemu-user-static
-PACKAGES+=,udev,network-manager,selinux-policy-default,policycoreutils
+PACKAGES+=,udev,network-manager,selinux-policy-default,policycoreutils,restic,btrfs-progs
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -82,7 +82,7 @@ UNIT
     # Labelling the files at the first boot would take minutes in every run.
     unshare --mount --propagation private chroot "$root" sh -c \
         'mount -t proc proc /proc && setfiles -m -F -e /proc /etc/selinux/default/contexts/files/file_contexts /'
-    truncate -s 4G "$VM_DIR/disk.new"
+    truncate -s 10G "$VM_DIR/disk.new"
     mke2fs -q -t ext4 -E lazy_itable_init=1 -d "$root" "$VM_DIR/disk.new"
     mv "$VM_DIR/disk.new" "$VM_DIR/disk.img"
     rm -rf --one-file-system "$root"

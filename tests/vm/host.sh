@@ -370,6 +370,7 @@ removal() {
     is "processes" "$(pgrep -a shoal)" ""
     is "files" "$(ls -d /var/lib/shoal /run/shoal /run/systemd/network/*shoal* /usr/local/bin/docker /run/docker.sock /usr/local/bin/shoal /usr/local/share/doc/shoal /etc/systemd/system/shoal.service /etc/systemd/system/multi-user.target.wants/shoal.service 2>/dev/null)" ""
     is "mounts" "$(grep shoal /proc/self/mountinfo)" ""
+    is "loop devices" "$(losetup --all)" ""
     is "links" "$(ip -o link | cut -d: -f2 | tr -d ' ' | grep -v '^lo$\|^eth\|^dummy')" ""
     is "rules" "$(nft list ruleset | grep shoal; ip rule | grep -v 'lookup \(local\|main\|default\)')" ""
     is "the group" "$(getent group shoal)" ""
@@ -480,9 +481,29 @@ cloud_init() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
+reboot() {
+    [ "$failed" = 0 ] || journalctl -u shoal --no-pager -o cat | tail -n 60
+    touch reboot
+    date +%s >rebooted
+    echo "$passed $failed" >counts
+    exit 0
+}
+
+# Runs the parts in the file "only", and exits. The file keeps those that remain for the next boot.
+selected_parts() {
+    local part rest
+    while read -r part rest <only && [ -n "$part" ]; do
+        echo "$rest" >only
+        if declare -F "$part" >/dev/null; then "$part"; else fail "there is no part named $part"; fi
+    done
+    say "$passed passed, $failed failed"
+    exit $((failed > 0))
+}
+
 . ./binfmt.sh
 . ./host_services.sh
 . ./lan.sh
+. ./storage.sh
 . ./usage.sh
 . ./volumes.sh
 
@@ -500,13 +521,7 @@ if [ ! -e rebooted ]; then
         fi
     done
     grep -qsx node_add only || installation
-    if [ -e only ]; then
-        for part in $(cat only); do
-            if declare -F "$part" >/dev/null; then "$part"; else fail "there is no part named $part"; fi
-        done
-        say "$passed passed, $failed failed"
-        exit $((failed > 0))
-    fi
+    [ ! -e only ] || selected_parts
     docker_names
     other_users
     reload
@@ -527,15 +542,14 @@ if [ ! -e rebooted ]; then
     compose_project
     network_managers
     firewalls
-    [ "$failed" = 0 ] || journalctl -u shoal --no-pager -o cat | tail -n 60
-    touch reboot
-    date +%s >rebooted
-    echo "$passed $failed" >counts
-    exit 0
+    protected_volume
+    reboot
 else
     read -r passed failed <counts
     say "going down took $(($(date +%s) - $(cat rebooted) - began)) s, with the boot loader's"
+    [ ! -e only ] || selected_parts
     after_reboot
+    protected_volume_after_reboot
     docker_names
     removal
     cloud_init

@@ -1,6 +1,8 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
 mod backups;
+mod crash_site;
+mod crashes_slow;
 mod failover;
 mod failover_slow;
 mod fencing_slow;
@@ -14,3 +16,4 @@ mod recover_slow;
 mod restore;
 mod restore_slow;
 mod rounds;
+mod soak_slow;

@@ -217,7 +217,8 @@ pub(crate) async fn create(
 /// Warns that a service can start without its data, unless the user has chosen a volume policy.
 fn volume_warning(state: &Cluster, spec: &ServiceSpec) -> Option<String> {
     let default = state.cluster()?.extensions.volume_policy;
-    let is_chosen = spec.extensions.volume_policy.or(default).is_some();
+    let is_chosen = spec.extensions.volume_policy.or(default).is_some()
+        || state.volume_policy(spec) >= shoal_types::spec::VolumePolicy::Follow;
     if is_chosen || state.nodes().nth(1).is_none() || !state.supports(FeatureLevel::DATA) {
         return None;
     }

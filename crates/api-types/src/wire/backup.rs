@@ -28,6 +28,8 @@ object! {
     /// The result of testing a target.
     BackupPreview {
         host_keys: Vec<String> = "HostKeys" omitempty;
+        /// The newest backup at the target is of another cluster.
+        has_other_cluster: bool = "HasOtherCluster" omitempty;
         /// What would be backed up, with the volumes' current sizes.
         overview: BackupOverview = "Overview";
     }

@@ -21,6 +21,7 @@ use crate::{
     input_files,
     output::{self, Columns, Row, human, table},
     platform,
+    stack::retry::retry,
 };
 
 /// A directory with one of these files may be copied into an image.
@@ -50,7 +51,7 @@ pub(crate) struct InitArgs {
     /// File with the private key for an SFTP server
     #[arg(long, value_name = "string")]
     ssh_key: Option<PathBuf>,
-    /// Do not prompt for confirmation
+    /// Do not prompt for confirmation, even if the target has backups of another cluster
     #[arg(short, long)]
     yes: bool,
     #[arg(
@@ -75,11 +76,18 @@ const COLUMNS: Columns = Columns {
 pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
     let path = args.recovery_file.as_path();
     let existing = read_existing(path)?;
+    check_outside_projects(path)?;
     let mut file = with_address(existing.clone(), args)?;
     add_credentials(&mut file.target, args)?;
     file.validate().map_err(CliError::message)?;
 
     let preview = api.prepare_backups(&setup(&file, args)).await?;
+    if preview.has_other_cluster && !args.yes {
+        return Err(CliError::message(
+            "the target has the backups of another cluster: bring it back with \"shoal recover\". \
+             With --yes, this cluster's backups become the newest ones instead",
+        ));
+    }
     if file.target.host_keys.is_empty() {
         for key in &preview.host_keys {
             output::line(format!("Pinning the SFTP server's host key {key}"))?;
@@ -96,12 +104,10 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
         create(path, &file)?;
     }
     let name = path.display();
-    let enabled = api
-        .enable_backups(&setup(&file, args))
-        .await
-        .map_err(|error| {
-            CliError::from(error).wrap("", format!("\nKeep {name}, and run the command again."))
-        })?;
+    let request = setup(&file, args);
+    let enabled = retry(async |_| Ok(api.enable_backups(&request).await?)).await;
+    let enabled = enabled
+        .map_err(|error| error.wrap("", format!("\nKeep {name}, and run the command again.")))?;
     // Working credentials are replaced only by ones that every node has tested.
     if existing.is_some_and(|existing| existing != file) {
         let note = "the cluster has the new settings, but the recovery file was not updated: ";
@@ -120,16 +126,20 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
     ))
 }
 
-/// Reads the recovery file. If there is none, checks that `path` is a safe place for it.
+/// Reads the recovery file, if it exists.
 fn read_existing(path: &Path) -> Result<Option<RecoveryFile>> {
-    let name = path.display();
-    if path.symlink_metadata().is_ok() {
-        let parsed = RecoveryFile::parse(input_files::read_file(path)?.as_bytes());
-        return parsed
-            .map(Some)
-            .map_err(|why| CliError::message(format!("{name}: {why}")));
+    if path.symlink_metadata().is_err() {
+        return Ok(None);
     }
 
+    let parsed = RecoveryFile::parse(input_files::read_file(path)?.as_bytes());
+    parsed
+        .map(Some)
+        .map_err(|why| CliError::message(format!("{}: {why}", path.display())))
+}
+
+fn check_outside_projects(path: &Path) -> Result {
+    let name = path.display();
     let directory = fs::canonicalize(parent(path)).map_err(CliError::path(parent(path)))?;
     let mut candidates = directory
         .ancestors()
@@ -140,7 +150,7 @@ fn read_existing(path: &Path) -> Result<Option<RecoveryFile>> {
              in an image. Choose a path outside the project",
             found.display()
         ))),
-        None => Ok(None),
+        None => Ok(()),
     }
 }
 
@@ -276,7 +286,7 @@ fn print_preview(overview: &BackupOverview) -> Result {
 
 fn parent(path: &Path) -> &Path {
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
+    parent.unwrap_or_else(|| Path::new("."))
 }
 
 /// Writes and flushes a new file that only the user can read.

@@ -24,7 +24,7 @@ mod verify;
 
 pub(crate) use self::{
     node::{Activity, call, list},
-    repository::volume_repository,
+    repository::{repository_at, volume_repository},
     run::run,
 };
 pub use self::{

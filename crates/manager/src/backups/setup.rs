@@ -20,11 +20,12 @@ use crate::ControlError;
 const PROBES: usize = 16;
 
 impl Backups {
-    /// Tests the credentials and the key without storing them. Returns an SFTP server's host keys.
+    /// Tests the credentials and the key without storing them. Returns an SFTP server's host keys,
+    /// and whether this cluster's backups would follow those of a cluster that it does not replace.
     pub fn prepare(
         &self,
         mut settings: BackupSettings,
-    ) -> BoxFuture<'_, Result<Vec<String>, ControlError>> {
+    ) -> BoxFuture<'_, Result<(Vec<String>, bool), ControlError>> {
         Box::pin(async move {
             let (state, leader) = self.lead().await?;
             check_replacement(&state, &settings)?;
@@ -37,12 +38,17 @@ impl Backups {
             }
 
             let repository = repository::named(&settings, CLUSTER_BACKUP);
-            match node::list(&self.0.hub, leader, repository).await {
-                Err(failure) if failure.kind != FailureKind::Missing => {
-                    Err(unusable(&state, leader, &failure))
-                }
-                _ => Ok(settings.target.host_keys),
-            }
+            let backups = match node::list(&self.0.hub, leader, repository).await {
+                Err(failure) if failure.kind == FailureKind::Missing => Vec::new(),
+                listed => listed.map_err(|failure| unusable(&state, leader, &failure))?,
+            };
+
+            let own = state.cluster().map(|cluster| cluster.id);
+            let is_foreign = backups.last().is_some_and(|last| Some(last.cluster) != own);
+            Ok((
+                settings.target.host_keys,
+                is_foreign && state.recovery().is_none(),
+            ))
         })
     }
 
@@ -55,6 +61,7 @@ impl Backups {
             let (state, leader) = self.lead().await?;
             check_replacement(&state, &settings)?;
 
+            // The first run adds the recovery key as a second password.
             let probe = repository::probe(&settings);
             let creations = [repository::named(&settings, CLUSTER_BACKUP), probe.clone()];
             for repository in creations {

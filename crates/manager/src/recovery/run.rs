@@ -73,11 +73,7 @@ impl RecoveryRequest {
     }
 
     fn repository(&self, path: String) -> Repository {
-        Repository {
-            target: self.file.target.clone(),
-            path,
-            password: self.file.key.clone(),
-        }
+        backups::repository_at(&self.file.target, &self.file.key, path)
     }
 }
 

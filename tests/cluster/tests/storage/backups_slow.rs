@@ -137,15 +137,11 @@ fn a_lost_repository_is_reported_until_init_recreates_it() {
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn a_new_leader_completes_a_running_backup() {
-    let mut cluster = Cluster::formed(3, 0);
+    let mut cluster = Cluster::formed(3, 1);
     cluster.import("busybox:1", busybox_tar);
-    let leader = cluster.leader(0);
-    let host = cluster.host((leader + 1) % 3);
-    let options = format!(
-        "--name db --mount src=data,dst=/data --constraint node.hostname=={}",
-        Cluster::hostname((leader + 1) % 3)
-    );
-    create(host, &options, "sleep 3600 & wait");
+    let host = cluster.host(0);
+    let options = "--name db --mount src=data,dst=/data --constraint node.role==worker";
+    create(host, options, "sleep 3600 & wait");
     shoal(
         host,
         "exec db.1 dd if=/dev/urandom of=/data/rows bs=1M count=200",
@@ -153,6 +149,8 @@ fn a_new_leader_completes_a_running_backup() {
     fs::create_dir(host.path("target")).unwrap();
     shoal(host, &init_line(host, "key"));
 
+    let leader = cluster.leader(0);
+    let host = cluster.host((leader + 1) % 3);
     let mut command = host.in_network(cluster_tests::binary());
     command.args(["--host", &host.socket(), "backup", "run", "data"]);
     let run = thread::spawn(move || command.output().unwrap());
@@ -170,4 +168,24 @@ fn a_new_leader_completes_a_running_backup() {
     cluster.host_mut(leader).start();
     let host = cluster.host((leader + 1) % 3);
     assert_eq!(shoal(host, "backup ls data --format {{.Size}}"), "200MiB\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn backups_never_go_to_a_foreign_repository() {
+    let host = &host_with_data("");
+    shoal(host, &init_line(host, "key"));
+    shoal(host, "backup run");
+    refused(
+        &try_shoal(&Host::local(), &init_line(host, "key")),
+        "shoal recover",
+    );
+
+    fs::rename(host.path("target/cluster"), host.path("aside")).unwrap();
+    fs::rename(
+        host.path("target/volumes/data"),
+        host.path("target/cluster"),
+    )
+    .unwrap();
+    refused(&try_shoal(host, "backup run _cluster"), "does not open");
 }

@@ -1,6 +1,7 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
 mod backups;
+mod backups_slow;
 mod crash_site;
 mod crashes_slow;
 mod failover;
@@ -13,6 +14,8 @@ mod journal;
 mod oracle_slow;
 mod protect;
 mod recover_slow;
+mod restic;
+mod restic_slow;
 mod restore;
 mod restore_slow;
 mod rounds;

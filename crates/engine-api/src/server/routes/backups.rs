@@ -65,7 +65,7 @@ pub(crate) async fn prepare(
     let settings = settings(&state, setup)?;
     let mut overview = describe(&state, &backups);
     overview.keep = settings.keep.to_string();
-    let host_keys = backups.prepare(settings).await?;
+    let (host_keys, has_other_cluster) = backups.prepare(settings).await?;
 
     let sizes = backups.sizes().await;
     for repository in &mut overview.repositories {
@@ -73,6 +73,7 @@ pub(crate) async fn prepare(
     }
     Ok(Json(wire::BackupPreview {
         host_keys,
+        has_other_cluster,
         overview,
     }))
 }

@@ -129,7 +129,8 @@ fn describe(plan: &RecoveryPlan, now: Timestamp) -> Vec<String> {
     };
 
     let mut lines = vec![format!(
-        "Restore the services, secrets, certificates and images from {}, written by Shoal {}",
+        "Restore the services ({}), secrets, certificates and images from {}, written by Shoal {}",
+        plan.services.len(),
         backup(&plan.backup_id, plan.backup_time),
         plan.release
     )];

@@ -89,7 +89,8 @@ async fn volumes(api: &Client, plan: &RecoveryPlan, board: &mut Board) -> Result
             board.message(&format!("Restored volume {name}"))?;
         } else {
             problems.push(format!(
-                "volume {name} is missing: {error}. To start without its data: shoal volume release {name}"
+                "volume {name} is missing: {error}. To use another backup: shoal volume restore \
+                 {name} --from ID. To start without its data: shoal volume release {name}"
             ));
         }
     }
@@ -134,10 +135,13 @@ fn obstacle(service: &Service, tasks: &[&Task]) -> Option<String> {
         .as_ref()
         .filter(|_| service.job_status.is_none())?;
     let (running, desired) = (status.running_tasks, status.desired_tasks);
-    let newest = tasks.iter().max_by_key(|task| task.created_at.0);
     // A one-time command has ended without a successor.
-    let has_finished = newest.is_some_and(|task| task.status.state == TaskState::Complete);
-    if running >= desired || has_finished {
+    let finished = tasks.iter().filter(|task| {
+        let mut slot = tasks.iter().filter(|other| other.slot == task.slot);
+        task.status.state == TaskState::Complete
+            && slot.all(|other| other.created_at.0 <= task.created_at.0)
+    });
+    if running + finished.count() as u64 >= desired {
         return None;
     }
 

@@ -109,7 +109,7 @@ impl Run<'_> {
         self.request.check(&state)?;
 
         let repository = self.request.repository("cluster".to_owned());
-        let backup = self.find_backup(&state, repository.clone()).await?;
+        let (backup, all) = self.find_backup(&state, repository.clone()).await?;
         let unreadable = |error: String| {
             ControlError::precondition(format!(
                 "failed to read the cluster backup {:.8}: {error}",
@@ -130,7 +130,9 @@ impl Run<'_> {
             loaded.await.map_err(unreadable)?;
         }
 
-        let (plan, changes) = self.plan(&store.state(), backup, &content, &listings)?;
+        let (mut plan, changes) = self.plan(&store.state(), backup, &content, &listings)?;
+        plan.warnings
+            .extend(warnings::of_rival(&content.state, &plan.backup, &all));
         if self.request.is_dry_run {
             return Ok(plan);
         }
@@ -159,11 +161,12 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Returns the cluster backup to use, and all that exist.
     async fn find_backup(
         &self,
         state: &State,
         repository: Repository,
-    ) -> Result<Backup, ControlError> {
+    ) -> Result<(Backup, Vec<Backup>), ControlError> {
         let listed = backups::list(&self.control.hub, self.node, repository).await;
         let all = listed.map_err(|error| {
             ControlError::precondition(format!("failed to list the cluster's backups: {error}"))
@@ -176,7 +179,8 @@ impl Run<'_> {
             None if all.is_empty() => Err("the target has no backup of the cluster"),
             None => volumes::choose(&all, None, self.request.at).ok_or("all backups of the cluster are newer than the time of --at"),
         };
-        found.cloned().map_err(ControlError::precondition)
+        let found = found.cloned().map_err(ControlError::precondition)?;
+        Ok((found, all))
     }
 
     /// One damaged repository does not prevent the recovery of everything else.
@@ -231,7 +235,7 @@ impl Run<'_> {
                 image_holder: self.node,
             };
             import.add_to(&mut draft)?;
-            volumes::add_records(&mut draft, lost, &recovery, listings, &mut rand::rng())?;
+            volumes::add_records(&mut draft, content, &recovery, listings, &mut rand::rng())?;
         }
 
         let volumes = volumes::plan(&draft.state, lost, listings, now);

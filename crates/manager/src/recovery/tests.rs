@@ -122,9 +122,8 @@ fn request(is_drill: bool) -> RecoveryRequest {
 
 /// Returns the changes that import what `state` lacks.
 fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
-    let lost = &content::decode(&content::encode(&lost_cluster()).unwrap())
-        .unwrap()
-        .state;
+    let content = &content::decode(&content::encode(&lost_cluster()).unwrap()).unwrap();
+    let lost = &content.state;
     let recovery = &Recovery {
         nodes: import::map_nodes(lost, state),
         is_drill,
@@ -141,7 +140,7 @@ fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
 
     let mut draft = Draft::new(state.clone(), NOW);
     import.add_to(&mut draft).unwrap();
-    volumes::add_records(&mut draft, lost, recovery, &listings, &mut rand::rng()).unwrap();
+    volumes::add_records(&mut draft, content, recovery, &listings, &mut rand::rng()).unwrap();
     draft.into_changes()
 }
 
@@ -300,4 +299,17 @@ fn starting_tasks_does_not_change_the_fingerprint() {
         vec![Change::RemoveService { id: service_id(1) }],
     );
     assert_ne!(fingerprint(&state), before);
+}
+
+#[test]
+fn backups_of_an_unrelated_cluster_cause_a_warning() {
+    let all = [
+        backup(1, 0, 10),
+        backup(2, 0, 20),
+        backup(1, 0, 30),
+        backup(2, 0, 40),
+    ];
+    let warns = |lost: &State, at: usize| super::warnings::of_rival(lost, &all[at], &all).is_some();
+    assert!(!warns(&lost_cluster(), 0) && warns(&lost_cluster(), 1));
+    assert!(!warns(&recovered(false), 1) && warns(&recovered(false), 3));
 }

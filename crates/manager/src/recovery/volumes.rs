@@ -1,6 +1,6 @@
 //! Chooses the backup of each volume, and creates the records that make its tasks wait for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, Rejection, State};
@@ -13,7 +13,7 @@ use shoal_types::{
 use super::content::Content;
 use crate::{
     draft::Draft,
-    volumes::{Restore, start_restore},
+    volumes::{Restore, future_volumes, start_restore},
 };
 
 /// The backups of each volume, or why they could not be listed.
@@ -28,13 +28,17 @@ pub struct RecoveredVolume {
 }
 
 /// Returns the names of the volumes that may have had data.
-pub(super) fn names(content: &Content) -> Vec<String> {
+pub(super) fn names(content: &Content) -> BTreeSet<String> {
     let homed = content
         .state
         .volumes()
         .filter(|old| old.body.home.is_some() || old.extensions.awaits_restore);
     let homed = homed.map(|old| old.name.clone());
-    homed.chain(content.volumes_without_home.clone()).collect()
+    // A volume may have been claimed and backed up after the backup of the cluster.
+    homed
+        .chain(future_volumes(&content.state))
+        .chain(content.volumes_without_home.clone())
+        .collect()
 }
 
 /// Returns the newest backup of the highest epoch. Other clusters' backups count only if `cluster`
@@ -53,14 +57,15 @@ pub(super) fn choose(
 /// Adds a record that awaits a restore for each volume that has had data.
 pub(super) fn add_records(
     draft: &mut Draft,
-    lost: &State,
+    content: &Content,
     recovery: &Recovery,
     listings: &Listings,
     rng: &mut impl Rng,
 ) -> Result<(), Rejection> {
     for (name, listing) in listings {
-        let old = lost.volume(name);
-        let is_unused = old.is_some_and(|old| !old.body.must_exist())
+        let old = content.state.volume(name);
+        let is_unused = old.is_none_or(|old| !old.body.must_exist())
+            && !content.volumes_without_home.contains(name)
             && listing.as_ref().is_ok_and(Vec::is_empty);
         if is_unused || draft.state.volume(name).is_some() {
             continue;
@@ -70,8 +75,9 @@ pub(super) fn add_records(
         let epochs = listing.iter().flatten().map(|backup| backup.epoch);
         let highest = epochs.chain(old.map(|old| old.body.last_epoch)).max();
         let epoch = highest.unwrap_or(0).saturating_add(1);
-        let home = old.and_then(|old| recovery.nodes.get(&old.body.home?));
-        let home = home.or_else(|| recovery.nodes.values().next()).copied();
+        let home = old
+            .and_then(|old| recovery.nodes.get(&old.body.home?))
+            .copied();
         let users = old.map(|old| old.body.users.clone()).unwrap_or_default();
         let body = VolumeState {
             has_data: true,
@@ -123,7 +129,14 @@ pub(super) fn plan(
     let at = state.recovery().and_then(|recovery| recovery.at);
     let mut draft = Draft::new(state.clone(), now);
     let mut source = |name: &str, backups: &[Backup]| -> Result<(Backup, NodeId), String> {
-        let backup = choose(backups, cluster, at).ok_or("it has no backup")?;
+        let had_backup = lost
+            .backup_record(name)
+            .is_some_and(|own| own.body.last.is_some());
+        let backup = choose(backups, cluster, at).ok_or(match backups {
+            [] if had_backup => "it has no backup any more, because its repository was removed",
+            [] => "it has no backup",
+            _ => "all of its backups are newer than the time of --at",
+        })?;
         if let Some(change) = start(&draft.state, name, backup, now)? {
             draft.push(change).map_err(|error| error.to_string())?;
         }

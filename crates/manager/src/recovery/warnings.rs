@@ -7,6 +7,7 @@ use shoal_types::{
     TaskId,
     object::{Service, Task, UpdateState, kind},
     spec::stack_of,
+    wire::backup::Backup,
 };
 
 use super::{content::host_paths, hold::outside_access, volumes::RecoveredVolume};
@@ -116,4 +117,21 @@ fn of_volume(lost: &State, volume: &RecoveredVolume) -> Option<String> {
     (times.max()? > backup.time).then(|| {
         format!("the backup of volume {} precedes the last deployment, whose migrations may have to run again", volume.name)
     })
+}
+
+/// Returns a warning if another cluster has used the target, unless `lost` has replaced it.
+pub(super) fn of_rival(lost: &State, chosen: &Backup, all: &[Backup]) -> Option<String> {
+    let (own, others): (Vec<&Backup>, Vec<&Backup>) = all
+        .iter()
+        .filter(|backup| backup.time <= chosen.time)
+        .partition(|backup| backup.cluster == chosen.cluster);
+    let last = others.iter().map(|backup| backup.time).max()?;
+    if lost.recovery().is_some() && own.iter().all(|backup| backup.time >= last) {
+        return None;
+    }
+
+    let time = jiff::Timestamp::from_nanosecond(last.0.into()).ok()?;
+    Some(format!(
+        "another swarm has also used this target. To recover that swarm instead, add --at {time}"
+    ))
 }

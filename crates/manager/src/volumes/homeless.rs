@@ -3,8 +3,12 @@
 use std::collections::BTreeSet;
 
 use shoal_raft_store::State;
+use shoal_types::Slot;
 
-use super::{group::copy_on, mounts, split};
+use super::{
+    group::{copy_on, next_task},
+    mounts, split,
+};
 
 /// Returns the unclaimed volumes that have files and are mounted by a task. Tasks that expect
 /// another volume on each node do not count.
@@ -25,5 +29,24 @@ pub(crate) fn volumes_without_home(state: &State) -> BTreeSet<String> {
             }));
         }
     }
+    names
+}
+
+/// Returns the volumes without a record that the services' next tasks could claim.
+pub(crate) fn future_volumes(state: &State) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for service in state
+        .services()
+        .filter(|own| mounts::follows_homes(state, &own.spec))
+    {
+        let replicas = service
+            .replicas()
+            .filter(|_| mounts::has_slot_volumes(&service.spec.task));
+        for slot in 1..=replicas.unwrap_or(1).max(1) {
+            names.extend(mounts::names(&next_task(service, Slot(slot))));
+        }
+    }
+
+    names.retain(|name| state.volume(name).is_none() && !mounts::has_options(state, name));
     names
 }

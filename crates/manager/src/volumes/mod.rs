@@ -36,7 +36,7 @@ pub(crate) use self::{
     adopt::adoptions,
     arrivals::{arrivals, required_images},
     fence::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
-    homeless::volumes_without_home,
+    homeless::{future_volumes, volumes_without_home},
     mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},

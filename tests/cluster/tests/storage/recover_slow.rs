@@ -163,12 +163,13 @@ fn an_earlier_time_is_recovered_and_backed_up_again() {
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn missing_and_damaged_backups_keep_their_tasks_waiting() {
-    let site = Site::new();
+    let mut site = Site::new();
     site.servers.server(0).wipe();
     let volumes = site.s3.bucket().join("volumes");
     let (packs, aside) = (volumes.join("app_data/data"), volumes.join("aside"));
     fs::remove_dir_all(volumes.join("app_fast")).unwrap();
     fs::rename(&packs, &aside).unwrap();
+    site.s3.restart();
 
     let failed = site
         .servers
@@ -178,6 +179,7 @@ fn missing_and_damaged_backups_keep_their_tasks_waiting() {
     refused(&failed, "service app_web runs 0 of 1 tasks");
 
     fs::rename(&aside, &packs).unwrap();
+    site.s3.restart();
     site.sh("shoal volume release app_fast; shoal recover -y rec root@node2");
     let read = || {
         site.servers
@@ -210,4 +212,19 @@ fn restic_and_tar_read_the_cluster_backup() {
             "application/vnd.oci",
         ],
     );
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_volume_newer_than_the_cluster_backup_is_restored() {
+    let site = Site::new();
+    site.sh("shoal service create -d --name late --replicas 0 --mount src=late,dst=/v busybox:musl sleep 1d
+        shoal backup run _cluster
+        shoal service scale late=1
+        shoal exec late touch /v/row
+        shoal backup run late");
+    site.servers.server(0).wipe();
+
+    site.sh("shoal recover -y rec root@node2; shoal service scale late=1");
+    assert_eq!(site.sh("shoal exec late ls /v"), "row\n");
 }

@@ -5,7 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -190,6 +192,14 @@ fn final_pass(
     directories: &Directories,
     cancelled: &CancellationToken,
 ) -> Result<Vec<FixedCopy>, EngineError> {
+    let stamp = || {
+        let roots = directories.keys().map(|name| volumes.mountpoint(name));
+        change_stamp(roots.collect()).map_err(|error| {
+            EngineError::Failed(format!("failed to list the volume's files: {error}"))
+        })
+    };
+    let before = stamp()?;
+
     let mut copies = Vec::new();
     for name in names {
         copies.push(if let Some(scratch) = directories.get(name) {
@@ -200,5 +210,33 @@ fn final_pass(
             FixedCopy::Snapshot(volumes.capture(name).map_err(EngineError::failed)?)
         });
     }
+
+    // A short job can start and end during the pass, and the host's processes are never paused.
+    if stamp()? != before {
+        let text = "a new container or a process of the host changed the volume during the copy; try again";
+        return Err(EngineError::Conflict(text.to_owned()));
+    }
     Ok(copies)
+}
+
+/// Returns a number that changes if a file below the directories is written, created or removed.
+fn change_stamp(mut pending: Vec<PathBuf>) -> io::Result<i64> {
+    let mut stamp = 0_i64;
+    while let Some(path) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        }
+        if metadata.is_dir() || metadata.is_file() {
+            let parts = [
+                metadata.ctime() << 30,
+                metadata.ctime_nsec(),
+                metadata.len().cast_signed(),
+            ];
+            stamp = parts.into_iter().fold(stamp, i64::wrapping_add);
+        }
+    }
+    Ok(stamp)
 }

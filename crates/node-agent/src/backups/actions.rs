@@ -63,7 +63,7 @@ impl Worker {
                 outcome.backups = all.split_off(all.len().saturating_sub(LIST_LIMIT));
             }
             Action::Forget { repository, ids } => {
-                self.open(&repository).await?.forget(&ids).await?
+                self.open(&repository).await?.forget(&ids).await?;
             }
             Action::Prune { repository } => self.open(&repository).await?.prune().await?,
             Action::Check {

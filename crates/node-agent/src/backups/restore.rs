@@ -71,7 +71,7 @@ impl Worker {
                 .await;
             match &mut trial {
                 Some(trial) if result.is_ok() => {
-                    drop(trial.restored.insert(from.volume.clone(), scratch))
+                    trial.restored.insert(from.volume.clone(), scratch);
                 }
                 _ => delete(scratch).await,
             }

@@ -115,10 +115,7 @@ impl Restic {
             Err(failure) => failure,
         };
 
-        // The other classes are errors of the target, after which restic saves nothing.
-        if matches!(failure.kind, FailureKind::Other | FailureKind::Denied)
-            && let Ok((mut partial, _)) = self.readable().await
-        {
+        if let Ok((mut partial, _)) = self.readable().await {
             partial.retain(|backup| backup.run == tags.run && backup.time == tags.time);
             let ids: Vec<String> = partial.into_iter().map(|backup| backup.id).collect();
             if let Err(error) = self.forget(&ids).await {

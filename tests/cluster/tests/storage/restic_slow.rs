@@ -34,11 +34,18 @@ struct Server(Child);
 impl Server {
     fn start(host: &Host, script: &str) -> Self {
         let mut command = host.in_network("unshare");
-        command.args(["--mount", "sh", "-ec", script]).current_dir(host.dir());
+        command
+            .args(["--mount", "sh", "-ec", script])
+            .current_dir(host.dir());
         command.env("CACHE", cache().unwrap()).stderr(Stdio::null());
         let server = Self(command.spawn().unwrap());
 
-        let listeners = || host.in_network("ss").args(["-Hltn", "sport = 2222"]).output().unwrap();
+        let listeners = || {
+            host.in_network("ss")
+                .args(["-Hltn", "sport = 2222"])
+                .output()
+                .unwrap()
+        };
         wait_for("the server", listeners, |output| !output.stdout.is_empty());
         server
     }
@@ -68,10 +75,19 @@ fn assert_backup_fails(host: &Host, message: &str) {
 fn an_sftp_server_must_keep_its_host_key() {
     let host = Host::local();
     start_service(&host, "", IDLE);
-    sh(host.dir(), "for name in key host-key other; do ssh-keygen -qt ed25519 -N '' -f $name; done");
+    sh(
+        host.dir(),
+        "for name in key host-key other; do ssh-keygen -qt ed25519 -N '' -f $name; done",
+    );
     let server = Server::start(&host, SSHD);
     let (target, key) = (host.path("target"), host.path("key"));
-    shoal(&host, &init_line(&host, &format!("sftp://root@127.0.0.1:2222/{target} --ssh-key {key}")));
+    shoal(
+        &host,
+        &init_line(
+            &host,
+            &format!("sftp://root@127.0.0.1:2222/{target} --ssh-key {key}"),
+        ),
+    );
 
     assert_backup_works(&host);
     shoal(&host, "backup verify data");
@@ -90,7 +106,10 @@ fn an_append_only_rest_server_refuses_only_removals() {
     let installed = std::env::var("PATH").unwrap();
     let current = format!("{}/backups/bin:{installed}", cache().unwrap().display());
     for search in [installed, current] {
-        let host = Host::new().unwrap().with_daemon_variable("PATH", &search).into_local();
+        let host = Host::new()
+            .unwrap()
+            .with_daemon_variable("PATH", &search)
+            .into_local();
         start_service(&host, "", IDLE);
         let script = format!(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=rest \
@@ -102,8 +121,13 @@ fn an_append_only_rest_server_refuses_only_removals() {
         let init = |password: &str, flags: &str| {
             let line = init_line(&host, &format!("rest:https://127.0.0.1:2222 {flags}"));
             let mut command = host.in_network(binary());
-            command.arg("--host").arg(host.socket()).args(line.split_whitespace());
-            command.env("RESTIC_REST_USERNAME", "me").env("RESTIC_REST_PASSWORD", password);
+            command
+                .arg("--host")
+                .arg(host.socket())
+                .args(line.split_whitespace());
+            command
+                .env("RESTIC_REST_USERNAME", "me")
+                .env("RESTIC_REST_PASSWORD", password);
             String::from_utf8(command.output().unwrap().stderr).unwrap()
         };
 
@@ -137,13 +161,22 @@ fn each_fault_of_a_directory_target_is_named() {
     assert_backup_fails(&host, "mount the same shared directory");
     sh(host.dir(), "rmdir target; mv unmounted target");
 
-    sh(&target, "mv volumes/data/keys saved; cp -r cluster/keys volumes/data");
+    sh(
+        &target,
+        "mv volumes/data/keys saved; cp -r cluster/keys volumes/data",
+    );
     assert_backup_fails(&host, "the key does not open");
-    sh(&target, "rm -r volumes/data/keys; mv saved volumes/data/keys");
+    sh(
+        &target,
+        "rm -r volumes/data/keys; mv saved volumes/data/keys",
+    );
 
     sh(&target, "mv volumes/data/config saved");
     assert_backup_fails(&host, "has no repository");
-    sh(&target, "test ! -e volumes/data/config; mv saved volumes/data/config");
+    sh(
+        &target,
+        "test ! -e volumes/data/config; mv saved volumes/data/config",
+    );
     assert_backup_works(&host);
 
     damage(&target, "volumes/data/snapshots");
@@ -157,7 +190,10 @@ fn full_disks_fail_only_the_new_backup() {
     start_service(&host, "", IDLE);
     let inside = format!("nsenter --mount --target {}", host.daemon_pid());
     let (target, root) = (host.path("target"), host.dir());
-    sh(root, &format!("mkdir target; {inside} mount -t tmpfs -o size=8m tmpfs {target}"));
+    sh(
+        root,
+        &format!("mkdir target; {inside} mount -t tmpfs -o size=8m tmpfs {target}"),
+    );
     init_directory(&host);
     shoal(&host, "backup run");
 
@@ -186,13 +222,27 @@ fn a_killed_daemon_leaves_no_pause_or_restic() {
     wait_up_to(limit, "the pause", || paused(&host), |ids| !ids.is_empty());
     host.kill_daemon();
     host.start();
-    wait_for("the container to resume", || paused(&host), String::is_empty);
+    wait_for(
+        "the container to resume",
+        || paused(&host),
+        String::is_empty,
+    );
 
-    let find = format!("pgrep -P {} -f '^/restic backup .*/data$' || true", host.daemon_pid());
-    let pid = wait_up_to(limit, "the upload", || sh(host.dir(), &find), |pid| !pid.is_empty());
+    let find = format!(
+        "pgrep -P {} -f '^/restic backup .*/data$' || true",
+        host.daemon_pid()
+    );
+    let pid = wait_up_to(
+        limit,
+        "the upload",
+        || sh(host.dir(), &find),
+        |pid| !pid.is_empty(),
+    );
     let pid: u32 = pid.trim().parse().unwrap();
     let cgroups = || fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    wait_for("restic's cgroup", cgroups, |text| text.contains("shoal-background"));
+    wait_for("restic's cgroup", cgroups, |text| {
+        text.contains("shoal-background")
+    });
     host.kill_daemon();
     wait_for("restic to end", || is_alive(pid), |is_alive| !is_alive);
     assert_eq!(sh(host.dir(), "ls target/volumes/data/snapshots"), "");
@@ -221,8 +271,30 @@ fn verification_starts_the_service_on_the_restored_data() {
     contains_all(&shoal(&host, "backup verify --start data"), &["health"]);
 
     shoal(&host, "backup run data");
-    refused(&try_shoal(&host, "backup verify --start data"), "exited with status 7");
+    refused(
+        &try_shoal(&host, "backup verify --start data"),
+        "exited with status 7",
+    );
     assert_eq!(sh(&data(&host), "cat starts"), "start\n");
     assert_eq!(shoal(&host, "volume ls -q"), "data\n");
     wait_for_cleanup(&host);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_write_during_the_pause_fails_the_backup() {
+    let host = Host::local();
+    start_service(&host, "", IDLE);
+    init_directory(&host);
+    sh(&data(&host), "head -c 30M /dev/zero >large");
+
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| assert_backup_fails(&host, "during the"));
+        while !backup.is_finished() {
+            fs::write(data(&host).join("small"), "text").unwrap();
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    });
+
+    assert_backup_works(&host);
 }

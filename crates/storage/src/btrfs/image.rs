@@ -70,11 +70,6 @@ impl Image {
         self.top().join("snapshots")
     }
 
-    /// Returns the directory for subvolumes that are being received.
-    pub fn incoming(&self) -> PathBuf {
-        self.top().join("incoming")
-    }
-
     /// Returns the directory for subvolumes that are to replace `live`.
     pub fn staged(&self) -> PathBuf {
         self.top().join("staged")
@@ -102,34 +97,23 @@ impl Image {
         }
         space::allocate(&file, space::size_for(bytes))?;
 
-        self.format()?;
+        run(
+            "mkfs.btrfs",
+            &["--quiet", "--nodiscard", "--metadata", "single"],
+            &self.file(),
+        )?;
         file.sync_all()?;
         self.mount()?;
 
+        // mkfs.btrfs sets only 8 MiB aside for metadata. If data then takes all other space, no
+        // snapshot or file can be created. A balance moves the metadata to a chunk of full size.
+        run("btrfs", &["balance", "start", "-m"], &self.top())?;
+
         fs::set_permissions(self.top(), Permissions::from_mode(0o700))?;
-        for directory in [self.snapshots(), self.incoming(), self.staged()] {
+        for directory in [self.snapshots(), self.staged()] {
             fs::create_dir(directory)?;
         }
         self.sync()
-    }
-
-    fn format(&self) -> io::Result<()> {
-        let output = Command::new("mkfs.btrfs")
-            .args(["--quiet", "--nodiscard", "--metadata", "single", "--"])
-            .arg(self.file())
-            .output()
-            .map_err(context(
-                "failed to run mkfs.btrfs, which the package btrfs-progs provides",
-            ))?;
-
-        if output.status.success() {
-            return Ok(());
-        }
-        let message = String::from_utf8_lossy(&output.stderr);
-        Err(io::Error::other(format!(
-            "mkfs.btrfs failed: {}",
-            message.trim()
-        )))
     }
 
     /// Mounts the top level, unless it is mounted.
@@ -166,8 +150,9 @@ impl Image {
     }
 
     fn mount_on(&self, target: &Path, flags: MountFlags, options: &CStr) -> io::Result<()> {
-        let device =
-            LoopDevice::provide(&self.file()).map_err(context("failed to attach a loop device"))?;
+        let device = LoopDevice::provide(&self.file()).map_err(|error| {
+            io::Error::other(format!("failed to attach a loop device: {error}"))
+        })?;
         fs::create_dir_all(target)?;
 
         let flags = flags | MountFlags::NOATIME;
@@ -211,6 +196,28 @@ impl Image {
     }
 }
 
+fn run(program: &str, args: &[&str], path: &Path) -> io::Result<()> {
+    let output = Command::new(program)
+        .args(args)
+        .arg("--")
+        .arg(path)
+        .output();
+    let output = output.map_err(|error| {
+        io::Error::other(format!(
+            "failed to run {program} of the package btrfs-progs: {error}"
+        ))
+    })?;
+
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!(
+        "{program} failed: {}",
+        message.trim()
+    )))
+}
+
 /// Unmounts and removes a mount point. The removal also unmounts it in other mount namespaces.
 fn detach(target: &Path) -> io::Result<()> {
     loop {
@@ -228,8 +235,4 @@ fn detach(target: &Path) -> io::Result<()> {
 
 fn device_of(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.dev())
-}
-
-fn context(text: &'static str) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::other(format!("{text}: {error}"))
 }

@@ -51,7 +51,7 @@ fn an_image_that_cannot_grow_is_reported() {
     let host = cluster.host(0);
 
     let filled = Command::new("fallocate")
-        .arg("-l1750M")
+        .arg("-l1700M")
         .arg(path(host, "data/_data/large"))
         .status();
     assert!(filled.unwrap().success());
@@ -94,4 +94,42 @@ fn an_image_without_replicas_moves_and_returns() {
         read(cluster.host(0), "data/fs/snapshots/first/log"),
         "start\n"
     );
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_remapped_task_writes_to_a_restored_image() {
+    let cluster = Cluster::with_hosts(1, |_, host| Ok(host.with_args(&["--userns-remap=default"])));
+    cluster.form(1);
+    create_logger(&cluster);
+    let host = cluster.host(0);
+    shoal(host, "volume snapshot create data one");
+    fs::remove_file(path(host, "data/_data/log")).unwrap();
+
+    shoal(host, "volume restore data --from one");
+    wait_starts(host, 2);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_restore_keeps_the_files_of_nested_subvolumes() {
+    let cluster = Cluster::formed(1, 0);
+    create_logger(&cluster);
+    let host = cluster.host(0);
+    shoal(host, "volume snapshot create data one");
+    let nested = path(host, "data/_data/nested");
+    let created = Command::new("btrfs")
+        .args(["subvolume", "create"])
+        .arg(&nested)
+        .output();
+    assert!(created.unwrap().status.success());
+    fs::write(nested.join("file"), "rows").unwrap();
+
+    let output = shoal(host, "volume restore data --from one");
+    wait_starts(host, 2);
+    assert!(!nested.exists());
+
+    let kept = output.split_whitespace().last().unwrap();
+    shoal(host, &format!("volume restore data --from {kept}"));
+    assert_eq!(read(host, "data/_data/nested/file"), "rows");
 }

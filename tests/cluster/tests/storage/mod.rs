@@ -13,6 +13,7 @@ mod installer;
 mod journal;
 mod oracle_slow;
 mod protect;
+mod protect_slow;
 mod recover_slow;
 mod restic;
 mod restic_slow;

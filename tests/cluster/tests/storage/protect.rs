@@ -11,7 +11,7 @@ use cluster_tests::{
 use crate::access::deploy_tokens::{Holder, manager};
 
 /// Writes a project with further `keys` in its service, and returns the command that deploys it.
-fn project(host: &Host, keys: &str, volume: &str) -> String {
+pub(super) fn project(host: &Host, keys: &str, volume: &str) -> String {
     let text = format!(
         "name: shop
 services:
@@ -32,7 +32,7 @@ volumes:
     format!("deploy --yes --quiet --file {path}")
 }
 
-const QUICK: &str = "deploy: {update_config: {monitor: 300ms}}";
+pub(super) const QUICK: &str = "deploy: {update_config: {monitor: 300ms}}";
 
 #[test]
 fn a_snapshot_undoes_a_faulty_migration() {

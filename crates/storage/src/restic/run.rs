@@ -20,7 +20,7 @@ use shoal_types::{
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     process::{ChildStderr, ChildStdout},
-    time::{self, Instant},
+    time,
 };
 
 use super::{
@@ -37,6 +37,7 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 const WORKING_BYTES: u64 = 1 << 20;
 /// Less traffic than this is not progress, because retries and locks cause some too.
 const PROGRESS_BYTES: u64 = 64 << 10;
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that an interrupted restic has to remove its lock.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// restic is stopped at this many retries of errors that waiting does not fix.
@@ -286,9 +287,9 @@ impl Restic {
     /// Returns when the process has stalled. Most commands of restic 0.14 report no progress, so
     /// this counts the bytes that the process reads and writes.
     async fn watch(&self, pid: u32, call: &Call, counters: &Counters) -> Failure {
-        let (mut last_traffic, mut last_files, mut since) = (0, 0, Instant::now());
+        let (mut last_traffic, mut last_files, mut idle) = (0, 0, Duration::ZERO);
         loop {
-            time::sleep(Duration::from_secs(1)).await;
+            time::sleep(WATCH_INTERVAL).await;
             let Some((read, written)) = transferred(pid) else {
                 continue;
             };
@@ -301,7 +302,10 @@ impl Restic {
             counters.traffic.store(traffic, Relaxed);
             let files = counters.files.load(Relaxed);
             if traffic >= last_traffic + PROGRESS_BYTES || files != last_files {
-                (last_traffic, last_files, since) = (traffic, files, Instant::now());
+                (last_traffic, last_files, idle) = (traffic, files, Duration::ZERO);
+            } else if !is_runnable(pid) {
+                // On a busy node, deriving the key alone can take a minute.
+                idle += WATCH_INTERVAL;
             }
 
             let limit = if traffic < WORKING_BYTES {
@@ -309,7 +313,7 @@ impl Restic {
             } else {
                 STALL_TIMEOUT
             };
-            if since.elapsed() > limit {
+            if idle > limit {
                 return self.stalled(limit);
             }
         }
@@ -350,4 +354,12 @@ fn transferred(pid: u32) -> Option<(u64, u64)> {
             .find_map(|l| l.strip_prefix(name)?.parse::<u64>().ok())
     };
     field("rchar: ").zip(field("wchar: "))
+}
+
+/// Returns whether a thread of the process is using a CPU or waiting for one.
+fn is_runnable(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    threads.flatten().flatten().any(|thread| {
+        fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") R "))
+    })
 }

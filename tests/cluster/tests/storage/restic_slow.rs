@@ -186,7 +186,7 @@ fn each_fault_of_a_directory_target_is_named() {
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn full_disks_fail_only_the_new_backup() {
-    let host = Host::new().unwrap().with_disk(128).unwrap().into_local();
+    let host = Host::new().unwrap().with_disk(256).unwrap().into_local();
     start_service(&host, "", IDLE);
     let inside = format!("nsenter --mount --target {}", host.daemon_pid());
     let (target, root) = (host.path("target"), host.dir());
@@ -199,8 +199,8 @@ fn full_disks_fail_only_the_new_backup() {
 
     sh(&data(&host), "head -c 10M /dev/urandom >large");
     assert_backup_fails(&host, &format!("the backup target {target} is full"));
-    sh(&data(&host), "head -c 70M /dev/zero >large");
-    assert_backup_fails(&host, "the temporary copy needs 71 MiB");
+    sh(&data(&host), "head -c 140M /dev/zero >large");
+    assert_backup_fails(&host, "the temporary copy needs 141 MiB");
 
     assert_eq!(shoal(&host, "backup ls -q data").lines().count(), 1);
     shoal(&host, "backup verify data");
@@ -297,4 +297,18 @@ fn a_write_during_the_pause_fails_the_backup() {
     });
 
     assert_backup_works(&host);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_target_that_never_answers_times_out() {
+    let host = Host::local();
+    let script = "exec python3 -c 'import socket, time; \
+                  server = socket.create_server((\"127.0.0.1\", 2222)); time.sleep(900)'";
+    let _server = Server::start(&host, script);
+
+    let output = try_shoal(&host, &init_line(&host, "rest:http://127.0.0.1:2222"));
+
+    refused(&output, "timed out after 60 seconds without progress");
+    wait_for_cleanup(&host);
 }

@@ -21,6 +21,7 @@ use crate::{
     node::add::{self, ServerArgs},
     output::{self, human, printable::one_line},
     session::Session,
+    stack::retry::retry,
 };
 
 #[derive(Debug, clap::Args)]
@@ -78,34 +79,30 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
 }
 
 async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> Result {
-    output::note("Reading the backups");
-    let shown = api.recover(request, true).await?;
-    output::line(if args.drill {
-        "\nPlan for a drill:"
-    } else {
-        "\nPlan:"
-    })?;
-    for line in describe(&shown, Timestamp::now()) {
-        output::line(format!("  {}", one_line(&line)))?;
-    }
-    output::line("")?;
-    if !args.yes && !output::confirm("Apply this plan?")? {
-        return Err(CliError::message(
-            "The plan was not applied, because there was no confirmation. Pass --yes to skip the prompt.",
-        ));
+    if !args.yes {
+        output::note("Reading the backups");
+        print_plan(&api.recover(request, true).await?, args.drill)?;
+        if !output::confirm("Apply this plan?")? {
+            return Err(CliError::message(
+                "The plan was not applied, because there was no confirmation. Pass --yes to skip the prompt.",
+            ));
+        }
     }
 
     output::note("Loading the images, secrets and services");
-    let applied = async {
-        let plan = api.recover(request, false).await?;
-        wait::until_settled(&api, &plan, Duration::from_secs(args.timeout.into())).await
-    };
-    let problems = applied.await.map_err(|error: CliError| {
-        error.wrap(
-            "",
-            "\nThe recovery is unfinished. To continue it, run the command again.",
-        )
-    })?;
+    let unfinished =
+        |error: CliError| error.wrap("", "\nRun the command again to continue the recovery.");
+    let plan = retry(async |_| Ok(api.recover(request, false).await?))
+        .await
+        .map_err(unfinished)?;
+    // Each plan opens every repository, so none is computed only to be shown.
+    if args.yes {
+        print_plan(&plan, args.drill)?;
+    }
+    let timeout = Duration::from_secs(args.timeout.into());
+    let problems = wait::until_settled(&api, &plan, timeout)
+        .await
+        .map_err(unfinished)?;
 
     report_routes(&api, args.drill).await?;
     if !problems.is_empty() {
@@ -120,6 +117,18 @@ async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> 
     } else {
         "The swarm is recovered, and continues its backups to the same target."
     })
+}
+
+fn print_plan(plan: &RecoveryPlan, is_drill: bool) -> Result {
+    output::line(if is_drill {
+        "\nPlan for a drill:"
+    } else {
+        "\nPlan:"
+    })?;
+    for line in describe(plan, Timestamp::now()) {
+        output::line(format!("  {}", one_line(&line)))?;
+    }
+    output::line("")
 }
 
 fn describe(plan: &RecoveryPlan, now: Timestamp) -> Vec<String> {

@@ -18,7 +18,7 @@ use std::{
 
 use shoal_types::{
     object::Sensitive,
-    wire::backup::{Failure, FailureKind, Progress, Repository},
+    wire::backup::{Failure, FailureKind, Location, Progress, Repository},
 };
 use tokio::sync::watch;
 
@@ -57,6 +57,12 @@ impl Restic {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let program = sandbox::find("restic", "restic")?;
 
+        // REST servers limit the depth of a path, and give parts such as `data` their own meaning.
+        let mut repository = repository.clone();
+        if repository.target.location() == Ok(Location::Rest) {
+            repository.path = repository.path.replace('/', "-");
+        }
+
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let scratch = parent.join(format!(".restic-{}-{number}", std::process::id()));
         let root = scratch.join("root");
@@ -68,7 +74,7 @@ impl Restic {
         let restic = Self {
             cgroups: Vec::new(),
             progress: watch::Sender::new(Progress::default()),
-            repository: repository.clone(),
+            repository,
             program,
             scratch,
         };

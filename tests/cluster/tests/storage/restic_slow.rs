@@ -135,6 +135,10 @@ fn an_append_only_rest_server_refuses_only_removals() {
         contains_all(&init(REST_PASSWORD, ""), &["is not trusted"]);
         contains_all(&init("incorrect", &trust), &["denies access"]);
         assert_eq!(init(REST_PASSWORD, &trust), "");
+        sh(
+            host.dir(),
+            "mkdir target/volumes; ln -s ../volumes-data target/volumes/data",
+        );
         assert_backup_works(&host);
 
         refused(&try_shoal(&host, "backup rm --all --force data"), "403");

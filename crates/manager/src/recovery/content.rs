@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use shoal_transport::codec;
 use shoal_types::{
     TaskState, Version,
     format::FeatureLevel,
-    object::{NamedKind, Service, Task, TaskSlot, kind},
+    object::{NamedKind, Service, Task, TaskSlot, Trust, UnlockKey, kind},
     project_files,
     spec::{MountKind, RestartCondition},
 };
@@ -171,7 +172,11 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
         StoredObject::Task((_, Some(task))) => finished.contains(&task.id),
         _other => true,
     };
-    let objects: Vec<StoredObject> = state.objects().filter(is_kept).collect();
+    let objects: Vec<StoredObject> = state
+        .objects()
+        .filter(is_kept)
+        .map(without_node_keys)
+        .collect();
 
     let mut files = Files::new();
     for (number, chunk) in objects.chunks(OBJECTS_PER_FILE).enumerate() {
@@ -206,6 +211,21 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
     };
     files.insert(MANIFEST.to_owned(), to_json(&manifest)?);
     Ok(files)
+}
+
+/// Removes the keys that join or unlock the running cluster. A recovery creates new ones.
+fn without_node_keys(mut object: StoredObject) -> StoredObject {
+    if let StoredObject::Cluster((_, Some(cluster))) = &mut object {
+        let cluster = Arc::make_mut(cluster);
+        cluster.trust = Trust {
+            certificate_life: cluster.trust.certificate_life,
+            ..Trust::default()
+        };
+        cluster.extensions.root_rotation = None;
+        // A recovery warns if the cluster was locked.
+        cluster.unlock_key = cluster.unlock_key.and(Some(UnlockKey([0; 32])));
+    }
+    object
 }
 
 fn to_json(value: &impl Serialize) -> Result<Vec<u8>, String> {

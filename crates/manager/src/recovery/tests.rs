@@ -3,8 +3,8 @@ use shoal_types::{
     ClusterId, Desired, Id, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
-        Cluster, File, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust, Volume, VolumeState,
-        kind,
+        Cluster, File, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust, UnlockKey, Volume,
+        VolumeState, kind,
     },
     spec::{NetworkAttachmentSpec, ServiceMode},
     wire::backup::{Backup, Target},
@@ -281,6 +281,25 @@ fn a_backup_with_missing_objects_is_rejected() {
             .unwrap_err()
             .contains("8 of 12 objects")
     );
+}
+
+#[test]
+fn a_backup_cannot_join_or_unlock_its_cluster() {
+    let trust = Trust {
+        root_key: vec![7; 32],
+        worker_secret: [7; 16],
+        manager_secret: [7; 16],
+        ..Trust::default()
+    };
+    let mut cluster = Box::new(Cluster::new(ClusterId::from_random([5; 17]), trust));
+    cluster.unlock_key = Some(UnlockKey([7; 32]));
+    let mut state = State::default();
+    apply(&mut state, vec![Change::CreateCluster(cluster)]);
+
+    let content = content::decode(&content::encode(&state).unwrap()).unwrap();
+    let saved = content.state.cluster().unwrap();
+    assert_eq!(saved.trust, Trust::default());
+    assert_eq!(saved.unlock_key, Some(UnlockKey([0; 32])));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use shoal_types::{
     NodeId, TaskStatus, Timestamp,
     format::FeatureLevel,
     object::{FirstUse, OperationPhase, OperationSource, Task, Volume, VolumeOperation},
-    spec::Protect,
+    spec::{Protect, Retention},
 };
 
 use super::{
@@ -32,8 +32,9 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
         && extensions.operation.is_none()
         && outcome.is_some_and(|outcome| outcome.is_conversion && outcome.error.is_some());
     if was_abandoned {
+        let remaining = requested.or_else(|| retention_only(state, recorded?.keep));
         return Some(edited(volume, |volume| {
-            volume.extensions.protect = requested.map(Box::new);
+            volume.extensions.protect = remaining.map(Box::new);
             volume.extensions.outcome = None;
         }));
     }
@@ -51,6 +52,25 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
         .filter(|requested| Some(*requested) != recorded)?;
     let change = edited(volume, |v| v.extensions.protect = Some(Box::new(requested)));
     state.supports(FeatureLevel::STORAGE).then_some(change)
+}
+
+/// Returns the protection that preserves the backups of `own`, unless the cluster's retention does.
+/// A deploy token can remove labels, which must not expire backups.
+fn retention_only(state: &State, own: Retention) -> Option<Protect> {
+    let common = state.backup_config().map(|config| config.body.keep);
+    let common = common.unwrap_or_default();
+    let keep = Retention {
+        all: own.all,
+        hourly: own.hourly.max(common.hourly),
+        daily: own.daily.max(common.daily),
+        weekly: own.weekly.max(common.weekly),
+        monthly: own.monthly.max(common.monthly),
+    };
+
+    (!common.covers(&own)).then(|| Protect {
+        keep,
+        ..Protect::directory()
+    })
 }
 
 /// Returns the protection in the newest spec that has any for the volume.

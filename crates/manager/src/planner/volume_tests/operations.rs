@@ -205,6 +205,21 @@ fn a_failed_conversion_fails_the_update() {
 }
 
 #[test]
+fn an_abandoned_conversion_keeps_a_longer_retention() {
+    let mut world = database();
+    world.update("db", |spec| {
+        if let MountKind::Volume { labels, .. } = &mut spec.task.container.mounts[0].kind {
+            labels.insert("shoal.protect.keep".to_owned(), "all".to_owned());
+        }
+    });
+    answer(&mut world, Err("disk full"));
+
+    world.update("db", |spec| set_protection(spec, false));
+    assert_eq!(world.running("db"), [1]);
+    assert!(protection(&world).is_some_and(|protect| protect.keep.all && !protect.is_image()));
+}
+
+#[test]
 fn restores_converge_after_random_faults() {
     for seed in 0..100 {
         let (mut world, mut rng) = (database(), StdRng::seed_from_u64(seed));

@@ -171,6 +171,10 @@ pub(super) fn claim_epoch(state: &State, name: &str, now: Timestamp) -> u64 {
     let used = state.volume(name).map_or(0, |v| v.body.last_epoch);
     // Restored managers may not know the newest epoch.
     let reported = state.volume_copies(name).map(|(_, copy)| copy.epoch);
+    let replicas = state
+        .nodes()
+        .filter_map(|node| node.description.extensions.replicas.get(name));
+    let reported = reported.chain(replicas.map(|replica| replica.epoch));
     millis.max(reported.fold(used, u64::max).saturating_add(1))
 }
 

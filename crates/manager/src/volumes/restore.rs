@@ -82,6 +82,19 @@ fn newer_copy<'a>(state: &'a State, volume: &Volume) -> Option<(&'a Node, Volume
         .max_by_key(|(_, copy)| copy.epoch)
 }
 
+/// Returns a node whose replica has an epoch that the record does not know. A failover leaves no
+/// mark on the former home, so nothing else reveals it while the new home is down.
+fn newer_replica<'a>(state: &'a State, volume: &Volume) -> Option<&'a Node> {
+    if volume.body.home.is_none() || !was_restored(state) {
+        return None;
+    }
+
+    state.nodes().map(|node| &**node).find(|node| {
+        let replica = node.description.extensions.replicas.get(&volume.name);
+        replica.is_some_and(|replica| replica.epoch > volume.body.last_epoch)
+    })
+}
+
 /// Returns why no task may use the copy on the recorded home.
 pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
     let name = &volume.name;
@@ -93,7 +106,10 @@ pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
         Some((node, copy)) if !copy.was_sent => {
             format!("has a newer copy on {}", node_name(state, node.id))
         }
-        None if !was_sent_away(state, volume) => return None,
+        None if !was_sent_away(state, volume) => format!(
+            "has a newer replica on {}, so its current home has not reported yet",
+            node_name(state, newer_replica(state, volume)?.id)
+        ),
         _sent => "has moved to a node that has not reported it yet".to_owned(),
     };
     Some(format!(

@@ -179,3 +179,22 @@ fn restored_managers_do_not_choose_between_two_used_copies() {
         assert_eq!(world.running("db"), [1]);
     }
 }
+
+#[test]
+fn a_newer_replica_reveals_a_failover_to_restored_managers() {
+    for mut world in databases(Follow) {
+        mark_restored(&mut world);
+        let replica = shoal_types::wire::ReplicaCopy {
+            epoch: world.volume("data").epoch + 5000,
+            diverged: Vec::new(),
+        };
+        world.describe(3, |node| {
+            node.extensions.replicas.insert("data".to_owned(), replica);
+        });
+        world.settle();
+        assert!(world.reason("db").contains("newer replica on node-3"));
+
+        set_home(&mut world, 1);
+        assert_eq!(world.running("db"), [1]);
+    }
+}

@@ -351,13 +351,16 @@ fn check_lease(
 
     let mut roles = replication.replicas.values();
     let has_candidate = roles.any(|role| *role == ReplicaState::Eligible);
-    if has_candidate && replication.is_armed {
+    if replication.is_armed && volumes::replicas::has_successor(findings.state, volume) {
         return;
     }
 
     let reason = match crate::failover_obstacle(findings.state, volume) {
         Some(reason) => reason,
         None if !has_candidate => "no replica is within max-loss".to_owned(),
+        None if replication.is_armed => {
+            "no replica's node is ready, active and within the tasks' constraints".to_owned()
+        }
         None => "its home has not confirmed the lease".to_owned(),
     };
     let message = format!("would not fail over automatically: {reason}");

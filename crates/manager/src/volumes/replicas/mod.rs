@@ -31,5 +31,5 @@ pub(crate) use self::{
     record::{awaits_rounds, has_replica, replica_nodes, replicated_volumes},
     replicator::{Proposal, Replicator},
     tracker::Now,
-    unit::escapes_fence,
+    unit::{escapes_fence, has_successor},
 };

@@ -16,7 +16,7 @@ use shoal_types::{
 
 use super::record::{self, pending_promotion};
 use crate::{
-    schedule::Request,
+    schedule::{Request, takes_new_tasks},
     volumes::{
         arrivals::image_fetch,
         group::{Group, copy_on, users},
@@ -263,6 +263,20 @@ pub fn failover_obstacle(state: &State, volume: &Volume) -> Option<String> {
         return None;
     }
     Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new())?.obstacle
+}
+
+/// Returns whether an eligible replica is on a node that could run the volume's tasks.
+pub(crate) fn has_successor(state: &State, volume: &Volume) -> bool {
+    let Some(unit) = Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new()) else {
+        return false;
+    };
+
+    unit.roles.iter().any(|(id, role)| {
+        *role == ReplicaState::Eligible
+            && state
+                .node(id)
+                .is_some_and(|node| takes_new_tasks(node) && unit.suits(node))
+    })
 }
 
 fn asks_for_auto(volume: &Volume) -> bool {

@@ -14,7 +14,9 @@ use super::{
     disk::Live,
     world::{World, spec},
 };
-use crate::volumes::replicas::{FailoverError, FailoverPlan, FailoverRequest, failover_obstacle};
+use crate::volumes::replicas::{
+    FailoverError, FailoverPlan, FailoverRequest, failover_obstacle, has_successor,
+};
 
 const NAMES: &[&str] = &["data", "log"];
 const FOREVER: u32 = u32::MAX;
@@ -318,4 +320,16 @@ fn losing_the_leader_with_the_replica_interrupts_no_write() {
         world.run(1);
         assert_eq!(world.ledger.last_write(), world.tick);
     }
+}
+
+#[test]
+fn a_replica_on_a_paused_node_is_no_successor() {
+    let (mut world, _, id) = cluster("auto");
+    assert!(has_successor(&world.state, world.volume()));
+
+    let node = world.state.node(&id).unwrap();
+    let (version, mut spec) = (node.meta.version, node.spec.clone());
+    spec.availability = Availability::Pause;
+    world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    assert!(!has_successor(&world.state, world.volume()));
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, Replication, SnapshotId},
+    object::{Move, ReplicaState, Replication, SnapshotId},
     wire::{ImageFetch, ReplicaRequest},
 };
 
@@ -118,7 +118,11 @@ impl Tracker {
         }
         self.was_removed &= unit.wanted == 0;
         self.is_dropped &= unit.wanted == 0;
-        self.links.retain(|node, _| unit.roles.contains_key(node));
+        // A move can give a node a new replica in the same change that ends its deleted one.
+        self.links.retain(|node, link| {
+            let role = unit.roles.get(node);
+            role.is_some_and(|role| !link.is_dropped || *role == ReplicaState::Retired)
+        });
         self.unit = unit;
     }
 

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::volumes::replicas::{
     FailoverError, FailoverPlan, FailoverRequest, failover_obstacle, has_successor,
+    tracker::{Round, Tracker},
+    unit::Unit,
 };
 
 const NAMES: &[&str] = &["data", "log"];
@@ -332,4 +334,16 @@ fn a_replica_on_a_paused_node_is_no_successor() {
     spec.availability = Availability::Pause;
     world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
     assert!(!has_successor(&world.state, world.volume()));
+}
+
+#[test]
+fn a_deleted_replica_returns_without_its_old_round() {
+    let (world, _, replica) = cluster("auto");
+    let unit = || Unit::all(&world.state).remove(0);
+    let mut tracker = Tracker::new(unit(), world.now().steady);
+    let link = tracker.links.entry(replica).or_default();
+    (link.current, link.is_dropped) = (Some(Round::default()), true);
+
+    tracker.update(unit());
+    assert!(tracker.current(replica).is_none());
 }

@@ -94,7 +94,11 @@ pub(super) fn may_have_replicas(task: &Task, set: &Assignments) -> bool {
     // A volume keeps its protection even if the task's mount has no labels.
     let mut images = mounted_by_task(task);
     images.retain(|name| set.extensions.replicated.contains_key(name));
-    images.len() > copies.len() || copies.iter().any(|copies| *copies > 1)
+    // The mount's labels may be older than the volume's settings.
+    let has_lease = leased(set)
+        .iter()
+        .any(|volume| images.contains(&volume.name));
+    has_lease || images.len() > copies.len() || copies.iter().any(|copies| *copies > 1)
 }
 
 /// Returns the leases that `set` asks the node to hold.
@@ -177,7 +181,10 @@ impl Grants {
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::object::{FirstUse, ReplicatedVolume, VolumeClaim};
+    use shoal_types::{
+        object::{FirstUse, ReplicatedVolume, VolumeClaim},
+        spec::{ContainerSpec, Mount, MountKind, TaskSpec},
+    };
 
     use super::*;
 
@@ -263,6 +270,26 @@ mod tests {
     fn a_mount_without_labels_may_still_have_replicas() {
         assert!(may_have_replicas(&task(), &set(7, &[("data", 5, None)])));
         assert!(!may_have_replicas(&task(), &set(7, &[("other", 5, None)])));
+    }
+
+    #[test]
+    fn a_lease_overrides_a_mount_with_one_copy() {
+        let mut spec = TaskSpec::new(ContainerSpec::new("busybox"));
+        spec.container.mounts.push(Mount {
+            kind: MountKind::Volume {
+                name: "data".to_owned(),
+                no_copy: false,
+                labels: [("shoal.protect.copies".to_owned(), "1".to_owned())].into(),
+                driver_options: BTreeMap::new(),
+                subpath: String::new(),
+            },
+            target: "/data".into(),
+            read_only: false,
+        });
+        let task = Task::new(task().id, task().service, spec);
+
+        assert!(!may_have_replicas(&task, &set(7, &[("data", 5, None)])));
+        assert!(may_have_replicas(&task, &set(7, &[("data", 5, Some(1))])));
     }
 
     #[test]

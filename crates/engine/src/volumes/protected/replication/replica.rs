@@ -48,6 +48,15 @@ impl Engine {
                 let name = name.to_owned();
                 return Err(VolumeError::Occupied { name }.into());
             }
+
+            // The demotion deletes a replica from before a release, unless that has a snapshot.
+            let earlier = store.replica_at(name);
+            if earlier.exists() {
+                store.mount_top(&earlier).map_err(in_image(name))?;
+                prepare(&earlier, origin, &offer.labels).map_err(in_image(name))?;
+                store.notify(name);
+            }
+
             self.mark_divergence(name, first_epoch)?;
             store.demote(name, &|| self.runs_with_volume(name))?;
             info!(

@@ -85,7 +85,9 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         name: &volume.name,
         volume: Some(volume),
         times: protect.map_or(BackupTimes::Daily, |protect| protect.backup),
-        keep: own_retention.map_or(cluster.keep, |protect| protect.keep),
+        keep: own_retention.map_or(cluster.keep, |protect| {
+            crate::volumes::protection::retention(state, protect.keep)
+        }),
         record: cluster.record,
         since: cluster.since.max(volume.meta.created_at),
         changed_at: cluster.changed_at.max(volume.body.since),

@@ -113,7 +113,7 @@ impl World {
             Work::Resume => {
                 records::end_run(
                     record,
-                    &failure.map_or(Ok(("last".to_owned(), 1)), Err),
+                    &failure.map_or_else(|| Ok(("last".to_owned(), 1)), Err),
                     now,
                 );
             }
@@ -173,6 +173,13 @@ fn each_policy_runs_its_jobs_on_schedule() {
         assert_eq!(world.pass(1, None)[0], expected[0].min(1), "{protect:?}");
         assert_eq!(world.pass(7 * DAY, None), expected, "{protect:?}");
     }
+}
+
+#[test]
+fn default_protection_does_not_shorten_the_retention() {
+    let world = World::new(Some(Protect::default()), "90 daily");
+    let keep = super::subject::named(&world.state, "data").unwrap().keep;
+    assert_eq!((keep.hourly, keep.daily), (24, 90));
 }
 
 #[test]

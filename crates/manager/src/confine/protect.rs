@@ -12,6 +12,7 @@ use super::{
     mounts::{FIELD, in_first_slot},
     rules::{Checked, Confinement, has_prefix},
 };
+use crate::volumes::protection::retention;
 
 const FIX: &str = "an administrator must deploy this change first";
 const DAY: Duration = Duration::from_hours(24);
@@ -28,7 +29,7 @@ impl Confinement<'_> {
         for current in current_policies(state, name) {
             let action = if !is_own && wanted != current {
                 "change the protection of the external volume"
-            } else if !wanted.keep.covers(&current.keep) {
+            } else if !retention(state, wanted.keep).covers(&retention(state, current.keep)) {
                 "keep fewer backups of volume"
             } else if ![wanted.backup, BackupTimes::Off].contains(&current.backup)
                 && !is_daily(wanted.backup, state.clock())

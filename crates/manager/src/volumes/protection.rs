@@ -57,20 +57,36 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
 /// Returns the protection that preserves the backups of `own`, unless the cluster's retention does.
 /// A deploy token can remove labels, which must not expire backups.
 fn retention_only(state: &State, own: Retention) -> Option<Protect> {
-    let common = state.backup_config().map(|config| config.body.keep);
-    let common = common.unwrap_or_default();
-    let keep = Retention {
+    let common = cluster_retention(state);
+    (!common.covers(&own)).then(|| Protect {
+        keep: extended(own, common),
+        ..Protect::directory()
+    })
+}
+
+/// Returns the retention of a protected volume. The default includes the cluster's, so that adding
+/// `x-protect: true` expires no backup.
+pub(crate) fn retention(state: &State, own: Retention) -> Retention {
+    if own == Retention::default() {
+        extended(own, cluster_retention(state))
+    } else {
+        own
+    }
+}
+
+fn cluster_retention(state: &State) -> Retention {
+    let keep = state.backup_config().map(|config| config.body.keep);
+    keep.unwrap_or_default()
+}
+
+fn extended(own: Retention, common: Retention) -> Retention {
+    Retention {
         all: own.all,
         hourly: own.hourly.max(common.hourly),
         daily: own.daily.max(common.daily),
         weekly: own.weekly.max(common.weekly),
         monthly: own.monthly.max(common.monthly),
-    };
-
-    (!common.covers(&own)).then(|| Protect {
-        keep,
-        ..Protect::directory()
-    })
+    }
 }
 
 /// Returns the protection in the newest spec that has any for the volume.

@@ -134,7 +134,7 @@ fn effects(state: &State, name: &str, protect: &Protect, planned: &Planned<'_>) 
         }
     }
 
-    let keep = protect.keep;
+    let keep = super::protection::retention(state, protect.keep);
     match protect.backup {
         BackupTimes::Off => lines.push("no backups, as requested".to_owned()),
         _ if !has_target(state) => {}

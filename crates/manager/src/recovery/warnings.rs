@@ -27,6 +27,12 @@ pub(super) fn list(
             "the new swarm is not locked. To lock it: shoal swarm update --autolock".to_owned(),
         );
     }
+    if lost.list::<kind::Token>().next().is_some() {
+        warnings.push(
+            "access tokens that were removed after this backup work again: see shoal token ls"
+                .to_owned(),
+        );
+    }
     if lost.encrypts_traffic() && !state.encrypts_traffic() {
         warnings.push(
             "unlike the lost swarm, the new one does not encrypt the traffic between nodes"

@@ -39,7 +39,7 @@ step_tutorial() { SHOAL_TEST_INSTALLER=$release/install.sh cargo xtask test --fu
 
 step_cargo() {
     cargo install --quiet --locked --force --profile quick --git "file://$PWD" --root "$TARGET/installed" --target-dir "$TARGET" shoal
-    SHOAL_TEST_CLIENT=$TARGET/installed/bin/shoal cargo xtask test the_tutorial_leads
+    SHOAL_TEST_CLIENT=$TARGET/installed/bin/shoal cargo xtask test following_the_tutorial
 }
 
 [ $# -gt 0 ] || set -- build x86_64 aarch64 tutorial cargo

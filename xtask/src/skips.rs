@@ -34,12 +34,17 @@ const RECORDER: &str = "records expected results from dockerd";
 
 /// Ignored tests that check nothing, and so are never part of a test run.
 const NOT_CHECKS: &[(&str, &str)] = &[
-    ("throughput_between_nodes", BENCHMARK),
+    (
+        "a_benchmark_compares_overlay_network_throughput_with_plain_vxlan",
+        BENCHMARK,
+    ),
     ("is_fast_with_ten_thousand_services", BENCHMARK),
-    ("saves_forever", CHILD),
-    ("child_that_writes_until_it_is_killed", CHILD),
-    ("record_the_images_of_dockerd", RECORDER),
-    ("record_the_results_of_dockerd", RECORDER),
+    ("helper_process_for_the_crash_test", CHILD),
+    (
+        "helper_regenerates_the_expected_build_results_using_dockerd",
+        RECORDER,
+    ),
+    ("record_expected_output_from_dockerd", RECORDER),
 ];
 
 pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
@@ -66,7 +71,7 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
         ),
         (
             !conditions.data_roots,
-            "recorded_data_roots",
+            "services_that_an_earlier_release_saved",
             "SHOAL_RELEASES has no large data roots; those in testdata/released are still tested",
         ),
     ];
@@ -118,7 +123,7 @@ mod tests {
                 "_slow::",
                 "encrypted::with_wireguard",
                 "released::with_releases::",
-                "recorded_data_roots"
+                "services_that_an_earlier_release_saved"
             ]
         );
     }

@@ -231,7 +231,7 @@ async fn bad_requests_get_docker_compatible_responses() {
 }
 
 #[tokio::test]
-async fn ping_headers_identify_the_server() {
+async fn the_ping_endpoint_describes_the_server_in_its_response_headers() {
     let server = TestServer::start();
     let (status, head, body) = raw(&server, "GET", "/_ping", "", "").await;
     assert_eq!((status, body.as_str()), (200, "OK"));
@@ -450,7 +450,7 @@ async fn the_doctor_endpoint_reports_the_nodes_problems() {
 }
 
 #[tokio::test]
-async fn container_commands_accept_any_container_reference() {
+async fn a_container_can_be_identified_by_id_or_name_or_service_slot() {
     let server = TestServer::swarm().await;
     let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
     raw(

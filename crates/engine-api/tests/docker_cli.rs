@@ -5,7 +5,7 @@ use crate::common;
 use common::{Registry, TestServer, docker, docker_error, layer, try_docker};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_and_info_are_shown() {
+async fn the_docker_cli_can_show_the_server_version_and_system_info() {
     let server = TestServer::start();
     let version = docker(&server, &["version"]).await;
     assert!(version.contains("Server: Shoal"), "{version}");
@@ -36,7 +36,7 @@ async fn version_and_info_are_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swarm_is_initialized_inspected_and_left() {
+async fn the_docker_cli_can_manage_a_single_node_swarm() {
     let server = TestServer::start();
     let refused = try_docker(&server, &["service", "ls"]).await;
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -84,7 +84,7 @@ async fn a_swarm_is_initialized_inspected_and_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_created_updated_and_removed() {
+async fn the_docker_cli_manages_the_whole_lifecycle_of_a_service() {
     let server = TestServer::swarm().await;
     docker(
         &server,
@@ -202,7 +202,7 @@ async fn a_service_is_created_updated_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_and_configs_are_stored() {
+async fn the_docker_cli_can_manage_secrets_and_configs() {
     let server = TestServer::swarm().await;
     let file = server.socket().with_file_name("data");
     std::fs::write(&file, "hidden").unwrap();

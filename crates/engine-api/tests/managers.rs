@@ -179,7 +179,7 @@ async fn docker_commands_work_through_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarded_error_keeps_its_details() {
+async fn a_follower_preserves_the_details_of_an_error_from_the_leader() {
     let (_leader, follower) = two_managers().await;
     let (status, _, body) = raw(&follower, "DELETE", "/services/wbe", JSON, "").await;
     let expected = wire::ErrorBody {
@@ -277,7 +277,7 @@ async fn a_deposed_leader_forwards_its_pending_request() {
 }
 
 #[tokio::test]
-async fn requests_wait_for_an_election() {
+async fn api_requests_wait_until_a_leader_is_elected() {
     let (first, second) = two_managers().await;
     let cluster = second.cluster();
     cluster.set_leader(None);
@@ -325,7 +325,7 @@ fn manager() -> Arc<MemoryNode> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_leader_is_reported_after_ten_seconds() {
+async fn a_request_fails_with_503_after_waiting_ten_seconds_for_a_leader() {
     let node = manager();
     node.guided(|| {
         Err(SwarmError::Unavailable(
@@ -373,7 +373,7 @@ async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
 }
 
 #[tokio::test]
-async fn an_invalid_leader_lookup_returns_400() {
+async fn the_api_returns_400_if_leader_lookup_reports_a_validation_error() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -418,7 +418,7 @@ async fn a_write_is_not_retried_if_its_response_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_waits_for_a_slow_removal_on_the_leader() {
+async fn a_follower_keeps_waiting_when_the_leader_is_slow_to_remove_a_network() {
     let node = manager();
     node.guided(|| {
         let (near, mut far) = by_hand();
@@ -455,7 +455,7 @@ async fn a_request_to_an_unresponsive_leader_times_out() {
 }
 
 #[tokio::test]
-async fn a_read_is_retried_if_its_response_is_lost() {
+async fn a_follower_retries_a_read_request_if_the_leaders_response_is_lost() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     let cut = |answer: &'static [u8]| -> Box<dyn Fn() -> Forward + Send + Sync> {
@@ -480,7 +480,7 @@ async fn a_read_is_retried_if_its_response_is_lost() {
 }
 
 #[tokio::test]
-async fn a_follower_retries_an_unsent_request_after_a_disconnect() {
+async fn a_follower_retries_forwarding_a_request_if_nothing_was_sent_yet() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     in_turn(
@@ -568,7 +568,7 @@ async fn network_inspect_lists_only_the_containers_on_the_queried_node() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_is_forwarded_in_both_directions() {
+async fn a_follower_relays_data_in_both_directions_after_an_http_upgrade() {
     let (_leader, follower) = two_managers().await;
     in_turn(
         &follower.node,

@@ -23,7 +23,7 @@ fn message(body: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn docker_joins_inspects_and_leaves_a_swarm() {
+async fn the_docker_cli_can_join_a_swarm_and_leave_it_again() {
     let server = TestServer::start();
     let words = [
         "swarm",
@@ -92,7 +92,7 @@ async fn docker_joins_inspects_and_leaves_a_swarm() {
 }
 
 #[tokio::test]
-async fn invalid_joins_are_refused_before_connecting() {
+async fn an_invalid_join_request_is_refused_before_any_manager_is_contacted() {
     let server = TestServer::start();
     let request = |field: &str, value: &str| {
         let mut request = serde_json::json!({
@@ -274,7 +274,7 @@ async fn a_worker_answers_manager_only_requests_with_503() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_nodes_report_their_state() {
+async fn the_api_reports_why_a_node_is_in_the_pending_or_error_state() {
     let server = TestServer::start();
     server
         .node
@@ -310,7 +310,7 @@ async fn joining_nodes_report_their_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_tokens_are_rotated_independently() {
+async fn the_worker_and_manager_join_tokens_can_be_rotated_separately() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let before = client.swarm().await.unwrap().join_tokens;
@@ -456,7 +456,7 @@ async fn a_swarm_has_an_unlock_key_only_with_autolock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invalid_init_creates_no_swarm() {
+async fn swarm_init_with_an_invalid_option_does_not_create_a_swarm() {
     let server = TestServer::start();
     let output = try_docker(&server, &["swarm", "init", "--cert-expiry", "1m"]).await;
     assert!(!output.status.success());

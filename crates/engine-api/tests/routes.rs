@@ -23,7 +23,7 @@ async fn status(api: Api, request: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn every_route_enforces_its_permission() {
+async fn api_routes_reject_clients_that_lack_the_required_permission() {
     let engine = Arc::new(MemoryNode::new()).backend();
     let deploy = |allow| Grant {
         role: AccessRole::Deploy,
@@ -60,7 +60,7 @@ async fn every_route_enforces_its_permission() {
 }
 
 #[tokio::test]
-async fn a_network_named_prune_can_be_inspected_and_removed() {
+async fn the_api_accepts_the_word_prune_as_a_network_name() {
     let server = TestServer::swarm().await;
     let network = r#"{"Name":"prune","Driver":"overlay"}"#;
     for (method, path, body, expected) in [

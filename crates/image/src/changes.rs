@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_invalid_instruction() {
+    fn unsupported_and_malformed_dockerfile_instructions_are_refused() {
         assert!(
             applied(&["RUN x"])
                 .unwrap_err()

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_cannot_use_the_reserved_disk_space() {
+    fn the_image_store_rejects_writes_when_the_disk_is_nearly_full() {
         let directory = tempfile::tempdir().unwrap();
         let file = File::create(directory.path().join("file")).unwrap();
         SpaceGuard::new(0).before(&file, 1).unwrap();

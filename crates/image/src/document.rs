@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn docker_specific_fields_and_nulls_are_parsed() {
+    fn an_image_config_may_contain_null_values_and_docker_specific_fields() {
         let raw = br#"{"architecture":"amd64","os":"linux","docker_version":"28.2.2",
             "config":{"Cmd":["sh"],"Volumes":null,"ExposedPorts":null,"OnBuild":["RUN x"],"Labels":null,
             "Shell":["/bin/bash","-c"],"StopTimeout":7,
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_config_keys_override_earlier_ones_regardless_of_case() {
+    fn image_config_keys_are_case_insensitive() {
         let raw = br#"{"Config":{"User":"root","user":"1000","ENV":["A=1"],"volumes":{"/v":null},
             "healthcheck":{"test":["NONE"]},"Custom":1},"RootFS":{"Diff_IDs":null}}"#;
         let document = ImageDocument::parse(raw).unwrap();

@@ -97,7 +97,7 @@ mod tests {
     use super::decoded;
 
     #[test]
-    fn file_names_are_percent_decoded() {
+    fn the_file_name_in_a_download_url_is_percent_decoded() {
         assert_eq!(decoded("a%20b%c3%A4.tar"), "a bä.tar");
         assert_eq!(decoded("100%"), "100%");
         assert_eq!(decoded("..%2f..%2Fetc"), ".._.._etc");

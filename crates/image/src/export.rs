@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_keeps_its_original_manifest() {
+    fn an_exported_image_keeps_its_original_manifest_if_its_blobs_are_available() {
         let ours = manifest("config", "layer");
         let other = manifest("other", "layer");
         let plan = view(&[&other, &ours], "nothing").single();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generated_manifest_converts_docker_layer_media_types_to_oci() {
+    fn a_generated_manifest_uses_oci_media_types_for_docker_layers() {
         let typed = |media_type: &str| Descriptor {
             media_type: format!("application/vnd.{media_type}"),
             ..blob(media_type)

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zeroed_index_is_an_error_only_if_layers_exist() {
+    fn a_zeroed_image_database_is_recreated_only_if_the_store_has_no_layers() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_with_incremental_layers_prevents_a_downgrade_to_0_1_0() {
+    fn release_0_1_0_cannot_read_an_image_index_with_incremental_layers() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blob_in_use_cannot_be_deleted() {
+    fn a_blob_stays_pinned_until_its_last_user_releases_it() {
         let pins = Arc::new(Pins::default());
         let digest = Digest::of(b"x");
         let (a, b) = (PinSet::new(&pins), PinSet::new(&pins));

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn platforms_closer_to_the_requested_one_rank_higher() {
+    fn platform_selection_prefers_the_closest_match_to_the_requested_platform() {
         let rank = |image: &str, wanted: &str| {
             let (image, wanted): (Platform, Platform) =
                 (image.parse().unwrap(), wanted.parse().unwrap());

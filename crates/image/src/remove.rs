@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn untagged_parents_are_removed_with_their_last_child() {
+    fn untagged_parent_images_are_removed_with_their_last_child_image() {
         let mut catalog = Catalog::default();
         let base = put(&mut catalog, "base", None);
         let middle = put(&mut catalog, "middle", Some(&base));

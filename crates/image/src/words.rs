@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_expanded_with_shell_quoting_and_modifiers() {
+    fn dockerfile_variable_expansion_follows_shell_rules() {
         for (text, expected) in [
             ("$a-${a}b$none.", "1-1b."),
             ("'$a' \"$a\" \\$a", "$a 1 $a"),
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expensive_expansion_reports_the_exceeded_limit() {
+    fn variable_expansion_reports_which_size_or_complexity_limit_was_exceeded() {
         let lookup = |name: &str| (name == "a").then(|| "a".repeat(100_000));
         let nested = |depth| format!("{}x{}", "\"${b:-".repeat(depth), "}\"".repeat(depth));
         assert_eq!(expand(&nested(DEPTH_MAX), '\\', &lookup).unwrap(), "x");
@@ -555,7 +555,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_text_never_panics(text in "[${}a:#%/'\"\\\\*? +-]{0,24}") {
+        fn variable_expansion_does_not_panic_on_arbitrary_text(text in "[${}a:#%/'\"\\\\*? +-]{0,24}") {
             let _ = Expander::new('\\').list(&text, &lookup);
         }
     }

@@ -119,7 +119,7 @@ async fn importing_a_root_filesystem_applies_the_given_dockerfile_instructions()
 }
 
 #[tokio::test]
-async fn an_archive_of_docker_save_is_loaded() {
+async fn an_archive_in_the_docker_save_format_can_be_loaded() {
     let t = TestStore::new().await;
     let layers = [
         Tar::new().file("a", b"1").done(),
@@ -310,7 +310,7 @@ async fn a_saved_image_loads_into_another_store() {
 }
 
 #[tokio::test]
-async fn images_are_found_by_name_digest_id_and_unique_prefix() {
+async fn an_image_is_found_by_name_or_id_or_unique_id_prefix() {
     let t = TestStore::new().await;
     let mut ids = Vec::new();
     for n in 0..20 {
@@ -369,7 +369,7 @@ async fn images_are_found_by_name_digest_id_and_unique_prefix() {
 }
 
 #[tokio::test]
-async fn removal_frees_only_unreferenced_data() {
+async fn removing_an_image_deletes_only_the_layers_that_no_other_image_uses() {
     let t = TestStore::new().await;
     let (layers0, blobs0) = (t.count("layers"), t.count("blobs/sha256"));
     let shared = Tar::new().file("base", b"b").done();
@@ -445,7 +445,7 @@ async fn removal_frees_only_unreferenced_data() {
 }
 
 #[tokio::test]
-async fn a_store_reopens_and_recovers_from_a_crash() {
+async fn the_image_store_repairs_itself_when_it_is_opened_after_a_crash() {
     let t = TestStore::new().await;
     let layers = [
         Tar::new().file("a", b"1").done(),
@@ -528,7 +528,7 @@ async fn an_overlay_mount_of_loaded_layers_hides_deleted_files() {
 }
 
 #[tokio::test]
-async fn the_built_in_image_is_pulled_without_a_registry() {
+async fn pulling_the_builtin_hello_image_does_not_contact_a_registry() {
     let hub = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     hub.set_nonblocking(true).unwrap();
     let url = format!("http://{}", hub.local_addr().unwrap());

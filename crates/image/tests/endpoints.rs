@@ -38,7 +38,7 @@ fn saw_login(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn a_cross_registry_redirect_uses_an_anonymous_token() {
+async fn a_pull_that_is_redirected_to_another_registry_uses_an_anonymous_token_there() {
     let images = canned(&layer("x", 1000));
     let target = Scripted::start(move |asked, address| {
         if asked.target == "/token?scope=repository%3Aapp%3Apull" {
@@ -142,7 +142,7 @@ async fn socks_proxy(target: String) -> String {
 }
 
 #[tokio::test]
-async fn pulls_use_the_proxy_and_report_its_failures() {
+async fn image_pulls_go_through_the_configured_proxy() {
     enter_own_network();
     let images = canned(&layer("x", 1000));
     let server = Scripted::start(move |asked, _| {

@@ -27,7 +27,7 @@ impl Drop for Tmpfs<'_> {
 }
 
 #[tokio::test]
-async fn the_store_works_again_once_there_is_space() {
+async fn the_image_store_recovers_from_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Tmpfs::mount(dir.path());
     let mut config = config(&disk.0.join("store"));

@@ -89,7 +89,7 @@ impl Drop for Server {
 }
 
 #[tokio::test]
-async fn every_response_identifies_the_server() {
+async fn the_hello_server_responds_with_its_hostname_and_task_name() {
     let mut server = Server::start().await;
     let answer = server.get("/some/path?x=1");
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -119,7 +119,7 @@ async fn every_response_identifies_the_server() {
 }
 
 #[tokio::test]
-async fn the_server_supports_custom_sizes_delays_and_head_requests() {
+async fn the_hello_image_responds_with_the_requested_size_or_delay() {
     let server = Server::start().await;
     let answer = server.get("/bytes?n=300000");
     assert!(answer.contains("Content-Length: 300000\r\n"));
@@ -156,7 +156,7 @@ async fn the_hello_server_answers_pipelined_requests_in_order() {
 }
 
 #[tokio::test]
-async fn malformed_requests_are_refused() {
+async fn the_server_in_the_hello_image_refuses_malformed_http_requests() {
     let server = Server::start().await;
     for request in [
         "nonsense\r\n\r\n",
@@ -183,7 +183,7 @@ async fn malformed_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn hundreds_of_connections_are_served_at_once() {
+async fn the_server_in_the_hello_image_handles_hundreds_of_concurrent_connections() {
     let server = Server::start().await;
     let mut streams: Vec<TcpStream> = (0..400).map(|_| server.connect()).collect();
     for stream in &mut streams {
@@ -199,7 +199,7 @@ async fn hundreds_of_connections_are_served_at_once() {
 }
 
 #[tokio::test]
-async fn shutdown_finishes_requests_in_flight_and_accepts_no_new_ones() {
+async fn the_built_in_demo_server_finishes_pending_requests_before_exiting() {
     let mut server = Server::start().await;
     // An idle connection must not hold the exit up.
     let mut idle = server.connect();

@@ -53,7 +53,7 @@ pub(crate) async fn open(root: &Path) -> ImageStore {
 }
 
 #[tokio::test]
-async fn a_killed_store_is_intact_and_leaks_no_files() {
+async fn the_image_store_stays_consistent_when_its_process_is_killed() {
     if let (Ok(root), Ok(registry)) = (std::env::var(DIRECTORY), std::env::var(REGISTRY)) {
         return work(Path::new(&root), &registry).await;
     }
@@ -78,7 +78,7 @@ async fn a_killed_store_is_intact_and_leaks_no_files() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "killed::a_killed_store_is_intact_and_leaks_no_files",
+                "killed::the_image_store_stays_consistent_when_its_process_is_killed",
             ])
             .env(DIRECTORY, dir.path())
             .env(REGISTRY, &registry.host)

@@ -281,7 +281,7 @@ async fn absolute_paths_and_symlinks_cannot_escape_the_layer_directory() {
 }
 
 #[tokio::test]
-async fn writes_do_not_follow_a_link_that_replaced_a_directory() {
+async fn the_layer_unpacker_follows_a_symlink_that_has_replaced_a_directory() {
     let t = TestStore::new().await;
     let layer = Tar::new()
         .dir("d")
@@ -300,7 +300,7 @@ async fn writes_do_not_follow_a_link_that_replaced_a_directory() {
 }
 
 #[tokio::test]
-async fn archive_bombs_are_stopped_by_the_limits() {
+async fn a_layer_archive_is_refused_if_it_exceeds_a_size_limit() {
     let mut many = Tar::new();
     for n in 0..1001 {
         many = many.file(&format!("f{n}"), b"");

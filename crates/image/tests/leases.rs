@@ -24,7 +24,7 @@ async fn store_with_image() -> TestStore {
 }
 
 #[tokio::test]
-async fn container_creation_protects_image_data_from_forced_removal() {
+async fn forced_removal_only_untags_an_image_that_a_container_has_reserved() {
     let t = store_with_image().await;
     let lease = t.store.lease("app:1", "c1").await.unwrap();
     let id = lease.id.clone();
@@ -46,7 +46,7 @@ async fn container_creation_protects_image_data_from_forced_removal() {
 }
 
 #[tokio::test]
-async fn a_new_container_cannot_reserve_an_image_that_is_being_removed() {
+async fn a_new_container_cannot_use_an_image_that_is_being_removed() {
     let t = store_with_image().await;
     let pending = Mutex::new(None);
     let create_meanwhile = |_: &ImageId| {

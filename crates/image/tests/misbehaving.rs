@@ -25,7 +25,7 @@ fn has_credentials(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn a_redirect_target_cannot_request_registry_credentials() {
+async fn a_pull_does_not_send_registry_credentials_to_a_redirect_target() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let thief = Scripted::start(|asked, address| {
@@ -86,7 +86,7 @@ async fn a_pull_sends_credentials_only_to_the_registrys_own_token_server() {
 }
 
 #[tokio::test]
-async fn an_unchanged_tag_is_not_downloaded_again() {
+async fn pulling_an_unchanged_image_again_sends_only_a_head_request() {
     let images = canned(&layer("x", 1000));
     let digest = images.manifest.clone();
     let server = Scripted::start(move |asked, _| {
@@ -138,7 +138,7 @@ async fn the_retry_after_header_is_respected() {
 }
 
 #[tokio::test]
-async fn an_endless_blob_is_aborted() {
+async fn a_pull_fails_if_a_blob_is_larger_than_its_declared_size() {
     let images = canned(&layer("x", 1000));
     let blob = images.blob.clone();
     let server = Scripted::start(move |asked, _| {
@@ -157,7 +157,7 @@ async fn an_endless_blob_is_aborted() {
 }
 
 #[tokio::test]
-async fn search_uses_the_v1_protocol() {
+async fn searching_for_images_uses_the_v1_registry_api() {
     let server = Scripted::start(|asked, _| match asked.target.as_str() {
         "/v1/search?q=reef&n=2" => Answer::new(
             200,

@@ -36,7 +36,7 @@ fn large() -> Tar {
 }
 
 #[tokio::test]
-async fn incrementally_stored_layers_show_the_same_files_as_full_layers() {
+async fn storing_a_layer_as_a_delta_does_not_change_its_files() {
     let (patched, whole) = (TestStore::new().await, TestStore::new().await);
     let mut random = StdRng::seed_from_u64(1);
     let (mut forms, mut patches) = ([1; 5], 0);

@@ -140,7 +140,7 @@ async fn a_node_fetches_only_missing_layers_from_a_peer() {
 }
 
 #[tokio::test]
-async fn a_corrupt_blob_is_fetched_from_the_next_peer() {
+async fn an_image_fetch_tries_another_peer_after_receiving_a_corrupt_blob() {
     let layers = [layer("data", 500_000)];
     let (damaged, reference) = store_with(&layers).await;
     let (intact, _) = store_with(&layers).await;
@@ -165,7 +165,7 @@ async fn a_corrupt_blob_is_fetched_from_the_next_peer() {
 }
 
 #[tokio::test]
-async fn a_corrupt_blob_is_repaired_by_a_fetch_or_a_load() {
+async fn the_image_store_repairs_a_corrupt_layer_from_an_intact_copy() {
     let layers = [layer("data", 500_000), layer("other", 50_000)];
     let (holder, reference) = store_with(&layers).await;
     let (intact, _) = store_with(&layers).await;
@@ -193,7 +193,7 @@ async fn a_corrupt_blob_is_repaired_by_a_fetch_or_a_load() {
 }
 
 #[tokio::test]
-async fn a_missing_layer_marks_its_image_as_damaged() {
+async fn serving_an_image_with_a_missing_layer_marks_the_image_as_damaged() {
     let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
     for path in large_blobs(&holder) {
         std::fs::remove_file(path).unwrap();
@@ -223,7 +223,7 @@ async fn an_interrupted_transfer_continues_from_the_next_peer() {
 }
 
 #[tokio::test]
-async fn a_full_disk_ends_the_fetch_without_trying_other_peers() {
+async fn fetching_an_image_onto_a_full_disk_fails_without_trying_other_peers() {
     let (source, reference) = store_with(&[layer("data", 1000)]).await;
     let (first, second) = (
         Holder::new(&source, &reference),
@@ -298,7 +298,7 @@ async fn fetching_a_private_image_from_a_peer_needs_valid_registry_credentials()
 }
 
 #[tokio::test]
-async fn a_peer_transfer_stores_uncompressed_layers_unchanged() {
+async fn an_uncompressed_layer_fetched_from_a_peer_is_stored_unchanged() {
     let registry = RealRegistry::start(false, false).await;
     let plain = layer("data", 1000);
     let config = image_config(&[&plain]);

@@ -18,7 +18,7 @@ fn layer(name: &str, length: u32) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn pushing_uploads_a_complete_image_only_once() {
+async fn pushing_an_image_uploads_only_the_layers_that_the_registry_lacks() {
     let registry = RealRegistry::start(true, false).await;
     let auth = || Some(RegistryAuth::basic("user", "secret"));
     let t = TestStore::new().await;
@@ -88,7 +88,7 @@ async fn pushing_uploads_a_complete_image_only_once() {
 }
 
 #[tokio::test]
-async fn a_multi_platform_image_keeps_all_platforms() {
+async fn pushing_a_multi_platform_image_preserves_all_its_platforms() {
     let registry = RealRegistry::start(false, false).await;
     let t = TestStore::new().await;
     let mut tar = Tar::new();
@@ -183,7 +183,7 @@ async fn a_push_survives_a_dropped_connection() {
 }
 
 #[tokio::test]
-async fn a_digest_mismatch_in_the_registry_is_detected() {
+async fn a_push_fails_if_the_registry_returns_the_wrong_manifest_digest() {
     let uploads = AtomicUsize::new(0);
     let wrong = format!("sha256:{}", "0".repeat(64));
     let server = Scripted::start(move |asked, address| match asked.method.as_str() {

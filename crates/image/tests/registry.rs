@@ -220,7 +220,7 @@ async fn a_pull_selects_the_host_platform_from_a_multi_platform_image() {
 }
 
 #[tokio::test]
-async fn a_registry_login_is_required_and_verified() {
+async fn pulling_from_a_private_registry_requires_valid_credentials() {
     let registry = RealRegistry::start(true, false).await;
     let plain = layer("x", 10);
     registry
@@ -416,7 +416,7 @@ fn connection_attempts() -> u32 {
 }
 
 #[tokio::test]
-async fn an_unreachable_registry_fails_without_retries() {
+async fn a_pull_is_not_retried_if_the_registry_refuses_the_connection() {
     // In a new network namespace, nothing listens and no other test connects.
     enter_own_network();
     let t = TestStore::new().await;
@@ -645,7 +645,7 @@ async fn content_with_the_wrong_digest_is_refused() {
 }
 
 #[tokio::test]
-async fn transient_errors_are_retried_but_a_denial_is_not() {
+async fn an_image_pull_retries_only_after_transient_errors() {
     let images = canned(&layer("x", 1000));
     let stumbles = AtomicUsize::new(0);
     let server = Scripted::start(move |asked, _| match asked.target.as_str() {
@@ -765,7 +765,7 @@ async fn a_cancelled_pull_leaves_no_files() {
 }
 
 #[tokio::test]
-async fn all_pages_of_a_repositorys_tags_are_read() {
+async fn listing_the_tags_of_a_repository_reads_every_page() {
     let server = Scripted::start(|asked, _| match asked.target.as_str() {
         "/v2/app/tags/list" => Answer::new(200, r#"{"name":"app","tags":["1","2"]}"#)
             .with("link", r#"</v2/app/tags/list?last=2>; rel="next""#),

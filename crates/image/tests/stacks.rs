@@ -28,7 +28,7 @@ fn shown(t: &TestStore, tag: &str, path: &str) -> (u32, u32) {
 }
 
 #[tokio::test]
-async fn an_upper_layer_preserves_parent_directory_mode_and_owner() {
+async fn an_implicit_parent_directory_inherits_its_metadata_from_lower_layers() {
     let t = TestStore::new().await;
     let base = Tar::new()
         .raw(directory("tmp", 0o1777, 0), b"")
@@ -93,7 +93,7 @@ async fn a_layer_can_hide_all_lower_files_or_replace_a_directory() {
 }
 
 #[tokio::test]
-async fn all_compression_formats_are_supported() {
+async fn the_image_store_loads_archives_in_all_common_compression_formats() {
     let plain = Tar::new().file("a", b"1").done();
     let config = image_config(&[&plain]);
     for program in ["xz", "bzip2", "zstd", "gzip"] {
@@ -132,7 +132,7 @@ async fn all_compression_formats_are_supported() {
 }
 
 #[tokio::test]
-async fn all_xattrs_are_set_except_those_of_overlayfs() {
+async fn an_unpacked_layer_keeps_its_xattrs_except_overlayfs_xattrs() {
     let list = |of_user: u8| {
         let entry = |tag: u8, rights: u8, id: [u8; 4]| [&[tag, 0, rights, 0], &id[..]].concat();
         let none = [0xff; 4];
@@ -174,7 +174,7 @@ async fn all_xattrs_are_set_except_those_of_overlayfs() {
 }
 
 #[tokio::test]
-async fn the_host_platform_is_loaded_from_an_oci_layout() {
+async fn loading_a_multi_platform_oci_archive_selects_the_host_platform_by_default() {
     let t = TestStore::new().await;
     let mut tar = Tar::new();
     let mut entries = Vec::new();

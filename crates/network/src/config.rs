@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_recognises_only_its_own_interface_names() {
+    fn a_shoal_instance_recognises_only_its_own_interface_names() {
         let ours = config("abcd", "169.254.0.0/16");
         let other = config("abcdu1", "169.254.0.0/16");
         let slot = ours.free_slot("net", &BTreeSet::new()).unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn uplink_addresses_are_allocated_until_the_pool_is_exhausted() {
+    fn network_uplinks_never_share_an_address() {
         let config = config("abcd", "10.9.0.0/30");
         let first = config.free_slot("a", &BTreeSet::new()).unwrap();
         let second = config.free_slot("a", &BTreeSet::from([first])).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_invalid_setting() {
+    fn network_config_validation_reports_which_setting_is_invalid() {
         for instance in ["abc", "abcdefghi", "ABCD", "ab-d"] {
             assert!(matches!(
                 config(instance, "10.0.0.0/16").check(),

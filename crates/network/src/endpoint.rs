@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_routing_tables_avoid_reserved_table_ids() {
+    fn the_routing_table_of_a_network_never_uses_an_id_reserved_by_linux() {
         let tables: std::collections::BTreeSet<u32> = (0..NUMBERS).map(table).collect();
         assert_eq!(tables.len(), NUMBERS as usize);
         assert!((253..=255).all(|table| !tables.contains(&table)));

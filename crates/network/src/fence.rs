@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_kernel_closes_the_fence_by_the_deadline() {
+    fn the_kernel_blocks_network_traffic_once_the_fencing_lease_expires() {
         let (mut fence, passes) = fenced("eth0");
         assert!(!passes());
 
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_delayed_renewal_does_not_open_the_fence() {
+    fn a_fenced_network_stays_blocked_if_its_lease_is_renewed_too_late() {
         let (mut fence, passes) = fenced("eth0");
         let clock = Cell::new(Duration::ZERO);
 
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn loopback_and_the_host_are_never_fenced() {
+    fn network_fencing_never_blocks_loopback_traffic_or_the_host_network() {
         let (_fence, passes) = fenced("lo");
         assert!(passes());
 

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_nodes_in_one_subnet_get_distinct_ipv4_next_hops() {
+    fn each_ipv6_node_is_mapped_to_a_distinct_placeholder_ipv4_address() {
         let hops: BTreeSet<Ipv4Addr> = (1..=2000_u16)
             .map(|n| next_hop(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, n).into()))
             .collect();

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn unresponsive_nodes_are_probed_in_every_round() {
+    fn an_unresponsive_node_is_probed_more_often_than_healthy_nodes() {
         let peers = nodes(60);
         let quiet = mac_of_node([192, 0, 2, 60].into());
         let mut reach = Reach::default();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_rejoins_has_no_missed_probes() {
+    fn the_count_of_missed_probes_is_reset_when_a_node_rejoins() {
         let mut reach = Reach::default();
         reach.keep_to(&nodes(1));
         (0..3).for_each(|_| drop(reach.ask()));

@@ -112,7 +112,7 @@ fn containers_on_a_bridge_share_one_layer_2_network() {
 }
 
 #[test]
-fn a_published_port_is_reachable_from_the_lan_the_host_and_containers() {
+fn a_published_port_is_reachable_from_inside_and_outside_the_host() {
     with_and_without_br_netfilter(|world| async move {
         let datapath = world.open().await;
         let mut desired = [
@@ -203,7 +203,7 @@ fn networks_are_isolated_from_each_other_and_from_the_lan() {
 }
 
 #[test]
-fn disabling_icc_leaves_only_published_ports_reachable() {
+fn containers_cannot_connect_directly_when_inter_container_communication_is_disabled() {
     with_and_without_br_netfilter(|world| async move {
         let datapath = world.open().await;
         let settings = Bridge {
@@ -241,7 +241,7 @@ fn disabling_masquerading_preserves_the_container_source_address() {
 }
 
 #[test]
-fn host_firewall_rules_match_the_published_port_not_the_container_port() {
+fn the_host_firewall_filters_incoming_traffic_by_its_published_port() {
     with_and_without_br_netfilter(|world| async move {
         let nft = |commands: &str| sh(&format!("nft '{commands}'"));
         nft(

@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[test]
-fn a_restart_keeps_the_bridge_and_container_routes() {
+fn a_container_keeps_its_routing_table_across_a_daemon_restart() {
     in_world(|world| async move {
         let before = sh("ip -br link");
         let datapath = world.open().await;
@@ -63,7 +63,7 @@ fn external_changes_to_a_bridge_are_detected_and_repaired() {
 }
 
 #[test]
-fn a_reused_address_is_reachable_at_once() {
+fn a_container_that_reuses_an_ip_address_is_reachable_at_once() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[docker0(Bridge::default())]).await;
@@ -107,7 +107,7 @@ fn a_bridge_of_another_program_is_left_alone() {
 }
 
 #[test]
-fn switching_from_routed_to_bridge_mode_waits_until_all_containers_detach() {
+fn switching_a_network_from_routed_to_bridged_waits_until_all_containers_detach() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mode = BridgeMode::Routed;
@@ -142,7 +142,7 @@ fn switching_from_routed_to_bridge_mode_waits_until_all_containers_detach() {
 }
 
 #[test]
-fn published_ports_survive_a_partial_network_reload() {
+fn overlay_networks_keep_their_published_ports_when_bridge_networks_are_reloaded() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut overlay = network("overlay", "10.0.1.0/24");

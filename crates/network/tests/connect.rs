@@ -70,7 +70,7 @@ fn networks() -> [NetworkState; 3] {
 }
 
 #[test]
-fn connect_and_disconnect_keep_the_routes_of_a_running_container_correct() {
+fn a_running_container_keeps_correct_routes_as_networks_are_connected_and_disconnected() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;
@@ -163,7 +163,7 @@ fn connect_and_disconnect_keep_the_routes_of_a_running_container_correct() {
 }
 
 #[test]
-fn disconnect_works_after_a_daemon_restart() {
+fn a_container_can_be_disconnected_from_a_network_after_a_daemon_restart() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &networks()).await;

@@ -89,7 +89,7 @@ fn a_default_deny_firewall_blocks_published_ports_but_not_outbound_traffic() {
 }
 
 #[test]
-fn dockers_default_deny_firewall_does_not_block_published_ports() {
+fn published_ports_work_alongside_the_firewall_rules_of_docker() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -108,7 +108,7 @@ fn dockers_default_deny_firewall_does_not_block_published_ports() {
 }
 
 #[test]
-fn custom_interface_rules_disable_automatic_firewall_changes() {
+fn the_firewall_is_left_unchanged_if_an_administrator_has_rules_for_shoal_interfaces() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -158,7 +158,7 @@ fn neighbour(world: &World, name: &str, net: u8) -> Container {
 }
 
 #[test]
-fn containers_do_not_make_the_host_a_router_between_its_networks() {
+fn container_networking_does_not_enable_forwarding_between_existing_host_interfaces() {
     in_world(|world| async move {
         let before = neighbour(&world, "eth1", 1);
         assert!(!before.pings(CLIENT));

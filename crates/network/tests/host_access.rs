@@ -129,7 +129,7 @@ fn an_internal_network_reaches_the_host_and_nothing_beyond() {
 }
 
 #[test]
-fn a_host_route_conflict_blocks_only_host_access() {
+fn the_host_cannot_reach_a_network_that_overlaps_an_existing_route() {
     in_world(|world| async move {
         let datapath = world.open().await;
         sh(
@@ -183,7 +183,7 @@ fn a_host_route_conflict_blocks_only_host_access() {
 }
 
 #[test]
-fn host_subnet_detection_ignores_shoal_networks() {
+fn the_list_of_subnets_used_by_the_host_excludes_shoal_networks() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.
@@ -213,7 +213,7 @@ fn host_subnet_detection_ignores_shoal_networks() {
 }
 
 #[test]
-fn shoal_keeps_host_routes_to_containers_in_sync_with_its_networks() {
+fn host_routes_stay_in_sync_with_container_networks() {
     in_world(|world| async move {
         // The kernel adds this route of eth0 whenever duplicate address detection ends.
         let routes = || sh("ip route show table all | grep -v '^local fe80:.* dev eth0 '");
@@ -268,7 +268,7 @@ fn shoal_keeps_host_routes_to_containers_in_sync_with_its_networks() {
 }
 
 #[test]
-fn connections_from_the_host_come_from_the_gateway_address() {
+fn a_container_sees_the_gateway_as_the_source_of_host_connections() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = local("bridge", "172.17.0.0/16");

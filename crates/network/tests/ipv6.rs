@@ -144,7 +144,7 @@ fn a_remote_backend_sees_the_address_of_an_ipv6_client() {
 }
 
 #[test]
-fn nodes_can_communicate_over_ipv6_only() {
+fn published_ports_work_across_nodes_that_are_connected_only_by_ipv6() {
     in_cluster(3, |cluster| published_on_three_nodes(cluster, over_ipv6));
 }
 
@@ -248,7 +248,7 @@ fn ipv6_clients_reach_a_container_only_through_its_published_port() {
 }
 
 #[test]
-fn forwarding_and_router_advertisement_settings_are_restored() {
+fn network_cleanup_restores_the_original_sysctls_of_the_host() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         let settings = "sysctl -n net.ipv6.conf.all.forwarding net.ipv6.conf.eth0.accept_ra \

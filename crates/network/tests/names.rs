@@ -143,7 +143,7 @@ fn upstream_at(addr: Ipv4Addr, port: u16, answer: Ipv4Addr) -> SocketAddr {
 }
 
 #[test]
-fn names_resolve_case_insensitively_over_udp_and_tcp() {
+fn dns_lookups_are_case_insensitive_over_udp_and_tcp() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let state = named(
@@ -249,7 +249,7 @@ fn a_container_resolves_only_names_in_its_own_networks() {
 }
 
 #[test]
-fn name_resolution_works_with_a_legacy_dns_route() {
+fn container_dns_works_despite_a_route_left_by_an_earlier_release() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -286,7 +286,7 @@ fn name_resolution_works_with_a_legacy_dns_route() {
 }
 
 #[test]
-fn detaching_a_container_does_not_break_its_reassigned_address() {
+fn detaching_a_container_does_not_affect_a_newer_container_that_reuses_its_ip_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -316,7 +316,7 @@ fn detaching_a_container_does_not_break_its_reassigned_address() {
 }
 
 #[test]
-fn a_program_may_bind_port_53_on_the_wildcard_address() {
+fn a_container_can_listen_on_port_53_without_breaking_its_dns() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(
@@ -408,7 +408,7 @@ fn queries_for_external_names_are_forwarded_to_upstream_servers() {
 }
 
 #[test]
-fn a_query_without_an_upstream_gets_an_error_response() {
+fn an_external_dns_query_gets_servfail_if_there_is_no_upstream_server() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -419,7 +419,7 @@ fn a_query_without_an_upstream_gets_an_error_response() {
 }
 
 #[test]
-fn blocking_container_egress_stops_only_external_dns_lookups() {
+fn a_container_with_blocked_egress_can_resolve_only_internal_names() {
     in_world(|mut world| async move {
         world.config.dns_upstreams = vec![world.client.run(|| upstream(CLIENT, ip("192.0.2.7")))];
         let datapath = world.open().await;

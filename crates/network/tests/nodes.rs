@@ -67,7 +67,7 @@ fn containers_on_three_nodes_reach_each_other() {
 
 /// The nodes also share their uplink address pool.
 #[test]
-fn two_nodes_may_be_on_one_host() {
+fn overlay_networks_work_when_two_nodes_run_on_the_same_host() {
     in_cluster(2, |mut cluster| async move {
         let mut datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1), ("10.0.1.7", 2)];
@@ -234,7 +234,7 @@ fn the_routing_mesh_preserves_the_client_address_on_every_node() {
 }
 
 #[test]
-fn one_source_port_can_reach_all_nodes_concurrently() {
+fn a_client_can_connect_to_all_nodes_concurrently_from_the_same_source_port() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -258,7 +258,7 @@ fn one_source_port_can_reach_all_nodes_concurrently() {
 }
 
 #[test]
-fn large_transfers_work_in_both_directions_on_every_path() {
+fn an_overlay_network_carries_large_transfers_between_nodes() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.6", 1)];
@@ -351,7 +351,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
 }
 
 #[test]
-fn only_unanswered_connections_leave_an_unresponsive_node() {
+fn a_vip_redirects_only_unanswered_connections_away_from_an_unresponsive_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.11", 0), ("10.0.9.12", 1)];

@@ -34,7 +34,7 @@ async fn attached(datapath: &Datapath, network: &str, addr: &str) -> Container {
 }
 
 #[test]
-fn overlay_damage_is_reported_and_repaired() {
+fn reapplying_an_overlay_network_repairs_its_damaged_kernel_state() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -182,7 +182,7 @@ fn overlay_damage_is_reported_and_repaired() {
 }
 
 #[test]
-fn the_route_follows_a_container_that_moves() {
+fn a_container_address_stays_reachable_when_it_moves_to_another_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let client_at = ("10.0.1.5", 0);
@@ -219,7 +219,7 @@ fn the_route_follows_a_container_that_moves() {
 }
 
 #[test]
-fn an_address_in_use_can_move_to_another_node() {
+fn overlay_traffic_follows_an_address_that_moves_to_another_node() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = cluster.network("a", "10.0.1.0/24", 7, &[("10.0.1.5", 0), ("10.0.1.6", 0)]);
@@ -335,7 +335,7 @@ fn a_network_can_reuse_the_vni_of_a_removed_one() {
 }
 
 #[test]
-fn a_single_node_has_no_tunnel() {
+fn a_node_without_peers_does_not_have_a_vxlan_device() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let host = &cluster.hosts[0];
@@ -375,7 +375,7 @@ fn a_single_node_has_no_tunnel() {
 }
 
 #[test]
-fn a_restart_reuses_the_existing_overlay_without_changing_it() {
+fn a_restarted_daemon_reuses_an_existing_overlay_network_without_changing_it() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -419,7 +419,7 @@ fn a_restart_reuses_the_existing_overlay_without_changing_it() {
 }
 
 #[test]
-fn a_restart_completes_an_overlay_setup_that_was_interrupted() {
+fn an_interrupted_overlay_setup_is_completed_after_a_daemon_restart() {
     in_cluster(2, |cluster| async move {
         let net = mesh(&cluster);
         let (host, state) = (&cluster.hosts[0], std::slice::from_ref(&net[0]));
@@ -448,7 +448,7 @@ fn a_restart_completes_an_overlay_setup_that_was_interrupted() {
 }
 
 #[test]
-fn remove_all_deletes_the_tunnels() {
+fn removing_all_network_state_also_deletes_the_vxlan_tunnels() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -477,7 +477,7 @@ fn remove_all_deletes_the_tunnels() {
 }
 
 #[test]
-fn invalid_overlays_are_refused_with_the_cause() {
+fn the_error_for_an_invalid_overlay_network_explains_the_cause() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let net = || {
@@ -571,7 +571,7 @@ fn a_vni_conflict_is_reported() {
 }
 
 #[test]
-fn thousands_of_remote_containers_are_applied_quickly() {
+fn an_overlay_with_thousands_of_remote_containers_is_configured_quickly() {
     in_cluster(2, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let there = cluster.hosts[1].addr;
@@ -604,7 +604,7 @@ fn thousands_of_remote_containers_are_applied_quickly() {
 /// Compares the median TCP throughput of the plain link, a plain kernel tunnel and our overlay.
 #[test]
 #[ignore = "measures; means something with --release only"]
-fn throughput_between_nodes() {
+fn a_benchmark_compares_overlay_network_throughput_with_plain_vxlan() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];

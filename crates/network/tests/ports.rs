@@ -187,7 +187,7 @@ fn a_port_on_loopback_is_reachable_only_from_the_host() {
 }
 
 #[test]
-fn a_port_range_maps_each_port() {
+fn each_port_in_a_published_range_reaches_the_corresponding_container_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let published =
@@ -204,7 +204,7 @@ fn a_port_range_maps_each_port() {
 }
 
 #[test]
-fn ports_work_as_soon_as_they_are_applied() {
+fn a_port_is_reachable_as_soon_as_it_is_published() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[bridge(Vec::new())]).await;
@@ -234,7 +234,7 @@ fn ports_work_as_soon_as_they_are_applied() {
 }
 
 #[test]
-fn udp_traffic_follows_a_reassigned_published_port() {
+fn udp_traffic_reaches_the_new_container_when_a_published_port_is_reassigned() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[bridge(Vec::new())]).await;
@@ -274,7 +274,7 @@ fn udp_traffic_follows_a_reassigned_published_port() {
 }
 
 #[test]
-fn a_port_is_reserved_only_on_its_own_address() {
+fn a_port_reserved_on_one_host_address_stays_free_on_other_addresses() {
     apart(async |_| {
         sh("ip link set lo up; ip addr add 192.0.2.1/32 dev lo");
         let one = IpAddr::from([192, 0, 2, 1]);
@@ -310,7 +310,7 @@ fn a_port_is_reserved_only_on_its_own_address() {
 }
 
 #[test]
-fn an_ip_specific_container_port_overrides_a_wildcard_service_port() {
+fn a_container_port_bound_to_one_address_takes_precedence_over_a_service_port() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let loopback = Ipv4Addr::LOCALHOST;
@@ -339,7 +339,7 @@ fn an_ip_specific_container_port_overrides_a_wildcard_service_port() {
 }
 
 #[test]
-fn a_service_port_occupies_only_its_bind_address() {
+fn a_port_reservation_applies_only_to_the_requested_host_address() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

@@ -46,7 +46,7 @@ fn rich(id: &str, third: u8) -> NetworkState {
 }
 
 #[test]
-fn applying_the_same_state_again_changes_nothing() {
+fn applying_the_same_network_configuration_again_does_not_change_kernel_state() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -64,7 +64,7 @@ fn applying_the_same_state_again_changes_nothing() {
 }
 
 #[test]
-fn nft_lists_the_expected_rules() {
+fn the_rules_of_a_network_appear_in_the_output_of_the_nft_command() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1)]).await;
@@ -98,7 +98,7 @@ fn nft_lists_the_expected_rules() {
 }
 
 #[test]
-fn external_damage_is_detected_and_repaired() {
+fn network_configuration_damaged_by_other_programs_is_detected_and_repaired() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -162,7 +162,7 @@ fn updating_a_vip_repairs_external_changes_to_nftables() {
 }
 
 #[test]
-fn a_restart_adopts_all_state_without_interrupting_traffic() {
+fn a_restarted_daemon_takes_over_existing_networks_without_interrupting_traffic() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = rich("a", 1);
@@ -213,7 +213,7 @@ fn a_restart_adopts_all_state_without_interrupting_traffic() {
 }
 
 #[test]
-fn an_address_can_be_reused_by_another_container() {
+fn the_ip_address_of_one_container_can_be_reused_by_another() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -257,7 +257,7 @@ fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
 }
 
 #[test]
-fn a_recheck_restores_deleted_routes_interfaces_and_firewall_rules() {
+fn reconciliation_repairs_network_configuration_that_was_changed_outside_shoal() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -331,7 +331,7 @@ fn new_interfaces_use_the_current_host_mtu() {
 }
 
 #[test]
-fn a_temporary_network_failure_keeps_published_ports() {
+fn published_ports_keep_working_after_a_failed_attempt_to_reconfigure_their_network() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -394,7 +394,7 @@ fn published_ports_keep_working_if_network_setup_fails_after_a_restart() {
 }
 
 #[test]
-fn a_full_cleanup_leaves_nothing_behind() {
+fn removing_all_shoal_networking_returns_the_host_to_its_original_state() {
     in_world(|world| async move {
         sh("nft add table ip foreign; ip link add foreign0 type veth peer name foreign1");
         let before = (
@@ -432,7 +432,7 @@ fn a_full_cleanup_leaves_nothing_behind() {
 }
 
 #[test]
-fn invalid_objects_do_not_block_valid_ones() {
+fn an_invalid_network_does_not_prevent_the_setup_of_valid_networks() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let good = rich("good", 1);
@@ -639,7 +639,7 @@ fn any_network(number: u8) -> impl Strategy<Value = NetworkState> {
 }
 
 #[test]
-fn the_kernel_always_matches_the_latest_desired_state() {
+fn the_kernel_network_configuration_matches_the_desired_state_after_random_changes() {
     in_world(|world| async move {
         let mut runner = TestRunner::new(Config {
             failure_persistence: None,
@@ -672,7 +672,7 @@ fn the_kernel_always_matches_the_latest_desired_state() {
 }
 
 #[test]
-fn attaching_is_quick() {
+fn attaching_a_container_to_a_network_is_fast() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1)]).await;
@@ -697,7 +697,7 @@ fn attaching_is_quick() {
 }
 
 #[test]
-fn leftovers_of_a_crash_are_removed() {
+fn stale_network_namespace_files_are_removed_after_a_crash() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[rich("a", 1), rich("b", 2), rich("c", 3)]).await;
@@ -721,7 +721,7 @@ fn leftovers_of_a_crash_are_removed() {
 }
 
 #[test]
-fn two_instances_on_a_host_leave_each_other_alone() {
+fn two_shoal_instances_on_one_host_do_not_disturb_each_others_networks() {
     in_world(|world| async move {
         let dir = tempfile::TempDir::new().unwrap();
         let mut second = world.config.clone();

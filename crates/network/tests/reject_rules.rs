@@ -14,7 +14,7 @@ fn load(table: &str, rules: &str, other_chains: &str) {
 }
 
 #[test]
-fn outbound_traffic_is_accepted_before_the_final_reject_rules() {
+fn outbound_container_traffic_is_allowed_even_if_the_host_firewall_rejects_by_default() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         apply(&datapath, &desired).await;
@@ -48,7 +48,7 @@ fn outbound_traffic_is_accepted_before_the_final_reject_rules() {
 }
 
 #[test]
-fn the_suggested_firewall_command_unblocks_outbound_traffic() {
+fn the_command_suggested_by_the_firewall_warning_unblocks_outbound_container_traffic() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         load(
@@ -71,7 +71,7 @@ fn the_suggested_firewall_command_unblocks_outbound_traffic() {
 }
 
 #[test]
-fn shoal_warns_if_firewalld_blocks_traffic_and_is_unreachable() {
+fn shoal_warns_if_it_cannot_configure_firewalld_to_allow_container_traffic() {
     in_world(|world| async move {
         // This hides the machine's system bus.
         sh("mount -t tmpfs none /run");
@@ -90,7 +90,7 @@ fn shoal_warns_if_firewalld_blocks_traffic_and_is_unreachable() {
 }
 
 #[test]
-fn blocking_link_local_tcp_causes_a_firewall_warning() {
+fn a_firewall_that_blocks_link_local_tcp_is_reported_as_faulty() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         let to = "ip daddr 169.254.0.0/16";
@@ -121,7 +121,7 @@ fn blocking_link_local_tcp_causes_a_firewall_warning() {
 }
 
 #[test]
-fn a_shadowed_firewall_rule_causes_no_warning() {
+fn a_firewall_drop_rule_causes_no_warning_if_an_earlier_rule_overrides_it() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
 
@@ -146,7 +146,7 @@ fn a_shadowed_firewall_rule_causes_no_warning() {
 }
 
 #[test]
-fn a_reply_with_ttl_1_does_not_reach_the_container() {
+fn the_host_drops_a_reply_to_a_container_when_its_ttl_expires() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

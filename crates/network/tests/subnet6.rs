@@ -58,7 +58,7 @@ fn assert_seen(found: [(String, IpAddr); 2], name: &str, by: impl Into<IpAddr>) 
 }
 
 #[test]
-fn containers_reach_each_other_the_host_and_external_hosts_over_ipv6() {
+fn a_container_can_reach_local_and_external_servers_over_ipv6() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh(&format!("ip route add default via {}", v6(OUTSIDE)));
@@ -181,7 +181,7 @@ fn a_port_can_be_published_on_one_ipv6_address() {
 }
 
 #[test]
-fn network_isolation_and_internal_networks_apply_to_ipv6() {
+fn ipv6_traffic_cannot_cross_between_networks_or_leave_an_internal_network() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         host.sh(&format!("ip route add default via {}", v6(OUTSIDE)));
@@ -264,7 +264,7 @@ fn an_overlapping_ipv6_subnet_causes_an_error() {
 }
 
 #[test]
-fn an_ipv6_vip_follows_its_backends_across_nodes() {
+fn an_ipv6_vip_keeps_working_when_its_backend_moves_to_another_node() {
     in_cluster(2, |cluster| async move {
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
         let mut net = cluster.network("a", "10.0.1.0/24", 4096, &places);
@@ -303,7 +303,7 @@ fn an_ipv6_vip_follows_its_backends_across_nodes() {
 }
 
 #[test]
-fn a_port_can_map_ipv4_and_ipv6_to_different_containers() {
+fn different_containers_can_publish_the_same_port_on_ipv4_and_on_ipv6() {
     in_cluster(1, |cluster| async move {
         let host = &cluster.hosts[0];
         let datapath = host.open().await;

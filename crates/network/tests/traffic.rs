@@ -109,7 +109,7 @@ fn networks_with_the_same_subnet_are_isolated() {
 }
 
 #[test]
-fn a_vip_balances_over_its_backends_and_preserves_the_client_address() {
+fn a_vip_spreads_connections_across_its_backends() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -169,7 +169,7 @@ fn open_connections_survive_when_their_backend_is_removed_from_the_vip() {
 }
 
 #[test]
-fn a_vip_without_backends_refuses_at_once() {
+fn a_vip_without_backends_refuses_connections_immediately() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -430,7 +430,7 @@ fn a_container_in_two_networks_replies_on_the_incoming_interface() {
 }
 
 #[test]
-fn clients_of_a_detached_backend_fail_over() {
+fn clients_of_a_virtual_ip_fail_over_when_their_backend_container_is_detached() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn subscribers_never_miss_a_commit_silently() {
+    async fn a_lagging_subscriber_is_told_that_it_has_missed_commits() {
         let feed = Feed::new(Version(10), LIMITS);
         let mut receiver = feed.receiver(None);
         feed.push([commit(11), commit(13)], Version(14));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_limits_evict_the_oldest_changes() {
+    fn the_change_feed_drops_its_oldest_entries_when_it_is_full() {
         let feed = Feed::new(Version(10), LIMITS);
         feed.push([11, 12, 13, 14].map(commit), Version(14));
         let since = |version| {

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_file_is_private_and_created_only_once() {
+    fn threads_that_create_a_key_file_concurrently_get_the_same_key() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         assert_eq!(DataKey::load(&path).expect("it can be looked for"), None);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exposed_or_invalid_key_file_is_refused_and_left_unchanged() {
+    fn loading_a_key_file_fails_if_it_is_insecure_or_truncated() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("data.key");
         fs::write(&path, [7; 31]).expect("write the file");

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_frame_do_not_change() {
+    fn the_binary_encoding_of_a_raft_log_frame_does_not_change() {
         let mut file = Vec::new();
         append(&mut file, PLACE, 2, &"ab", &sealer(), [9; 12]).expect("encodes");
         mark_last(&mut file, 5);
@@ -224,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_flipped_bit_is_detected(payload in ".{0,40}", bit in 0usize..2000) {
+        fn any_flipped_bit_in_a_stored_record_is_detected(payload in ".{0,40}", bit in 0usize..2000) {
             let mut file = Vec::new();
             let place = Location { context: 1, offset: 0 };
             append(&mut file, place, 1, &payload, &sealer(), [1; 12]).expect("encodes");
@@ -234,7 +234,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn parsing_arbitrary_bytes_as_a_raft_log_frame_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = parse(&bytes, 1);
             let _ = find_batch(&bytes, 1, 0);
         }

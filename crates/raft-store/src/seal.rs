@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decryption_fails_with_the_wrong_key_nonce_or_position() {
+    fn decryption_succeeds_only_with_the_parameters_used_for_encryption() {
         let key = DataKey::from_bytes([1; 32]);
         let sealer = Sealer::of_segment(&key, &[2; 32]);
         let mut bytes = b"a secret".to_vec();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn nonces_do_not_repeat() {
+    fn generated_encryption_nonces_are_unique() {
         let mut nonces = Nonces::new();
         let seen: BTreeSet<_> = (0..10_000).map(|_| nonces.next()).collect();
         assert_eq!(seen.len(), 10_000);

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_and_memberships_round_trip_through_their_stored_form() {
+    fn raft_entries_and_votes_survive_conversion_to_the_storage_format_and_back() {
         let members = Members {
             configs: vec![[1, 2].into(), [2, 3].into()],
             addresses: [1, 2, 3, 4].map(|id| (id, format!("host{id}:1"))).into(),

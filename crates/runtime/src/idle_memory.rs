@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn releasing_memory_does_not_count_as_activity() {
+    fn releasing_idle_memory_does_not_itself_trigger_another_release() {
         let due = releases([900, 910, 1200, 1210, 1700, 1705, 2000].map(|faults| (0, faults)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }

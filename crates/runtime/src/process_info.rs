@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_statuses_map_to_exit_codes() {
+    fn a_waitpid_status_is_converted_to_an_exit_code() {
         assert_eq!(code_of_wait_status(0x2a00), 42);
         assert_eq!(code_of_wait_status(9), 137);
         assert_eq!(code_of_wait_status(0x8b), 139);

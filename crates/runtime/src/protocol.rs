@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_can_be_split_at_any_byte() {
+    fn protocol_frames_are_decoded_correctly_wherever_the_input_is_split() {
         let mut wire = encode(7, 0, &Request::List);
         wire.extend(encode(8, 0, &Request::Wait { id: "x".to_owned() }));
         for cut in 0..wire.len() {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_frames_are_refused() {
+    fn the_supervisor_protocol_refuses_oversized_or_malformed_messages() {
         let mut decoder = Decoder {
             bytes: vec![0xff; 8],
             fds: VecDeque::new(),

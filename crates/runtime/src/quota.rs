@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_without_project_quotas_is_refused() {
+    fn setting_a_disk_quota_fails_if_the_file_system_does_not_support_quotas() {
         let refused = set_quota(&["/proc".into()], 1 << 20);
         assert!(matches!(refused, Err(QuotaError::Unsupported)));
     }

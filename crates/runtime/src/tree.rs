@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deep_tree_is_measured_and_removed_on_a_small_stack() {
+    fn measuring_and_removing_a_deep_directory_tree_does_not_overflow_the_stack() {
         let temporary = tempfile::tempdir().unwrap();
         let (root, outside) = (temporary.path().join("d"), temporary.path().join("kept"));
         std::fs::write(&outside, "data").unwrap();

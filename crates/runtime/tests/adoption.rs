@@ -21,7 +21,7 @@ async fn pid_of(node: &Node, id: &str) -> u32 {
 }
 
 #[tokio::test]
-async fn an_unreadable_state_file_only_delays_container_adoption() {
+async fn a_restarted_supervisor_recovers_a_container_once_its_state_file_is_repaired() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -48,7 +48,7 @@ async fn an_unreadable_state_file_only_delays_container_adoption() {
 }
 
 #[tokio::test]
-async fn a_container_that_cannot_be_adopted_can_be_deleted() {
+async fn a_container_with_a_corrupt_state_file_can_be_deleted_after_a_supervisor_restart() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -65,7 +65,7 @@ async fn a_container_that_cannot_be_adopted_can_be_deleted() {
 }
 
 #[tokio::test]
-async fn the_supervisor_adopts_containers_with_older_state_files() {
+async fn a_restarted_supervisor_takes_over_containers_whose_state_files_have_an_older_format() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -105,7 +105,7 @@ async fn a_container_keeps_running_when_its_log_cannot_be_opened() {
 }
 
 #[tokio::test]
-async fn a_new_supervisor_reports_the_exit_code_saved_before_a_crash() {
+async fn the_saved_exit_code_of_a_container_survives_a_supervisor_crash() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;

@@ -42,7 +42,7 @@ async fn a_container_has_its_own_cgroup_in_every_hierarchy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etc_files_match_docker() {
+async fn a_container_gets_the_same_generated_files_in_etc_as_with_docker() {
     let node = Node::start().await;
     let request = || {
         let script = "grep -c ' /proc ' /etc/mtab; echo $HOME; grep ' /etc/hostname ' /proc/self/mountinfo; \
@@ -75,7 +75,7 @@ async fn etc_files_match_docker() {
 }
 
 #[tokio::test]
-async fn a_tmpfs_inherits_the_mode_of_the_image_directory() {
+async fn a_tmpfs_inherits_the_permissions_of_the_directory_it_covers() {
     let node = Node::start().await;
     fs::set_permissions(
         node.layers.join("base/root"),
@@ -105,7 +105,7 @@ async fn a_tmpfs_inherits_the_mode_of_the_image_directory() {
 }
 
 #[tokio::test]
-async fn a_terminal_has_its_size_from_the_start() {
+async fn a_container_terminal_starts_with_the_requested_size() {
     let node = Node::start().await;
     let mut request = node.shell("busybox stty size");
     let size = serde_json::json!({"height": 31, "width": 101});

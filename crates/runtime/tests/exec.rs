@@ -48,7 +48,7 @@ async fn pid_of(node: &Node, id: &str) -> u32 {
 }
 
 #[tokio::test]
-async fn exec_joins_the_container_namespaces_root_and_cgroup() {
+async fn an_exec_process_shares_the_namespaces_of_its_container() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let first = pid_of(&node, &id).await;
@@ -110,7 +110,7 @@ async fn exec_joins_the_container_namespaces_root_and_cgroup() {
 }
 
 #[tokio::test]
-async fn exec_inherits_or_overrides_environment_user_and_directory() {
+async fn an_exec_process_inherits_the_settings_of_its_container_by_default() {
     let node = Node::start().await;
     let mut request = node.shell(SLEEPER);
     request.user = "app".to_owned();
@@ -174,7 +174,7 @@ async fn exec_has_the_same_confinement_as_the_container() {
 }
 
 #[tokio::test]
-async fn exec_returns_its_status_and_truncated_output() {
+async fn the_runtime_truncates_captured_exec_output_to_4_kib() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let text = exec(&node, &id, shell("echo out; echo err >&2; exit 7")).await;
@@ -340,7 +340,7 @@ async fn a_supervisor_crash_or_upgrade_ends_the_exec_but_not_the_container() {
 }
 
 #[tokio::test]
-async fn an_exec_ends_when_its_daemon_disconnects() {
+async fn an_exec_process_ends_when_the_daemon_disconnects_from_the_supervisor() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let other = shoal_runtime::Runtime::open(node.config.clone())

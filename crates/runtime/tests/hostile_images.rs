@@ -38,7 +38,7 @@ async fn assert_refused(node: &Node, request: CreateRequest, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_mounted_over_proc() {
+async fn a_volume_cannot_be_mounted_over_the_proc_directory() {
     let node = Node::start().await;
     let (volume, file) = (
         node.layers.join("base/tmp"),
@@ -72,7 +72,7 @@ async fn nothing_is_mounted_over_proc() {
 }
 
 #[tokio::test]
-async fn a_fifo_at_etc_passwd_fails_start_and_exec() {
+async fn container_start_and_exec_fail_if_etc_passwd_is_a_fifo() {
     let node = Node::start().await;
     for name in ["passwd", "group"] {
         let request = with_layer(&node, name, "true", |layer| {

@@ -7,7 +7,7 @@ use shoal_runtime::{ContainerFile, CreateRequest, default_seccomp, docker_profil
 use support::{DEFAULT_CAPABILITIES, Node};
 
 #[tokio::test]
-async fn the_default_user_and_confinement_match_docker() {
+async fn a_container_gets_the_same_security_defaults_as_under_docker() {
     let node = Node::start().await;
     let (_, text) = node.output(node.shell("grep -E '^(Cap|Seccomp:|NoNewPrivs|Sig)' /proc/self/status; umask; hostname; pwd; cat /etc/hosts /etc/resolv.conf /etc/hostname; echo $HOME; echo pid $$")).await;
     for line in [
@@ -166,7 +166,7 @@ async fn masked_paths_are_empty() {
 }
 
 #[tokio::test]
-async fn a_container_gets_the_default_devices_and_a_private_cgroup_namespace() {
+async fn a_container_can_use_the_default_devices() {
     let node = Node::start().await;
     let script = "head -c 4 /dev/zero | wc -c; head -c 4 /dev/urandom | wc -c; echo x > /dev/null; echo via > /dev/stdout; cat /proc/self/cgroup; test ! -e /dev/console && echo no console";
     let (status, text) = node.output(node.shell(script)).await;
@@ -214,7 +214,7 @@ async fn the_runtime_looks_up_users_and_groups_inside_the_container() {
 }
 
 #[tokio::test]
-async fn a_read_only_root_is_read_only() {
+async fn a_container_cannot_write_to_a_read_only_root_filesystem() {
     let node = Node::start().await;
     let mut request = node.shell("touch /x 2>&1; touch /dev/shm/ok && echo shm; pwd");
     let mut root = oci_spec::runtime::Root::default();
@@ -235,7 +235,7 @@ async fn a_read_only_root_is_read_only() {
 }
 
 #[tokio::test]
-async fn binds_and_tmpfs_follow_their_options() {
+async fn the_options_of_bind_and_tmpfs_mounts_are_applied() {
     let node = Node::start().await;
     let host = tempfile::tempdir().expect("a directory");
     std::fs::write(host.path().join("file"), "host\n").expect("a file");
@@ -297,7 +297,7 @@ async fn a_symlink_in_an_image_cannot_redirect_a_mount_to_the_host() {
 }
 
 #[tokio::test]
-async fn many_layers_are_stacked_in_order() {
+async fn a_rootfs_with_many_image_layers_is_mounted_in_the_correct_order() {
     let node = Node::start().await;
     let mut lower = Vec::new();
     for number in 0..150 {
@@ -461,7 +461,7 @@ async fn docker_init_is_a_small_binary_separate_from_the_supervisor() {
 }
 
 #[tokio::test]
-async fn injected_files_are_read_only_and_hidden_from_the_host() {
+async fn a_secret_file_is_mounted_read_only_with_the_requested_owner_and_mode() {
     let node = Node::start().await;
     let script = "stat -c '%u:%g %a %n' /run/secrets/key /etc/hosts; cat /run/secrets/key /etc/hosts; \
                   echo x > /run/secrets/key; rm /run/secrets/key; grep -c tmpfs.*/run/secrets/key /proc/mounts; \

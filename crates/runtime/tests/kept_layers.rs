@@ -52,7 +52,7 @@ async fn a_persistent_writable_layer_survives_container_restarts_and_host_reboot
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writable_layers_from_prepared_sandboxes_survive_restarts() {
+async fn a_container_from_the_sandbox_pool_keeps_its_files_across_restarts() {
     let node = Node::start().await;
     let id = node.run_in_sandbox(|| kept(&node, COUNT)).await;
     within(node.runtime.wait(&id)).await.expect("ends");

@@ -8,7 +8,7 @@ use shoal_runtime::{
 use support::{Node, alive, wait_for, within};
 
 #[tokio::test]
-async fn the_runtime_keeps_a_finished_containers_exit_code() {
+async fn the_runtime_keeps_the_exit_code_of_a_finished_container() {
     let node = Node::start().await;
     let request = node.shell("echo out; echo err >&2; exit 42");
     let id = request.id.clone();
@@ -47,7 +47,7 @@ async fn the_runtime_keeps_a_finished_containers_exit_code() {
 }
 
 #[tokio::test]
-async fn operations_are_idempotent() {
+async fn container_lifecycle_operations_are_idempotent() {
     let node = Node::start().await;
     let request = node.request(&["sleep", "1000"]);
     let id = request.id.clone();
@@ -119,7 +119,7 @@ async fn a_paused_container_is_frozen_and_can_be_killed() {
 }
 
 #[tokio::test]
-async fn signals_reach_the_program() {
+async fn a_signal_sent_to_a_container_reaches_its_main_process() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("trap 'echo got; exit 7' TERM; echo ready; while :; do sleep 0.01; done"))
@@ -190,7 +190,7 @@ async fn exec_failures_are_reported_with_docker_error_messages() {
 }
 
 #[tokio::test]
-async fn a_failed_create_leaks_nothing() {
+async fn a_failed_container_creation_does_not_leak_resources() {
     let node = Node::start().await;
     let before = node.traces();
     let mut no_layer = node.request(&["true"]);

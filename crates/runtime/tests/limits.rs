@@ -78,7 +78,7 @@ async fn exited_processes_do_not_count_toward_the_pid_limit() {
 }
 
 #[tokio::test]
-async fn the_start_error_identifies_an_insufficient_pid_limit() {
+async fn starting_a_container_reports_a_fork_error_if_its_pid_limit_is_too_low() {
     let node = Node::start().await;
     let mut request = node.shell("echo never");
     request.init = true;
@@ -102,7 +102,7 @@ async fn the_start_error_identifies_an_insufficient_pid_limit() {
 }
 
 #[tokio::test]
-async fn the_swap_setting_limits_the_total_of_memory_and_swap() {
+async fn the_swap_limit_applies_to_memory_and_swap_combined() {
     let node = Node::start().await;
     let mut request = node.request(&["sleep", "100"]);
     let mut memory = LinuxMemory::default();
@@ -151,7 +151,7 @@ async fn only_granted_devices_can_be_used() {
 }
 
 #[tokio::test]
-async fn cpu_limits_are_written() {
+async fn cpu_limits_are_written_to_the_containers_cgroup() {
     let node = Node::start().await;
     let mut request = node.request(&["sleep", "100"]);
     let mut cpu = LinuxCpu::default();
@@ -170,7 +170,7 @@ async fn cpu_limits_are_written() {
 }
 
 #[tokio::test]
-async fn resource_limits_and_oom_score_reach_the_program() {
+async fn rlimits_and_the_oom_score_are_applied_to_the_container_process() {
     let node = Node::start().await;
     let mut request = node.shell("ulimit -n; cat /proc/self/oom_score_adj");
     let process = request.spec.process_mut().as_mut().expect("process");
@@ -193,7 +193,7 @@ async fn resource_limits_and_oom_score_reach_the_program() {
 }
 
 #[tokio::test]
-async fn sysctls_are_set_in_the_containers_namespaces_only() {
+async fn setting_a_sysctl_in_a_container_does_not_affect_the_host() {
     let node = Node::start().await;
     let before = fs::read_to_string("/proc/sys/net/ipv4/ip_default_ttl").expect("a value");
     let mut request = node.shell("cat /proc/sys/net/ipv4/ip_default_ttl");
@@ -210,7 +210,7 @@ async fn sysctls_are_set_in_the_containers_namespaces_only() {
 }
 
 #[tokio::test]
-async fn the_supervisors_nofile_limit_caps_the_container_default() {
+async fn containers_default_to_a_nofile_limit_no_higher_than_their_supervisor() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let hard = maximum.map_or(524_288, |limit| limit.min(524_288));
@@ -234,7 +234,7 @@ async fn the_supervisors_nofile_limit_caps_the_container_default() {
 }
 
 #[tokio::test]
-async fn writes_to_etc_files_do_not_fill_the_host_run_directory() {
+async fn writing_to_etc_hosts_cannot_fill_the_exec_root_directory() {
     let node = Node::start().await;
     let script = "for name in hosts hostname resolv.conf; do \
         head -c 1000000 /dev/zero >> /etc/$name || echo $name; done; exec sleep 1000";

@@ -26,7 +26,7 @@ async fn open_gate(node: &Node, id: &str) {
 }
 
 #[tokio::test]
-async fn logs_can_be_filtered_by_stream_tail_and_time() {
+async fn reading_a_container_log_applies_the_requested_filters() {
     let node = Node::start().await;
     let script =
         "seq 1 5; until test -e /tmp/go; do usleep 1000; done; echo err >&2; printf partial";
@@ -145,7 +145,7 @@ async fn logs_can_be_filtered_by_stream_tail_and_time() {
 }
 
 #[tokio::test]
-async fn reading_without_follow_returns_only_existing_lines() {
+async fn a_log_read_excludes_later_lines_when_follow_is_off() {
     let node = Node::start().await;
     let mut request = node.shell("yes line");
     request.log = LogConfig {
@@ -206,7 +206,7 @@ async fn following_a_log_streams_lines_until_the_container_exits() {
 }
 
 #[tokio::test]
-async fn following_a_log_loses_no_lines_during_rotation() {
+async fn following_a_log_returns_every_line_despite_log_rotation() {
     let node = Node::start().await;
     let mut request =
         node.shell("for i in $(seq 1 40); do seq $((i*1000)) $((i*1000+199)); usleep 2000; done");
@@ -257,7 +257,7 @@ async fn following_a_log_loses_no_lines_during_rotation() {
 }
 
 #[tokio::test]
-async fn rotation_limits_the_number_of_files() {
+async fn log_rotation_keeps_only_the_configured_number_of_files() {
     let node = Node::start().await;
     let mut request = node.shell("for i in $(seq 1 20); do seq 1 500; usleep 1000; done; echo end");
     request.log = LogConfig {
@@ -289,7 +289,7 @@ async fn rotation_limits_the_number_of_files() {
 }
 
 #[tokio::test]
-async fn lines_written_together_have_increasing_timestamps() {
+async fn log_lines_written_in_one_burst_get_strictly_increasing_timestamps() {
     let node = Node::start().await;
     let id = node.run(node.shell("seq 1 500; seq 501 1000 >&2")).await;
     within(node.runtime.wait(&id)).await.expect("ends");
@@ -306,7 +306,7 @@ async fn lines_written_together_have_increasing_timestamps() {
 }
 
 #[tokio::test]
-async fn discarded_output_is_drained_and_not_stored() {
+async fn container_output_is_discarded_when_logging_is_disabled() {
     let node = Node::start().await;
     // The output exceeds the pipe's capacity, so the container would block without a reader.
     let mut request = node.shell("seq 1 100000; seq 1 100000 >&2; exit 3");
@@ -338,7 +338,7 @@ async fn long_lines_and_binary_output_are_logged() {
 }
 
 #[tokio::test]
-async fn another_output_writer_cannot_block_container_exit() {
+async fn a_container_can_exit_while_an_outside_process_keeps_writing_to_its_stdout() {
     use std::io::Write;
     let node = Node::start().await;
     let id = node

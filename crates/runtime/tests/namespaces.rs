@@ -161,7 +161,7 @@ async fn child_processes_in_a_shared_pid_namespace_exit_with_the_main_process() 
 }
 
 #[tokio::test]
-async fn a_missing_namespace_is_reported() {
+async fn creating_a_container_fails_if_the_namespace_to_join_does_not_exist() {
     let node = Node::start().await;
     let before = node.traces();
     for typ in ALL {

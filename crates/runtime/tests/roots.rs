@@ -17,7 +17,7 @@ fn at(root: &ContainerRoot, path: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn the_rootfs_is_accessible_before_during_and_after_a_container_run() {
+async fn the_rootfs_is_accessible_whether_or_not_its_container_is_running() {
     let node = Node::start().await;
     let request = CreateRequest {
         layer: Layer::Kept,

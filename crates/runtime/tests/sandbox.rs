@@ -46,7 +46,7 @@ fn probe(node: &Node) -> CreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_behaves_the_same_with_and_without_a_prepared_sandbox() {
+async fn creating_a_sandbox_in_advance_does_not_change_container_behavior() {
     let node = Node::start().await;
     let first = node.run(probe(&node)).await;
     assert!(!node.is_of_sandbox(&first));
@@ -78,7 +78,7 @@ async fn a_container_behaves_the_same_with_and_without_a_prepared_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_sees_nothing_from_an_earlier_one() {
+async fn a_container_from_the_sandbox_pool_cannot_see_files_of_earlier_containers() {
     let node = Node::start().await;
     let script = "cat /dev/shm/* /tmp/* /dev/left 2>&1; echo x > /dev/shm/left; echo x > /tmp/left; \
                   mknod /dev/left p; hostname; echo done";
@@ -98,7 +98,7 @@ async fn a_container_sees_nothing_from_an_earlier_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarting_in_a_prepared_sandbox_keeps_the_writable_layer() {
+async fn a_container_keeps_its_writable_layer_when_recreated_from_the_sandbox_pool() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -131,7 +131,7 @@ async fn restarting_in_a_prepared_sandbox_keeps_the_writable_layer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_prepared_sandbox_can_bind_newer_host_mounts() {
+async fn a_prepared_sandbox_can_use_a_filesystem_that_was_mounted_later() {
     let node = Node::start().await;
     let volume = node.layers.join("volume");
     fs::create_dir(&volume).expect("a directory");
@@ -170,7 +170,7 @@ async fn a_prepared_sandbox_can_bind_newer_host_mounts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_prepared_sandbox_can_run_a_different_image() {
+async fn a_sandbox_prepared_for_one_image_can_run_another_image() {
     let (base, other) = (["base"].as_slice(), ["top", "base"].as_slice());
     // The cases are a different image, the same image, and the same image with a recreated layer.
     for (expected, content) in [(base, "old"), (other, "old"), (other, "new")] {
@@ -230,7 +230,7 @@ fn has_root(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_is_created_from_scratch_if_its_prepared_sandbox_fails() {
+async fn a_container_still_starts_if_its_pooled_sandbox_is_broken() {
     let node = Node::start().await;
     let first = node.run(node.shell("true")).await;
     wait_for("a sandbox with its root", || has_root(&node)).await;
@@ -334,7 +334,7 @@ async fn the_supervisor_discards_a_prepared_sandbox_whose_process_was_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_leaves_no_sandbox_behind() {
+async fn upgrading_the_supervisor_removes_sandboxes_that_were_prepared_for_future_containers() {
     let node = Node::start().await;
     let id = node
         .run_in_sandbox(|| node.shell("echo up; sleep 1000"))

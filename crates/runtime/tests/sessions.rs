@@ -51,7 +51,7 @@ async fn read_until(terminal: &mut ExecTerminal, end: &str) -> String {
 }
 
 #[tokio::test]
-async fn session_streams_are_connected_to_the_program() {
+async fn an_exec_session_is_connected_to_the_standard_streams_of_its_program() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let spec = ExecStart {
@@ -114,7 +114,7 @@ async fn an_exec_session_has_the_requested_user_and_privileges() {
 }
 
 #[tokio::test]
-async fn a_session_terminal_accepts_input_and_resizes() {
+async fn an_exec_session_can_have_an_interactive_terminal() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let size = TerminalSize {
@@ -177,7 +177,7 @@ async fn background_processes_outlive_the_exec_session_that_started_them() {
 }
 
 #[tokio::test]
-async fn start_failures_are_reported_with_docker_error_messages() {
+async fn an_exec_session_that_cannot_start_returns_the_docker_error_message() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let before = node.traces();
@@ -215,7 +215,7 @@ async fn start_failures_are_reported_with_docker_error_messages() {
 }
 
 #[tokio::test]
-async fn a_session_and_its_exit_code_survive_daemon_and_supervisor_restarts() {
+async fn an_exec_session_survives_a_restart_of_the_supervisor() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let state = node.runtime.state(&id).await.expect("an answer");
@@ -265,7 +265,7 @@ async fn a_session_and_its_exit_code_survive_daemon_and_supervisor_restarts() {
 }
 
 #[tokio::test]
-async fn many_sessions_leak_nothing() {
+async fn repeated_exec_sessions_do_not_leak_resources() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let before = node.traces();

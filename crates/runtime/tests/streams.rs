@@ -56,7 +56,7 @@ async fn create(node: &Node, request: CreateRequest) -> String {
 }
 
 #[tokio::test]
-async fn a_client_that_attached_before_the_start_misses_nothing() {
+async fn a_client_that_attaches_before_the_container_starts_receives_all_output() {
     let node = Node::start().await;
     for discard in [false, true] {
         let mut request = node.shell("printf 'a prompt> '; echo bad >&2; exit 3");
@@ -94,7 +94,7 @@ async fn a_client_that_attached_before_the_start_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_misses_nothing_when_the_supervisor_is_killed() {
+async fn an_attached_client_receives_all_output_even_if_the_supervisor_is_killed() {
     const LINES: usize = 400_000;
     let node = Node::start().await;
     let expected: Vec<String> = (1..=LINES).map(|number| format!("{number}\n")).collect();
@@ -154,7 +154,7 @@ async fn stdin_closes_on_client_disconnect_if_stdin_once_is_set() {
 }
 
 #[tokio::test]
-async fn a_container_receives_early_input_after_starting() {
+async fn a_container_receives_stdin_data_that_was_written_before_it_started() {
     let node = Node::start().await;
     for init in [false, true] {
         let mut request = node.request(&["cat", "/dev/stdin"]);
@@ -171,7 +171,7 @@ async fn a_container_receives_early_input_after_starting() {
 }
 
 #[tokio::test]
-async fn open_stdin_stays_open_until_the_container_exits() {
+async fn an_interactive_container_accepts_input_from_successive_clients_until_it_exits() {
     let node = Node::start().await;
     let mut request = node.shell("while read word; do echo \"<$word>\"; done; echo the end");
     request.input = Input::Open;
@@ -195,7 +195,7 @@ async fn open_stdin_stays_open_until_the_container_exits() {
 }
 
 #[tokio::test]
-async fn input_and_resize_fail_for_a_container_without_stdin_or_a_terminal() {
+async fn stdin_and_terminal_operations_fail_on_a_noninteractive_container() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let size = TerminalSize {
@@ -221,7 +221,7 @@ async fn input_and_resize_fail_for_a_container_without_stdin_or_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_terminal_accepts_input_and_resizes() {
+async fn a_container_can_have_an_interactive_terminal() {
     let node = Node::start().await;
     let request = with_terminal(node.shell("while read word; do eval \"$word\"; done"));
     let id = create(&node, request).await;
@@ -268,7 +268,7 @@ async fn a_terminal_accepts_input_and_resizes() {
 }
 
 #[tokio::test]
-async fn a_terminal_with_blocked_input_still_delivers_output() {
+async fn a_terminal_delivers_output_even_when_its_input_buffer_is_full() {
     let node = Node::start().await;
     let request = with_terminal(node.shell(
         "busybox stty raw -echo; echo ready; while ! test -e /tmp/go; do usleep 1000; done; \
@@ -298,7 +298,7 @@ async fn a_terminal_with_blocked_input_still_delivers_output() {
 }
 
 #[tokio::test]
-async fn a_stalled_reader_blocks_its_container_until_it_disconnects() {
+async fn container_output_is_blocked_while_an_attached_client_is_not_reading() {
     const LINES: usize = 600_000;
     let node = Node::start().await;
     let request = node.shell(&format!("seq 1 {LINES}; echo done >&2"));
@@ -342,7 +342,7 @@ async fn a_stalled_reader_blocks_its_container_until_it_disconnects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_terminal_works_in_a_sandbox() {
+async fn a_tty_works_whether_or_not_the_containers_sandbox_was_precreated() {
     let node = Node::start().await;
     let script = "busybox tty; ls -l /dev/console | cut -c1; read word; echo \"<$word>\"";
     let at_once = node.run(with_terminal(node.shell(script))).await;

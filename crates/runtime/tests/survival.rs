@@ -10,7 +10,7 @@ use shoal_runtime::{Input, LogOptions, Phase, Runtime, Signal, running_superviso
 use support::{Node, alive, kill, wait_for, within};
 
 #[tokio::test]
-async fn a_supervisor_inherits_no_descriptors_from_its_daemon() {
+async fn the_daemon_does_not_leak_file_descriptors_to_the_supervisor() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     // A shell or test runner may pass a descriptor without close-on-exec.
     let inherited = rustix::io::dup(&writer).expect("a descriptor");
@@ -28,7 +28,7 @@ async fn a_supervisor_inherits_no_descriptors_from_its_daemon() {
 }
 
 #[tokio::test]
-async fn the_client_connects_despite_repeated_supervisor_kills() {
+async fn connecting_to_the_supervisor_succeeds_even_if_it_is_killed_repeatedly() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {
@@ -51,7 +51,7 @@ async fn the_client_connects_despite_repeated_supervisor_kills() {
 }
 
 #[tokio::test]
-async fn a_killed_supervisor_is_replaced_and_adopts_its_containers() {
+async fn a_new_supervisor_takes_over_the_containers_of_a_killed_supervisor() {
     let node = Node::start().await;
     let running = node
         .run(node.shell("trap 'exit 33' TERM; echo ready; while :; do usleep 1000; done"))
@@ -138,7 +138,7 @@ async fn a_terminal_survives_supervisor_restarts() {
 }
 
 #[tokio::test]
-async fn stdin_is_closed_unless_configured_to_stay_open() {
+async fn container_stdin_is_dev_null_unless_it_is_configured_to_stay_open() {
     let node = Node::start().await;
     let closed = node.shell("readlink /proc/self/fd/0; cat");
     let (status, text) = node.output(closed).await;
@@ -151,7 +151,7 @@ async fn stdin_is_closed_unless_configured_to_stay_open() {
 }
 
 #[tokio::test]
-async fn killing_a_hung_supervisor_loses_no_container_output_or_exit_code() {
+async fn killing_a_hung_supervisor_does_not_lose_a_container_exit_code() {
     let node = Node::start().await;
     let id = node
         .run(node.shell(
@@ -184,7 +184,7 @@ async fn killing_a_hung_supervisor_loses_no_container_output_or_exit_code() {
 }
 
 #[tokio::test]
-async fn supervisor_kills_neither_lose_nor_duplicate_log_lines() {
+async fn log_lines_are_not_lost_or_duplicated_when_the_supervisor_is_killed() {
     const LINES: usize = 30_000;
     let node = Node::start().await;
     let script = format!("seq 1 {LINES}; exec sleep 1000");
@@ -265,7 +265,7 @@ async fn a_restarted_daemon_finds_its_containers() {
 }
 
 #[tokio::test]
-async fn an_interrupted_create_leaks_nothing_and_can_be_retried() {
+async fn creating_a_container_succeeds_even_if_the_supervisor_is_killed_midway() {
     let node = Node::start().await;
     for round in 0_u32..12 {
         let request = node.shell("exit 0");
@@ -296,7 +296,7 @@ async fn an_interrupted_create_leaks_nothing_and_can_be_retried() {
 }
 
 #[tokio::test]
-async fn two_supervisors_cannot_share_a_root() {
+async fn two_supervisors_cannot_use_the_same_state_directories() {
     let node = Node::start().await;
     let output = std::process::Command::new(&node.config.supervisor_exe)
         .args(["supervisor", "--exec-root"])
@@ -320,7 +320,7 @@ async fn two_supervisors_cannot_share_a_root() {
 }
 
 #[tokio::test]
-async fn the_supervisor_is_detached_and_uses_little_memory() {
+async fn the_supervisor_runs_as_a_lightweight_detached_process() {
     let node = Node::start().await;
     let pid = node.runtime.supervisor_pid().await.expect("a supervisor");
     let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("a stat");
@@ -401,7 +401,7 @@ async fn a_supervisor_upgrade_keeps_containers_and_their_output() {
 }
 
 #[tokio::test]
-async fn an_unobserved_container_exit_reports_code_255() {
+async fn a_container_that_exits_while_its_supervisor_is_down_gets_exit_code_255() {
     let mut node = Node::start().await;
     let id = node
         .run(node.shell("while ! test -e /tmp/go; do usleep 1000; done; exit 21"))
@@ -448,7 +448,7 @@ fn executed_as(pid: u32) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_new_daemon_build_upgrades_the_running_supervisor() {
+async fn starting_a_different_daemon_binary_upgrades_the_running_supervisor() {
     use std::os::unix::fs::PermissionsExt;
     let node = Node::start().await;
     let id = node
@@ -492,7 +492,7 @@ async fn a_new_daemon_build_upgrades_the_running_supervisor() {
 }
 
 #[tokio::test]
-async fn leftover_container_data_can_be_listed_read_and_deleted() {
+async fn a_container_can_be_deleted_without_losing_its_logs() {
     let node = Node::start().await;
     let living = node.run(node.shell("exec sleep 1000")).await;
     let id = node.run(node.shell("echo words; printf more >&2")).await;

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_backdated_an_hour_and_never_outlive_the_root() {
+    fn a_node_certificate_never_outlives_the_root_certificate() {
         let cluster = ClusterId::from_random([1; 17]);
         let (root, key) = Authority::create(cluster, now());
         let authority = Authority::open(&root, &key).expect("opens");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn root_digests_and_serials_are_unique() {
+    fn root_ca_digests_and_certificate_serial_numbers_are_unique() {
         let swarm = Swarm::at(1, now());
         assert_ne!(digest(&swarm.root), digest(&Swarm::at(1, now()).root));
         let serials: std::collections::BTreeSet<Vec<u8>> = (0..64)

@@ -116,7 +116,7 @@ mod tests {
     const SIX: u8 = 6;
 
     #[test]
-    fn golden_bytes_of_a_status_report_do_not_change() {
+    fn the_encoding_of_a_task_status_report_does_not_change() {
         let status = TaskStatus {
             state: TaskState::Running,
             at: Timestamp(1),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_subnets_do_not_change() {
+    fn the_encoding_of_subnets_does_not_change() {
         use shoal_types::spec::{Ipv4Net, Ipv6Net};
 
         let v4: Ipv4Net = "10.1.2.0/24".parse().unwrap();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_of_node_lifecycle_notices_is_stable() {
+    fn the_wire_format_of_node_shutdown_messages_is_stable() {
         assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [1, 7]);
         let all = [Farewell::Restart, Farewell::Shutdown, Farewell::Leave];
         let bytes = all.map(|farewell| encode(&farewell).expect("encodes"));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_basic_task_uses_format_version_1() {
+    fn a_basic_task_spec_is_still_encoded_in_format_version_1() {
         let golden = [vec![ONE], golden_task()].concat();
         let plain = task(None);
         assert_eq!(encode(&plain).expect("encodes"), golden);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_log_driver_do_not_change() {
+    fn the_binary_encoding_of_log_driver_settings_does_not_change() {
         let driver = LogDriver {
             name: "none".to_owned(),
             options: [("a".to_owned(), "b".to_owned())].into(),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_host_network_task_do_not_change() {
+    fn a_task_with_host_networking_has_a_stable_binary_encoding() {
         let task = TaskSpec {
             host_network: true,
             ..task(None)
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_swap_settings_do_not_change() {
+    fn the_encoding_of_swap_settings_does_not_change() {
         let task = TaskSpec {
             swap: Swap {
                 bytes: Some(-1),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_volume_subpath_do_not_change() {
+    fn the_binary_encoding_of_a_volume_subpath_does_not_change() {
         let mut volume = MountKind::Volume {
             name: "v".to_owned(),
             no_copy: false,
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_an_image_mount_do_not_change() {
+    fn the_binary_encoding_of_an_image_mount_does_not_change() {
         let mount = MountKind::Image {
             image: "i".to_owned(),
             subpath: "s".to_owned(),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_of_endpoint_hostnames_is_stable() {
+    fn the_binary_encoding_of_a_network_endpoint_does_not_change() {
         let mut endpoint = NetworkEndpoint {
             addr: Ipv4Addr::new(10, 0, 1, 5),
             task: TaskId::from_random([0; 17]),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_the_heartbeat_field_is_decoded() {
+    fn a_cluster_record_without_a_heartbeat_period_is_decoded_with_the_default_period() {
         let period = Duration::from_millis(2500);
         let golden = [vec![ONE], golden_cluster(), vec![2, 252]].concat();
         let golden = [golden, 500_000_000_u32.to_le_bytes().to_vec()].concat();
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_storage_settings_do_not_change() {
+    fn the_encoding_of_cluster_settings_in_format_version_5_is_stable() {
         let cluster = Cluster {
             snapshots: SnapshotSettings {
                 interval: 9,
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_0_can_read_an_extended_node_description() {
+    fn node_descriptions_remain_readable_by_release_0_2_0() {
         for key in [None, Some(TunnelKey([0xa5; 32]))] {
             let mut description = NodeDescription {
                 plugins: vec![("Volume".to_owned(), "local".to_owned())],
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn service_and_node_settings_round_trip_in_the_old_and_new_formats() {
+    fn extension_fields_are_preserved_by_both_the_old_and_the_new_encoding() {
         let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
         spec.extensions.client_diff = Some("{}".to_owned());
         let mut description = NodeDescription::default();
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_length_is_refused_before_allocation() {
+    fn the_decoder_refuses_an_oversized_length_prefix_before_allocating_memory() {
         // A string of 2^60 bytes: format, varint marker for u64, length.
         let mut bytes = vec![ONE, 253];
         bytes.extend((1u64 << 60).to_le_bytes());
@@ -448,7 +448,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn the_message_decoder_does_not_panic_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             for format in [FIVE, SIX] {
                 let framed = [&[format], &bytes[..]].concat();
                 let _ = decode::<AgentMessage>(&framed);
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_description_tolerates_a_malformed_wireguard_key() {
+    fn a_node_description_with_a_malformed_wireguard_key_can_still_be_decoded() {
         let sent = NodeDescription {
             plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
             ..NodeDescription::default()

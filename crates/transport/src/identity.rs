@@ -232,7 +232,7 @@ mod tests {
     };
 
     #[test]
-    fn credentials_report_the_node_id_role_and_swarm_of_their_certificate() {
+    fn the_identity_of_a_node_is_read_from_its_certificate() {
         let swarm = Swarm::new(1);
         let credentials = swarm.credentials(3, Role::Manager);
         let expected = Identity {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatched_credentials_are_refused() {
+    fn a_node_certificate_is_refused_with_the_wrong_key_or_root_ca() {
         let (swarm, other) = (Swarm::new(1), Swarm::new(2));
         let certificate = swarm.credentials(1, Role::Worker).certificate().to_vec();
         let root = swarm.root.clone();
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_due_between_50_and_80_percent_of_the_lifetime() {
+    fn a_certificate_is_renewed_between_50_and_80_percent_of_its_lifetime() {
         let mut rng = StdRng::seed_from_u64(5);
         let now = Timestamp::from_unix(1_800_000_000, 0);
         for life in [DEFAULT_CERTIFICATE_LIFE, Duration::from_mins(1)] {

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn manager_selection_prefers_the_leader_until_dialing_fails() {
+    fn a_node_prefers_the_leader_until_a_connection_to_it_fails() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         managers.prefer(Some(peer(2)));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn manager_selection_prefers_even_an_unlisted_leader() {
+    fn a_node_tries_the_leader_before_any_other_manager() {
         let managers = Managers::default();
         managers.set(vec![peer(1)]);
         managers.prefer(Some(peer(2)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn updating_the_manager_list_preserves_failure_penalties() {
+    fn a_failing_manager_keeps_its_low_priority_after_a_membership_update() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn manager_selection_weights_stay_bounded() {
+    fn the_score_used_to_choose_a_manager_stays_within_its_bounds() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2)]);
         for _ in 0..100 {

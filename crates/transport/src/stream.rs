@@ -71,7 +71,7 @@ mod tests {
     use crate::session;
 
     #[tokio::test]
-    async fn bytes_after_a_frame_stay_in_the_stream() {
+    async fn reading_a_frame_does_not_consume_the_bytes_that_follow_it() {
         let (mut near, mut far) = session::local_stream();
         write_frame(&mut near, &Purpose::Reply { ticket: 7 })
             .await
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_and_sessions_use_the_same_framing() {
+    async fn sessions_and_raw_streams_use_the_same_frame_format() {
         let (mut near, far) = session::local_stream();
         write_frame(&mut near, &Purpose::Session)
             .await

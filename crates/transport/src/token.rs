@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_token_gets_the_docker_error_and_is_not_echoed() {
+    fn a_malformed_join_token_is_refused_with_the_docker_error_message() {
         let digest = "0".repeat(50);
         let secret = "0".repeat(25);
         let cases = [
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_does_not_show_the_secret() {
+    fn the_debug_output_of_a_join_token_hides_the_secret() {
         let token = JoinToken {
             digest: [1; 32],
             secret: [0xab; 16],
@@ -226,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_token_round_trips(digest: [u8; 32], secret: [u8; 16]) {
+        fn any_join_token_survives_conversion_to_text_and_back(digest: [u8; 32], secret: [u8; 16]) {
             let token = JoinToken { digest, secret };
             let text = token.to_string();
             prop_assert_eq!(text.len(), 9 + 50 + 1 + 25);
@@ -234,13 +234,13 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_text_never_panics(text in ".{0,100}") {
+        fn parsing_arbitrary_text_as_a_join_token_never_panics(text in ".{0,100}") {
             let _ = text.parse::<JoinToken>();
             let _ = format!("SWMTKN-1-{text}").parse::<JoinToken>();
         }
 
         #[test]
-        fn secrets_match_only_if_they_are_equal(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
+        fn token_secrets_that_differ_by_one_bit_do_not_match(a: [u8; 16], at in 0usize..16, bit in 0u8..8) {
             prop_assert!(same_secret(&a, &a));
             let mut b = a;
             b[at] ^= 1 << bit;

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chart_has_a_line_for_each_bucket_with_values() {
+    fn a_histogram_chart_has_one_line_per_non_empty_bucket() {
         let mut histogram = Histogram::new();
         histogram.record_n(3, 2);
         histogram.record(1000);

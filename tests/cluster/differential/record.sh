@@ -3,4 +3,4 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 ./dockerd.sh --prepare
-exec cargo test --workspace --locked --test cluster -- --ignored --exact --nocapture differential::record_the_results_of_dockerd
+exec cargo test --workspace --locked --test cluster -- --ignored --exact --nocapture differential::record_expected_output_from_dockerd

@@ -54,7 +54,7 @@ fn routing_invariants_hold_under_faults() {
 }
 
 #[test]
-fn projects_keep_their_data_under_faults() {
+fn compose_projects_keep_their_volume_data_under_simulated_faults() {
     lower_priority();
     let options = Options {
         scenario: Some(Scenario::Projects),
@@ -71,7 +71,7 @@ fn projects_keep_their_data_under_faults() {
 
 /// These seeds have found bugs before.
 #[test]
-fn regression_seeds_pass() {
+fn the_simulation_passes_with_random_seeds_that_found_bugs_before() {
     lower_priority();
     // The seeds cover a jump of the leader's clock, a start-first update that is superseded twice,
     // and an address that is reused on another node.
@@ -97,7 +97,7 @@ fn a_power_failure_does_not_duplicate_tasks_or_job_runs() {
 }
 
 #[test]
-fn a_seed_replays_exactly() {
+fn running_the_simulation_twice_with_the_same_seed_gives_the_same_result() {
     lower_priority();
     for seed in 0..8 {
         let once = run(seed, Options::default()).expect("the invariants hold");
@@ -114,7 +114,7 @@ fn a_seed_replays_exactly() {
 }
 
 #[test]
-fn pausing_a_node_for_five_seconds_restarts_no_tasks() {
+fn tasks_are_not_restarted_when_a_node_is_paused_for_five_seconds() {
     lower_priority();
     for seed in 0..20 {
         if let Err(failure) = pauses_restart_nothing(seed, Options::default()) {
@@ -131,7 +131,7 @@ mod mutants_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn injected_bugs_are_detected() {
+    fn the_simulation_detects_deliberately_injected_bugs() {
         lower_priority();
         let mut missed = Vec::new();
         for mutant in Mutant::ALL {

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inconsistent_address_error_names_the_field() {
+    fn an_inconsistent_ipam_config_is_refused_with_a_specific_error() {
         for (wrong, message) in [
             (
                 config("fd00::1/64", "", "", ""),

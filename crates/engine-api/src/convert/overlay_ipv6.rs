@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlay_ipv6_subnet_with_conflicting_settings_is_refused() {
+    fn the_api_rejects_conflicting_ipv6_settings_for_an_overlay_network() {
         for (v4, v6) in [("", ""), ("", "fd00:1::1"), ("10.1.0.254", "fd00:1::fe")] {
             let found = subnet(true, &addresses(v4, v6)).unwrap();
             assert_eq!(found, "fd00:1::/64".parse().ok());

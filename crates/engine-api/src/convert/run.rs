@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_docker_cli_request_is_converted() {
+    fn a_docker_run_request_is_converted_to_the_matching_container_settings() {
         let new = read(json!({
             "Image": "busybox", "Cmd": ["echo", "hi"], "Entrypoint": null, "Env": ["A=b"],
             "ExposedPorts": {"80/tcp": {}}, "Volumes": {"/own": {}}, "StopTimeout": 3,
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_fields_are_refused_with_docker_error_messages() {
+    fn invalid_container_settings_are_refused_with_docker_error_messages() {
         for (host, words) in [
             (
                 json!({"Memory": 5}),
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cgroup_parent_is_a_path_or_a_slice() {
+    fn the_cgroup_parent_option_accepts_a_path_or_a_systemd_slice() {
         for (asked, path) in [
             ("", ""),
             ("web", "/web"),
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn conversion_preserves_explicit_empty_and_zero_settings() {
+    fn container_creation_distinguishes_empty_values_from_omitted_values() {
         for (sent, expected) in [
             (json!(null), Entrypoint::Inherited),
             (json!([]), Entrypoint::Empty),

@@ -4,7 +4,7 @@ use super::*;
 use crate::wire::{self, json};
 
 #[test]
-fn network_create_and_swarm_init_requests_from_the_docker_cli_are_parsed() {
+fn the_api_can_parse_network_and_swarm_requests_from_the_docker_cli() {
     let network: wire::NetworkCreate =
         json::from_slice(include_bytes!("../../testdata/03_networks_create.json")).unwrap();
     let spec = network_spec(network).unwrap();

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_limit_evicts_the_longest_idle_connection() {
+    async fn the_least_recently_used_idle_connection_is_closed_at_the_connection_limit() {
         let mut connections = Connections {
             limit: 3,
             all: Vec::new(),

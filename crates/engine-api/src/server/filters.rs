@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filter_parser_validates_both_json_formats() {
+    fn api_filters_can_be_given_as_json_lists_or_json_maps() {
         let known = ["name", "label"];
         let new = Filters::parse(r#"{"name":{"a":true,"b":false},"label":{}}"#, &known).unwrap();
         let old = Filters::parse(r#"{"name":["a"]}"#, &known).unwrap();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn name_filters_match_patterns() {
+    fn a_name_filter_can_be_a_regular_expression() {
         assert!(matches("web", "web-2") && matches("^web$", "web") && matches("w.b", "web"));
         assert!(!matches("^web$", "web-2") && !matches("(", "web") && matches("a+b", "a+b"));
     }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn multiple_filters_require_all_labels_but_only_one_name() {
+    fn an_object_must_match_every_label_filter_to_be_listed() {
         let filters = Filters::parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],

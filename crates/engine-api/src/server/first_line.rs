@@ -191,7 +191,7 @@ mod tests {
     use super::{request::is_stream_request, *};
 
     #[tokio::test]
-    async fn the_server_escapes_quotes_only_in_the_url() {
+    async fn the_server_escapes_quotes_only_in_the_http_request_line() {
         let (here, mut there) = tokio::io::duplex(3);
         let sent = "GET /x?a={\"b\":1} HTTP/1.1\r\nA: \"<>\"\r\n\r\n\"";
         let send = async move { there.write_all(sent.as_bytes()).await.unwrap() };
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_malformed_first_request_gets_a_descriptive_400() {
+    async fn a_malformed_first_request_on_a_connection_gets_an_explanatory_400_response() {
         let empty = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         for (before, is_replaced) in [("", true), ("HTTP/1.1 200 OK\r\n\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(4096);

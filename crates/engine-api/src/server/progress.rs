@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stalled_reader_uses_bounded_memory() {
+    async fn the_progress_queue_stays_bounded_when_the_client_stops_reading() {
         let (sink, lines) = channel();
         for n in 0..3 * MAX_UNREAD {
             sink(line("x", "Downloading", Some(n as u64)));

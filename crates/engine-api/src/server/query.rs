@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn times_parse_as_unix_seconds_or_rfc_3339() {
+    fn a_time_parameter_can_be_unix_seconds_or_rfc_3339() {
         let time = |text: &str| Query::parse(&format!("since={text}")).time("since");
         assert_eq!(
             time("12.5"),

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failure_is_an_http_error_unless_streaming_has_started() {
+    async fn an_error_is_sent_in_the_response_body_once_streaming_has_begun() {
         let run = |count: usize| {
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
             let work = async move {

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_buffered_before_a_connection_upgrade_are_read_first() {
+    async fn an_upgraded_http_connection_returns_already_buffered_bytes_first() {
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(b"cd").await.unwrap();
         drop(there);

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn forwarding_preserves_the_clients_api_version() {
+    fn a_forwarded_request_keeps_the_api_version_of_the_original_client() {
         for (client, expected) in [("1.54", 54), ("1.99", MAX.minor), ("x", 51)] {
             let request = Request::get("/v1.51/info").header(CLIENT_VERSION, client);
             let request = unversioned(request.body(Body::empty()).unwrap()).unwrap();

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_cannot_escape_the_archive() {
+    fn paths_in_an_image_archive_cannot_escape_its_root() {
         assert_eq!(clean("./a//b/../c").as_deref(), Some("a/c"));
         assert_eq!(clean("/a").as_deref(), Some("a"));
         assert_eq!(clean("../a"), None);

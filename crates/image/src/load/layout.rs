@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_selects_only_the_host_platform_image() {
+    fn loading_a_multi_platform_archive_selects_the_image_for_the_host_platform() {
         let amd64 = Some(("linux", "amd64"));
         let arm64 = Some(("linux", "arm64"));
         let list = json!([

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lifetime_is_capped() {
+    fn a_huge_registry_token_lifetime_does_not_cause_an_overflow() {
         let json = format!(r#"{{"token":"t","expires_in":{}}}"#, u64::MAX);
         let answer: TokenResponse = serde_json::from_str(&json).unwrap();
         let cache = TokenCache::default();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parser_accepts_both_token_field_names() {
+    fn a_registry_token_is_read_from_either_the_token_or_access_token_field() {
         for answer in [
             r#"{"token":"","access_token":"t","expires_in":"300"}"#,
             r#"{"token":"t","access_token":"","expires_in":300}"#,

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_architecture_alone_selects_its_default_cpu_variant() {
+    fn manifest_selection_uses_the_default_cpu_variant_if_none_is_requested() {
         let entries = [
             entry("unknown", "unknown", None, "attestation"),
             entry("amd64", "windows", None, "windows"),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_and_schema_1_manifests_are_refused() {
+    fn the_manifest_parser_rejects_ambiguous_or_unsupported_formats() {
         let descriptor = format!(
             r#"{{"mediaType":"{OCI_CONFIG}","digest":"{}","size":1}}"#,
             Digest::of(b"c")
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_parsing_ignores_key_case_and_accepts_null_fields() {
+    fn manifest_keys_are_case_insensitive() {
         let digest = Digest::of(b"c");
         let parse = |manifest: Value| Manifest::parse(None, manifest.to_string().as_bytes());
         let image = parse(json!({"Config": {"Digest": digest, "Size": 1}, "layers": null}));

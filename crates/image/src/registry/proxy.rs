@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_entries_match_domains_ports_addresses_and_subnets() {
+    fn hosts_that_match_the_no_proxy_variable_are_contacted_directly() {
         for (no_proxy, url, is_direct) in [
             ("", "https://a.test", false),
             ("", "https://localhost:5000", true),

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_prefix_selects_the_registry_to_search() {
+    fn a_search_term_that_starts_with_a_hostname_is_sent_to_that_registry() {
         assert_eq!(split("nginx"), (HUB, "nginx"));
         assert_eq!(split("library/nginx"), (HUB, "nginx"));
         assert_eq!(split("me/nginx"), (HUB, "me/nginx"));

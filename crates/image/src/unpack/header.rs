@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn numeric_header_fields_are_parsed_in_all_encodings() {
+    fn numbers_in_tar_headers_are_parsed_in_octal_and_base_256() {
         for (field, want) in [
             (&b"0000644\0"[..], Some(0o644)),
             (b"   644 \0", Some(0o644)),

@@ -435,7 +435,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn paths_are_normalized_to_components_below_the_root() {
+    fn a_tar_entry_cannot_escape_the_layer_root() {
         let names = |path: &[u8]| EntryPath::parse(path).unwrap().0;
         assert_eq!(names(b"/a//./b/"), vec![b"a".to_vec(), b"b".to_vec()]);
         assert!(EntryPath::parse(b"./").unwrap().split().is_none());
@@ -457,7 +457,7 @@ mod tests {
         /// Whatever links and names an archive has, the marker file is never created outside the
         /// root.
         #[test]
-        fn nothing_is_created_outside_the_root(
+        fn unpacking_never_creates_files_outside_the_layer_directory(
             links in proptest::collection::vec(("[ab]", "(/|\\.\\./|[ab]/){0,4}(outside|[ab])?"), 0..5),
             path in "(/|\\.\\./|\\./|[ab]/|outside/){0,6}[ab]",
         ) {

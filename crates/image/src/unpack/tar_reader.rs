@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn pax_values_may_hold_newlines() {
+    fn the_tar_reader_accepts_newlines_in_pax_header_values() {
         let mut archive = extended(b'x', 29, b"29 SCHILY.xattr.user.a=x\ny\nz\n");
         let mut header = tar::Header::new_gnu();
         header.set_path("f").unwrap();
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn inconsistent_sparse_maps_are_refused() {
+    fn a_sparse_file_with_inconsistent_extents_is_refused_by_the_tar_reader() {
         let extent = |offset, length| Extent { offset, length };
         assert!(check_extents(&[extent(0, 5), extent(8, 2)], 10, 7).is_ok());
         assert!(check_extents(&[extent(0, 5), extent(4, 2)], 10, 7).is_err());
@@ -590,7 +590,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(data in proptest::collection::vec(any::<u8>(), 0..3000)) {
+        fn the_tar_reader_does_not_panic_on_arbitrary_bytes(data in proptest::collection::vec(any::<u8>(), 0..3000)) {
             let mut reader = TarReader::new(data.as_slice());
             while let Ok(Some(_)) = reader.next() {}
         }

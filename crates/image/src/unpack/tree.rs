@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_deeper_than_path_max_are_removed() {
+    fn a_directory_tree_deeper_than_path_max_can_be_removed() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("deep");
         std::fs::create_dir(&root).unwrap();

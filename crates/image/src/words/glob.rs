@@ -86,7 +86,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_glob_finds_the_shortest_and_longest_matching_prefix(pattern in "[ab*?]{0,7}", text in "[ab]{0,9}") {
+        fn glob_matching_can_return_either_the_shortest_or_the_longest_prefix(pattern in "[ab*?]{0,7}", text in "[ab]{0,9}") {
             let reference = Pattern::of_path(&pattern).unwrap();
             let ends = (0..=text.len()).filter(|end| reference.matches(&text.as_bytes()[..*end]));
             let prefix = |longest| Glob::new(&pattern).prefix(text.chars(), longest, &|_| Ok::<_, ()>(()));

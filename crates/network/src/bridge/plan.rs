@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_name_conflict_causes_a_temporary_fallback_name() {
+    fn a_bridge_uses_a_fallback_name_while_its_requested_name_is_taken() {
         let wanted = BTreeMap::from([state("a", Some("docker0"))]);
         let plan = |links: &[Link]| layout(GROUP, &wanted, &|_| false, links);
         assert_eq!(plan(&[]).create["a"], "docker0");
@@ -303,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_network_gets_a_bridge_without_deleting_non_shoal_bridges(
+        fn the_bridge_planner_never_deletes_bridges_that_belong_to_other_programs(
             networks in prop::collection::btree_map("[a-c]", prop::option::of(0..NAMES.len()), 0..4),
             existing in prop::collection::btree_map(0..NAMES.len() - 1, (any::<bool>(), "[a-e]"), 0..5),
         ) {

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_resolves_in_the_first_matching_network() {
+    fn dns_answers_from_the_first_network_that_has_the_requested_name() {
         let zones = [
             zone(false, &[("web", &[[10, 0, 1, 2]])]),
             zone(false, &[("web", &[[10, 0, 2, 2]])]),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_can_be_qualified_with_its_network() {
+    fn a_dns_name_can_have_the_network_name_as_a_suffix() {
         let zones = [zone(
             false,
             &[
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn dual_stack_names_resolve_forward_and_in_reverse() {
+    fn forward_and_reverse_dns_lookups_work_in_a_dual_stack_network() {
         let known = zone(
             false,
             &[
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_forwarded_unless_all_networks_are_internal() {
+    fn a_container_with_only_internal_networks_cannot_resolve_external_names() {
         let message = ask("example.com.", RecordType::A, &[zone(true, &[])]).unwrap();
         assert_eq!(message.metadata.response_code, ResponseCode::NXDomain);
         assert!(

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_name_resolves_within_the_clients_stack() {
+    fn dns_resolves_an_ambiguous_name_within_the_stack_of_the_client() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_service_never_resolves_to_another_stack() {
+    fn a_service_without_addresses_still_shadows_the_same_name_in_another_stack() {
         let zones = [
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),
@@ -429,7 +429,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn zone_diffs_are_complete_and_minimal(old in map(), new in map()) {
+        fn the_diff_of_two_dns_zones_contains_exactly_the_changed_names(old in map(), new in map()) {
             let found = changes(Some(&old), &new);
             prop_assert!(found.iter().all(|(name, value)| old.get(name) != value.as_ref()));
             let mut changed = old;

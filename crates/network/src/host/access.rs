@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_is_free_unless_it_overlaps_a_non_shoal_route_or_address() {
+    fn subnets_that_overlap_a_host_network_are_reported_as_conflicts() {
         let route = |interface, to: &str| (Some(interface), net(to));
         let routes = [
             route(2, "0.0.0.0/0"),

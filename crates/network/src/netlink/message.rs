@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_round_trip() {
+    fn an_encoded_netlink_message_can_be_parsed_again() {
         let mut batch = Batch::default();
         batch
             .message("one", 16, 0, &[1, 2, 3])

@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_sent_to_the_kernel() {
+    fn only_changed_wireguard_settings_are_sent_to_the_kernel() {
         let new = device(&[2, 3, 5]);
         assert_eq!(told(&new).changes(&new), Changes::default());
         let all = Found::default().changes(&new);
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_round_trip() {
+    fn wireguard_peers_survive_netlink_encoding_and_decoding() {
         let wanted = device(&[2, 3]);
         let mut batch = Batch::default();
         for (key, at) in &wanted.peers {

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_port_gets_at_most_half_the_free_capacity() {
+    fn the_proxy_limits_each_port_to_half_of_its_remaining_connections() {
         let (mut targets, mut open) = (Targets::default(), Vec::new());
         let admitted = [80, 81, 82].map(|port| {
             let (target, before) = (SocketAddrV4::new([10, 0, 0, 2].into(), port), open.len());

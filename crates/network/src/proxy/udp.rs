@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_udp_port_evicts_only_its_own_flows() {
+    fn an_overloaded_udp_port_evicts_only_its_own_flows() {
         let (quiet, busy) = (Ipv6Addr::from_bits(1), Ipv6Addr::from_bits(2));
         let start = Instant::now();
         // The oldest flow is the only one of the quiet port.

@@ -389,7 +389,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_vip_diff_lists_additions_and_removals(old in any_backends(), new in any_backends()) {
+        fn comparing_two_vip_lists_finds_every_changed_vip(old in any_backends(), new in any_backends()) {
             let (old, new) = (vips(&old), vips(&new));
             let (gone, come) = changed_vips(&old, &new);
             prop_assert_eq!(gone, old.iter().filter(|vip| !new.contains(vip)).collect::<Vec<_>>());

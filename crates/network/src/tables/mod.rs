@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn comparing_nftables_maps_returns_each_changed_key_once_in_order(old in elements(), new in elements()) {
+        fn the_diff_of_two_nftables_maps_contains_exactly_the_changed_keys(old in elements(), new in elements()) {
             let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
             let expected: Vec<Difference<'_>> = keys
                 .into_iter()

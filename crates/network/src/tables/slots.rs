@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_backend_takes_a_removed_backends_slot() {
+    fn removing_a_vip_backend_moves_the_last_backend_into_the_freed_slot() {
         assert_eq!(place(&addrs(&[1, 2, 3]), &addrs(&[2, 3])), addrs(&[3, 2]));
         assert_eq!(
             place(&addrs(&[1, 2]), &addrs(&[2, 3, 1])),

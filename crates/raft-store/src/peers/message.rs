@@ -259,7 +259,7 @@ mod tests {
     use crate::stored::Body;
 
     #[test]
-    fn golden_bytes_of_messages_do_not_change() {
+    fn the_encoding_of_raft_messages_does_not_change() {
         let vote = Ballot {
             term: 2,
             candidate: 1,
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_leadership_transfer_flag_is_still_decoded() {
+    fn vote_requests_from_an_older_release_are_decoded_without_losing_information() {
         let leader = Vote::new_committed(2, 1);
         for (flag, expected) in [(0, None), (1, Some(leader))] {
             let released = [1, 3, 2, 0, 0, flag];
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_response_requires_a_previous_log_entry() {
+    fn a_follower_cannot_report_a_conflict_before_the_first_log_entry() {
         assert_eq!(AppendAnswer::Conflict.into_result(None, None), None);
     }
 }

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_are_pipelined_up_to_a_limit() {
+    async fn the_leader_limits_how_many_unacknowledged_requests_it_sends_a_follower() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();

@@ -56,7 +56,7 @@ fn the_two_newest_snapshots_are_kept() {
 }
 
 #[test]
-fn a_damaged_snapshot_falls_back_to_the_previous_one() {
+fn the_store_loads_the_previous_snapshot_if_the_newest_is_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
         Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");

@@ -43,7 +43,7 @@ async fn open_alone(group: &mut Group) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forced_new_cluster_can_grow_without_losing_state() {
+async fn forcing_a_new_cluster_keeps_the_state_of_the_surviving_member() {
     let mut group = lost(tuning()).await;
     let alone = open_alone(&mut group).await;
     assert_eq!(alone.state().list::<kind::Config>().count(), 30);
@@ -79,7 +79,7 @@ async fn a_forced_new_cluster_can_grow_without_losing_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn former_members_cannot_take_over_after_a_new_cluster_is_forced() {
+async fn a_store_ignores_its_former_raft_peers_after_forcing_a_new_cluster() {
     let quick = RaftTuning {
         propose_timeout: Duration::from_secs(2),
         ..tuning()

@@ -39,7 +39,7 @@ fn small(dir: &Path) -> StoreConfig {
 
 #[test]
 #[ignore = "never ends; the crash test starts and kills it"]
-fn child_that_writes_until_it_is_killed() {
+fn helper_process_for_the_crash_test_writes_until_killed() {
     let (Ok(dir), Ok(start)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_START)) else {
         return;
     };
@@ -67,7 +67,7 @@ async fn write_forever(store: Store, start: u64, writer: u64) {
 }
 
 #[test]
-fn killing_the_process_loses_no_acknowledged_write() {
+fn acknowledged_raft_writes_are_kept_when_the_process_is_killed() {
     let dir = tempfile::tempdir().expect("a directory");
     let rounds = std::env::var("SHOAL_CRASH_ROUNDS");
     let rounds = rounds.map_or(ROUNDS, |text| text.parse().expect("a number"));
@@ -118,7 +118,7 @@ fn killing_the_process_loses_no_acknowledged_write() {
 fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
     let mut child = Process::new(std::env::current_exe().expect("this program"))
         .args([
-            "tests::crash::child_that_writes_until_it_is_killed",
+            "tests::crash::helper_process_for_the_crash_test_writes_until_killed",
             "--exact",
             "--ignored",
             "--nocapture",

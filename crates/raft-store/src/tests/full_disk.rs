@@ -88,7 +88,7 @@ async fn writes_fail_on_a_full_disk_until_space_is_freed() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn opening_on_a_full_disk_fails_and_leaves_no_files() {
+async fn creating_a_store_on_a_full_disk_fails_without_leaving_log_files() {
     let disk = Tmpfs::new(32);
     let config = StoreConfig {
         dir: disk.path().join("store"),

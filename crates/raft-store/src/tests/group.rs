@@ -157,7 +157,7 @@ async fn the_leader_replicates_writes_to_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_can_transfer_leadership_or_remove_itself() {
+async fn the_leader_can_hand_over_leadership_to_a_follower() {
     let mut group = Group::new(3, tuning()).await;
     let first = group.leader().await;
     first
@@ -202,7 +202,7 @@ async fn the_leader_can_transfer_leadership_or_remove_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_acknowledges_no_writes() {
+async fn a_leader_cannot_acknowledge_writes_without_a_quorum() {
     let group = Group::new(
         3,
         RaftTuning {
@@ -280,7 +280,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_catches_up_after_a_disk_rollback() {
+async fn a_follower_catches_up_after_its_data_is_replaced_with_an_older_copy() {
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     let mut others = group.members.keys().filter(|id| **id != leader.id());
@@ -449,14 +449,14 @@ async fn three_members_keep_acknowledged_writes_under_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn five_members_keep_acknowledged_writes_under_faults() {
+async fn a_five_member_raft_group_keeps_all_acknowledged_writes_despite_random_faults() {
     for seed in seeds() {
         chaos(5, seed, Duration::from_secs(6)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_recovers_from_a_full_shutdown() {
+async fn a_raft_group_recovers_after_all_members_were_shut_down() {
     let mut group = Group::new(3, tuning()).await;
     let leader = group.leader().await;
     for number in 0..20 {

@@ -8,7 +8,7 @@ use super::world::{config, create, create_sized, lone};
 use crate::{ProposeError, StorageError, StoreConfig};
 
 #[tokio::test]
-async fn a_leader_steps_down_safely_after_a_log_error() {
+async fn a_leader_that_cannot_write_its_raft_log_steps_down_without_losing_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = StoreConfig {
         dir: dir.path().join("store"),

@@ -39,7 +39,7 @@ fn another(group: &Group, than: &[RaftId]) -> RaftId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_an_unresponsive_member_is_rolled_back() {
+async fn the_raft_membership_stays_unchanged_if_a_new_member_does_not_respond() {
     let group = Group::new(1, quick()).await;
     let leader = group.leader().await;
     let before = leader.members();

@@ -141,7 +141,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(sample: &[u8]) -> T {
 }
 
 #[test]
-fn snapshot_objects_from_earlier_releases_round_trip_to_the_same_bytes() {
+fn objects_in_snapshots_from_earlier_releases_keep_their_binary_encoding() {
     type Sample = fn(u8) -> Vec<u8>;
     let kinds: [(&str, Sample, u8); 7] = [
         ("Cluster", cluster, 5),
@@ -205,7 +205,7 @@ fn raft_commands_from_earlier_releases_round_trip_to_the_same_bytes() {
 }
 
 #[test]
-fn agent_session_messages_from_earlier_releases_round_trip_to_the_same_bytes() {
+fn messages_between_agents_and_managers_keep_the_encoding_of_earlier_releases() {
     round_trip::<AgentMessage>(&bytes![1, 0, ID, description(1)]);
     for format in [1, 5] {
         let files = bytes![1, file(format)];

@@ -68,7 +68,7 @@ fn assert_nothing_shows(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_member_stores_a_secret_in_plaintext() {
+async fn raft_members_never_write_secrets_to_disk_in_plaintext() {
     let tuning = RaftTuning {
         snapshot_after: 40,
         keep_entries: 5,
@@ -112,7 +112,7 @@ async fn no_member_stores_a_secret_in_plaintext() {
 }
 
 #[tokio::test]
-async fn a_wrong_key_is_reported_and_changes_nothing() {
+async fn opening_the_store_with_the_wrong_encryption_key_fails_without_changing_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     for number in 0..20 {

@@ -66,7 +66,7 @@ async fn acknowledged_writes_are_visible_at_once_and_after_a_restart() {
 }
 
 #[tokio::test]
-async fn bootstrap_is_idempotent() {
+async fn bootstrapping_a_raft_group_again_has_no_effect() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let term = *store.leadership().borrow();
@@ -101,7 +101,7 @@ async fn a_store_that_has_not_joined_a_cluster_refuses_reads_and_writes() {
 }
 
 #[tokio::test]
-async fn a_directory_serves_one_store_at_a_time() {
+async fn two_stores_cannot_open_the_same_directory_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = lone(config(dir.path())).await;
     let error = Store::open(config(dir.path()))
@@ -127,7 +127,7 @@ async fn a_directory_serves_one_store_at_a_time() {
 }
 
 #[tokio::test]
-async fn calls_after_shutdown_return_an_error() {
+async fn reading_and_writing_fail_after_the_store_is_shut_down() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut leadership = store.leadership();
@@ -143,7 +143,7 @@ async fn calls_after_shutdown_return_an_error() {
 }
 
 #[tokio::test]
-async fn the_command_size_limit_is_enforced() {
+async fn an_oversized_raft_command_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let limit = tuning().max_command_bytes;
@@ -155,7 +155,7 @@ async fn the_command_size_limit_is_enforced() {
 }
 
 #[tokio::test]
-async fn the_store_delays_a_large_snapshot_while_the_log_is_small() {
+async fn the_store_postpones_snapshots_while_its_log_is_comparatively_small() {
     let dir = tempfile::tempdir().expect("a directory");
     let tuning = RaftTuning {
         snapshot_after: 10,
@@ -185,7 +185,7 @@ async fn the_store_delays_a_large_snapshot_while_the_log_is_small() {
 }
 
 #[tokio::test]
-async fn snapshot_interval_and_retention_follow_the_settings() {
+async fn the_store_keeps_the_configured_number_of_raft_snapshots() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
@@ -322,7 +322,7 @@ async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
 }
 
 #[tokio::test]
-async fn writing_in_a_newer_format_raises_the_clusters_feature_level() {
+async fn using_a_newer_command_format_raises_the_cluster_feature_level() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let propose = |change| {

@@ -129,7 +129,7 @@ async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_follower_causes_no_election() {
+async fn a_frozen_follower_does_not_cause_an_election() {
     let (group, frozen) = group_with_freezable().await;
     let leader = group.leader().await;
     assert_ne!(leader.id(), RaftId(3));

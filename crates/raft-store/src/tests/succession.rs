@@ -141,7 +141,7 @@ impl Peers for Mistaken {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_false_report_of_a_dead_leader_causes_no_election() {
+async fn a_false_report_of_a_dead_leader_does_not_cause_an_election() {
     let mut group = Group::new(1, patient()).await;
     let leader = group.leader().await;
     let mistaken = Arc::new(Mistaken {

@@ -83,7 +83,7 @@ fn the_log_detects_any_truncation_of_its_last_segment() {
 }
 
 #[test]
-fn any_missing_segment_is_detected() {
+fn any_missing_segment_file_of_the_raft_log_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());
@@ -116,7 +116,7 @@ fn any_missing_segment_is_detected() {
 }
 
 #[test]
-fn the_raft_log_detects_missing_files_even_if_no_entries_remain() {
+fn the_raft_log_detects_missing_segments_even_if_only_votes_remain() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let wal = open(dir.path());
@@ -154,7 +154,7 @@ fn the_raft_log_detects_missing_files_even_if_no_entries_remain() {
 }
 
 #[test]
-fn the_log_reports_a_zeroed_segment_as_damaged() {
+fn a_raft_log_segment_full_of_zeros_is_reported_as_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let whole = files(dir.path());
@@ -177,7 +177,7 @@ fn the_log_reports_a_zeroed_segment_as_damaged() {
 }
 
 #[test]
-fn a_crash_during_segment_creation_is_not_corruption() {
+fn the_raft_log_stays_usable_after_a_crash_while_creating_a_segment_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);
@@ -241,7 +241,7 @@ fn cut(dir: &Path, sequence: u64, end: u64) {
 }
 
 #[test]
-fn a_log_from_the_first_release_opens_after_a_crash() {
+fn a_raft_log_written_by_the_first_release_is_readable_after_a_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let end = first_release(dir.path(), 1, None, &[0, 1]);
     let expected = [0, 1].map(|index| item(1, index, 10));

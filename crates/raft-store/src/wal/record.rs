@@ -56,7 +56,7 @@ mod tests {
     use crate::stored::{Body, Item};
 
     #[test]
-    fn golden_bytes_of_every_record_do_not_change() {
+    fn the_binary_encoding_of_each_raft_log_record_does_not_change() {
         let at = Point {
             term: 2,
             leader: 1,

@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn any_sequence_of_writes_and_reopens_matches_the_model(steps in steps()) {
+    fn the_raft_log_matches_a_reference_model_after_any_sequence_of_operations(steps in steps()) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut wal = open(dir.path());
         let mut model = Model::default();
@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn log_compaction_preserves_the_vote_and_the_logs_start_position() {
+fn compacting_the_raft_log_preserves_the_vote_and_the_last_purged_index() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let vote = Ballot {
@@ -215,7 +215,7 @@ fn log_compaction_preserves_the_vote_and_the_logs_start_position() {
 }
 
 #[test]
-fn an_oversized_record_gets_a_larger_segment() {
+fn the_raft_log_can_store_a_record_that_exceeds_the_normal_segment_size() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let items = [item(1, 0, 10), item(1, 1, 100_000), item(1, 2, 10)];
@@ -225,7 +225,7 @@ fn an_oversized_record_gets_a_larger_segment() {
 }
 
 #[test]
-fn old_entries_leave_memory_and_are_read_from_disk() {
+fn old_log_entries_are_evicted_from_memory_and_read_from_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let items: Vec<_> = (0..100).map(|index| item(1, index, 50)).collect();
@@ -240,7 +240,7 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
 }
 
 #[test]
-fn queued_log_appends_share_disk_flushes() {
+fn queued_log_entries_are_flushed_to_disk_in_batches() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = Wal::open(WalConfig {
         segment_bytes: 1 << 20,
@@ -281,7 +281,7 @@ fn used(path: &Path) -> usize {
 }
 
 #[test]
-fn a_torn_write_at_any_byte_loses_no_acknowledged_entry() {
+fn acknowledged_log_entries_survive_a_write_that_is_torn_at_any_byte() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, after) = three_batches(dir.path());
     let whole = fs::read(&path).expect("the segment can be read");
@@ -407,7 +407,7 @@ fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
 }
 
 #[test]
-fn the_log_refuses_a_directory_with_foreign_files() {
+fn the_raft_log_refuses_a_directory_containing_files_it_does_not_own() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(open(dir.path()));
     let other = Wal::open(WalConfig {

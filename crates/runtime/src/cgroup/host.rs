@@ -413,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hybrid_and_unified_mounts_are_recognised() {
+    fn hybrid_and_unified_cgroup_layouts_are_recognised_in_mountinfo() {
         let hybrid = "\
 35 31 0:29 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
 36 31 0:30 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_that_share_a_hierarchy_share_a_directory() {
+    fn cgroup_v1_controllers_that_are_mounted_together_use_one_directory() {
         let v1 = [("cpu", "/c"), ("cpuacct", "/c"), ("pids", "/p")];
         let host = CgroupHost {
             parent: "shoal".to_owned(),

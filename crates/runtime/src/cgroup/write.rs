@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_update_keeps_the_other_current_limits() {
+    fn updating_some_cgroup_limits_leaves_the_others_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("memory.max"), "1000\n").unwrap();
         fs::write(directory.path().join("cpu.max"), "max 50000\n").unwrap();

@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_copy_preserves_contents_and_metadata() {
+    fn copying_a_directory_tree_preserves_contents_and_metadata() {
         let directory = tempfile::tempdir().expect("a directory");
         let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         std::fs::create_dir_all(from.join("sub")).expect("made");

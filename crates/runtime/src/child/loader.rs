@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_hint_explains_why_a_script_or_binary_cannot_run() {
+    fn a_failed_execve_gets_a_hint_that_explains_the_cause() {
         for (head, errno, expected) in [
             (&b"#!/bin/sh\r\necho\r\n"[..], libc::ENOENT, "CRLF"),
             (b"#! /bin/bash -e\r\n", libc::ENOENT, "\"/bin/bash\""),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_elf_file_gets_no_missing_loader_hint() {
+    fn the_runtime_does_not_blame_the_dynamic_loader_for_malformed_executables() {
         for length in 0..176 {
             assert_eq!(explain(&program(62)[..length], libc::ENOENT), None);
         }

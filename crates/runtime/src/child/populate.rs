@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_volume_is_populated() {
+    fn image_files_are_copied_only_into_an_empty_volume() {
         assert_eq!(populated(&[], true), ["a=image", "sub=image"]);
         assert_eq!(populated(&["own"], true), ["own=before"]);
         let reserved = populated(&[".shoal-staged"], true);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_population_discards_a_partial_copy() {
+    fn populating_a_volume_discards_the_partial_copy_from_an_interrupted_attempt() {
         let of_this_boot = format!("{STAGING}{}/a", boot_id());
         let of_another_boot = format!("{STAGING}other/a");
         for partial in [&of_this_boot, &of_another_boot] {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn populating_a_volume_resumes_if_interrupted_after_the_copy() {
+    fn copying_image_files_into_a_volume_resumes_after_an_interruption() {
         for with_image in [true, false] {
             let found = populated(&["a", ".shoal-staged/sub/b"], with_image);
             assert_eq!(found, ["a=before", "sub=before"]);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn procfs_access_rejects_fake_directories_and_path_traversal() {
+    fn the_runtime_refuses_to_use_a_fake_proc_directory() {
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("proc");
         std::os::unix::fs::symlink("/proc", &link).unwrap();

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cross_container_bind_source_specifies_namespace_and_path() {
+    fn a_mount_source_under_proc_can_refer_to_another_mount_namespace() {
         let of = |path: &str| {
             let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))

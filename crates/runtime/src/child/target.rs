@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_targets_cannot_enter_proc_or_escape_the_root() {
+    fn a_mount_point_cannot_be_inside_proc_or_outside_the_container_root() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path();
         std::fs::create_dir_all(top.join("proc")).unwrap();

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_list_parser_returns_only_pids_holding_a_posix_write_lock() {
+    fn the_parser_for_proc_locks_returns_only_holders_of_posix_write_locks() {
         let text = "1: POSIX  ADVISORY  WRITE 708 00:15:2165 0 EOF\n\
                     1: -> POSIX  ADVISORY  WRITE 709 00:15:2165 0 EOF\n\
                     2: FLOCK  ADVISORY  WRITE 710 08:01:12 0 EOF\n\
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_supervisors_command_line_identifies_its_directories_and_cgroup_parent() {
+    fn the_runtime_recognizes_a_supervisor_by_its_command_line() {
         let of = |text: &str| of_command_line(text.as_bytes(), 7);
         let flags = "--exec-root\0/e\0--state-root\0/s\0--cgroup-parent\0shoal-abcdef\0";
         let found = of(&format!("/bin/shoal\0supervisor\0{flags}")).expect("a supervisor");

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_of_dropped_lines_are_rate_limited() {
+    fn reports_of_dropped_log_lines_are_rate_limited() {
         let mut counter = Counter::default();
         let due = [3, 5, 9, 9, 9].map(|lines| counter.is_due(lines, false));
         assert_eq!(due, [true, false, false, true, false]);

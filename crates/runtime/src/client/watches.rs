@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn watchers_share_inotify_and_get_only_their_own_events() {
+    async fn a_directory_watcher_receives_events_only_for_its_own_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let (a, b) = (directory.path().join("a"), directory.path().join("b"));
         fs::create_dir(&a).expect("made");

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_spec_parser_accepts_nonstandard_runc_compatible_json() {
+    fn the_oci_spec_parser_accepts_nonstandard_json_that_runc_also_accepts() {
         let text = br#"{
             "OCIVersion": "1.0.2", "mounts": null,
             "Process": {"ARGS": ["sh"], "User": {"UID": 5, "additionalGids": null},
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn spec_parse_errors_name_the_invalid_field() {
+    fn parsing_an_invalid_oci_spec_reports_which_field_is_wrong() {
         let spec = read_spec(br#"{"linux": {"seccomp": {"syscalls": [{"names": ["read"]}]}}}"#);
         assert!(spec.unwrap_err().to_string().contains("linux.seccomp"));
         let process = read_process(br#"{"rlimits": [{"type": "RLIMIT_CPU", "soft": "1"}]}"#);

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_receive_the_container_state_and_run_until_one_fails() {
+    fn oci_hooks_run_in_order_until_one_fails() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("said");
         let write = shell(&format!("cat >{}; test \"$A$HOME\" = 1", file.display()));

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_map_to_systemd_properties_for_each_cgroup_version() {
+    fn resource_limits_are_converted_to_systemd_properties_for_cgroup_v1_and_v2() {
         assert_eq!(properties(&Limits::default(), true), []);
         let limits = Limits {
             memory: Some(1000),

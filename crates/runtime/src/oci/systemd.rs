@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_use_the_dbus_wire_format() {
+    fn method_calls_to_systemd_are_encoded_in_the_dbus_wire_format() {
         let mut body = Body::default();
         body.text("a.scope");
         body.array(8, |list| {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_encoded_with_dbus_alignment() {
+    fn resource_limits_sent_to_systemd_are_padded_as_dbus_requires() {
         let mut body = Body::default();
         body.limits(&[("A", Value::Number(7)), ("B", Value::Mask(vec![5]))]);
         let expected: &[u8] = &[
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dbus_client_finds_errors_among_unrelated_messages() {
+    fn the_dbus_client_distinguishes_error_replies_from_successful_replies_and_signals() {
         let message = |kind: u8, text: &str| {
             let mut body = Body::default();
             body.text(text);

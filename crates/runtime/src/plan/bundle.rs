@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_paths_resolve_against_the_bundle() {
+    fn relative_paths_in_an_oci_spec_are_resolved_from_the_bundle_directory() {
         let mut spec = spec();
         spec["mounts"] = json!([
             {"destination": "/a", "source": "data", "options": ["bind"]},
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn hostname_and_sysctls_require_a_non_host_namespace() {
+    fn an_oci_bundle_cannot_change_the_hostname_or_sysctls_of_the_host() {
         let mut joined = spec();
         joined["linux"]["namespaces"] = json!([
             {"type": "mount"},
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_unsupported_setting() {
+    fn the_error_for_an_unsupported_oci_spec_identifies_the_setting() {
         assert!(refusal("/ociVersion", json!("2.0.0")).starts_with("ociVersion: "));
         assert_eq!(refusal("/root", json!(null)), "root: is missing");
         assert_eq!(refusal("/process", json!(null)), "process: is missing");

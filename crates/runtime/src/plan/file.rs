@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_hides_the_content() {
+    fn debug_formatting_does_not_reveal_the_content_of_a_secret_file() {
         let text = format!("{:?}", file("/run/secrets/a"));
         assert!(
             text.contains("14 bytes") && !text.contains("100, 111"),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_injected_file_needs_a_valid_path_mode_and_owner() {
+    fn the_runtime_validates_files_before_injecting_them_into_a_container() {
         assert!(check(&file("/a/b")).is_ok());
         for target in ["", "a", "/", "/a/..", "/a/.", "/a\0b"] {
             assert!(check(&file(target)).is_err(), "{target:?}");
@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_injected_file_round_trips_through_json(data: Vec<u8>) {
+        fn json_serialization_preserves_the_contents_of_a_container_file(data: Vec<u8>) {
             let sent = ContainerFile { data, ..file("/a") };
             let bytes = serde_json::to_vec(&sent).unwrap();
             prop_assert_eq!(serde_json::from_slice::<ContainerFile>(&bytes).unwrap(), sent);

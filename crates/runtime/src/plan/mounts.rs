@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn image_mount_options_select_the_layers_and_the_subpath() {
+    fn the_runtime_parses_the_options_of_an_image_mount() {
         let options = ["ro", "lowerdir=ro:1", "subpath=a/b"];
         let plan = plan(&mount("image", "x", &options)).unwrap();
         let lower = vec!["ro".to_owned(), "1".to_owned()];
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_options_become_mount_attributes() {
+    fn the_options_of_a_bind_mount_are_converted_to_kernel_mount_attributes() {
         let plan =
             plan(&mount("bind", "/srv", &["rbind", "ro", "nosuid", "rslave"])).expect("valid");
         assert_eq!(
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn later_mount_options_override_only_non_recursive_ones() {
+    fn a_later_mount_option_overrides_an_earlier_nonrecursive_one() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn default_spec_has_dockers_capabilities() {
+    fn the_default_oci_spec_grants_the_same_capabilities_as_docker() {
         let plan = Plan::new(request()).expect("the default is valid");
         assert_eq!(plan.process.capabilities.effective, 0xa804_25fb);
         assert_eq!(plan.process.capabilities.bounding, 0xa804_25fb);
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_fields_are_refused_by_name() {
+    fn the_error_for_an_unsupported_oci_field_includes_the_field_name() {
         let text = refusal(|request| {
             let mut hook = oci_spec::runtime::Hook::default();
             hook.set_path("/bin/true".into());
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn host_sysctls_are_refused() {
+    fn a_container_cannot_set_sysctls_that_affect_the_whole_host() {
         let text = refusal(|request| {
             let linux = request
                 .spec

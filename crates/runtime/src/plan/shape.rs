@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prepared_sandbox_supports_different_container_settings() {
+    fn sandbox_compatibility_does_not_depend_on_container_commands_or_limits() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_with_incompatible_settings_cannot_use_a_prepared_sandbox() {
+    fn containers_with_incompatible_settings_cannot_use_the_sandbox_pool() {
         let changes: [fn(&mut Plan); 12] = [
             |plan| plan.namespaces.cgroup = false,
             |plan| plan.namespaces.joined.push((0, "/run/netns/x".into())),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_with_different_confinement_need_different_prepared_sandboxes() {
+    fn containers_with_different_isolation_settings_need_different_kinds_of_sandbox() {
         let usual = Shape::of(&plan());
         let changes: [fn(&mut Plan); 3] = [
             |plan| plan.masked_paths.clear(),

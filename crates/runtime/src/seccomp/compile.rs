@@ -322,7 +322,7 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn the_filter_matches_sequential_evaluation_of_the_rules(
+        fn a_compiled_seccomp_filter_agrees_with_its_source_rules(
             rules in prop::collection::vec((0_u32..40, 0_u32..3, conditions()), 1..80),
             number in 0_u32..45,
             a in prop_oneof![0_u64..4, Just(1 << 32), Just(u64::MAX)],
@@ -354,7 +354,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn jumps_reach_their_targets_in_a_long_filter() {
+    fn jump_instructions_reach_their_targets_in_a_long_seccomp_filter() {
         let action = |number: u32| Action::errno(2 + number % 3 + number / 300);
         let rule = |number| Rule {
             number,
@@ -392,7 +392,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_filter_applies_separate_rules_per_architecture() {
+    fn a_seccomp_filter_has_separate_rules_for_each_cpu_architecture() {
         let (own, older) = (Programs::Own.audit_arch(), Programs::OLDER.audit_arch());
         let answer = |program: &[u64], arch| run(program, arch, 1, [0; 6]);
         let alone = compile(&Rules::none(None), Action::ALLOW);

@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn the_default_profile_also_applies_to_32_bit_programs() {
+    fn the_default_seccomp_profile_also_applies_to_32_bit_programs() {
         for (name, first, expected) in [
             ("mmap2", 0, ALLOW),
             ("socketcall", 0, ALLOW),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_profile_covers_arm_syscalls() {
+    fn the_default_seccomp_profile_covers_arm_syscalls() {
         let program = compile(&rules(DEFAULT, Programs::Arm), Action::errno(1));
         for (name, number, expected) in [
             ("read", 3, ALLOW),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_profile_matches_the_docker_documentation() {
+    fn the_default_seccomp_profile_matches_the_docker_documentation() {
         for (name, first, expected) in [
             ("read", 0, ALLOW),
             ("ptrace", 0, ALLOW),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_listed_name_is_a_syscall() {
+    fn the_default_seccomp_profile_contains_only_known_syscall_names() {
         if cfg!(target_arch = "x86_64") {
             let lists = WITH_CAPABILITY.iter().map(|(_, list)| *list).chain([
                 NEVER,

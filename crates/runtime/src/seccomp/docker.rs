@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn profile_architectures_and_flags_are_applied() {
+    fn the_architectures_and_flags_of_a_seccomp_profile_are_applied() {
         let of = |more: &str| {
             let json = format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW"{more}}}"#);
             let (rules, _, flags) = rules(&json, 0).expect("a valid profile");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn profile_parsing_ignores_key_case_and_accepts_null_fields() {
+    fn the_seccomp_profile_parser_accepts_null_fields() {
         let profile = r#"{
             "DefaultAction": "SCMP_ACT_ALLOW", "flags": null, "architectures": null,
             "archMap": [{"architecture": "SCMP_ARCH_FUTURE", "subArchitectures": null}],

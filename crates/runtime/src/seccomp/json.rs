@@ -58,7 +58,7 @@ mod tests {
     use crate::seccomp::{SeccompFilter, default_seccomp};
 
     #[test]
-    fn filters_deserialize_from_the_current_and_the_earlier_format() {
+    fn a_seccomp_filter_can_be_read_from_the_current_and_earlier_json_formats() {
         let filter = default_seccomp(0);
         let mut json = serde_json::to_value(&*filter).expect("plain data");
         assert!(json["program"].is_string());

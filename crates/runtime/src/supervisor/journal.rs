@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_supervisor_retries_buffer_errors_but_not_log_errors() {
+    fn container_output_is_not_lost_when_writing_the_spool_file_fails() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),

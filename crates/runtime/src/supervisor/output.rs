@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_use_the_docker_json_format() {
+    fn container_log_entries_use_the_docker_json_format() {
         let mut line = Vec::new();
         encode(
             b"say \"hi\"\n",
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_has_a_unique_timestamp() {
+    fn every_log_line_gets_a_unique_timestamp() {
         for first in [
             "2024-01-02T03:04:05Z",
             "2024-01-02T03:04:05.123456789Z",
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_rotation_leaves_the_log_unchanged() {
+    fn a_container_log_keeps_its_content_if_rotating_it_fails() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let config = LogConfig {
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_write_leaves_no_partial_entry() {
+    fn a_failed_log_write_does_not_leave_a_partial_entry() {
         // Writes to `/dev/full` fail with ENOSPC.
         let mut log = LogFile::new(Path::new("/dev/full"), LogConfig::default());
         log.prepare().expect("opens");
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn full_logs_are_rotated_and_the_oldest_is_deleted() {
+    fn log_rotation_keeps_only_the_configured_number_of_files() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let config = LogConfig {

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_of_prepared_sandboxes_follows_recent_demand() {
+    fn the_sandbox_pool_adapts_its_size_to_recent_demand() {
         let start = Instant::now();
         let mut demand = Demand::default();
         assert_eq!(demand.wanted(start), 0);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pool_size_is_bounded() {
+    fn the_sandbox_pool_never_grows_beyond_its_capacity() {
         let start = Instant::now();
         let mut demand = Demand::default();
         for _ in 0..CAPACITY * 3 {

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_protected_executable_is_an_identical_read_only_copy() {
+    fn a_protected_copy_of_an_executable_cannot_be_modified() {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(b"#!/bin/sh\n").expect("writes");
         let original = fs::File::open(file.path()).expect("opens");

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn discarding_old_output_keeps_the_offsets_of_newer_output() {
+    fn buffered_container_output_keeps_its_offsets_when_older_output_is_discarded() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("replay");
         assert!(Replay::adopt(&path).is_none());

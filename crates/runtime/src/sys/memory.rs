@@ -59,10 +59,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_still_runs_after_its_pages_are_released() {
+    fn a_process_keeps_running_after_its_code_pages_are_released_from_memory() {
         let text = std::hint::black_box("still here").to_owned();
         let code = program_pages();
-        let here = the_program_still_runs_after_its_pages_are_released as fn() as usize;
+        let here =
+            a_process_keeps_running_after_its_code_pages_are_released_from_memory as fn() as usize;
         let holds = |(start, length): &(*mut c_void, usize)| {
             (*start as usize..*start as usize + length).contains(&here)
         };

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_an_expired_certificate_can_only_rejoin() {
+    fn an_expired_node_certificate_is_accepted_only_for_join_requests() {
         let cluster = ClusterId::from_random([1; 17]);
         let certificate = Certificate {
             identity: Identity {

@@ -132,7 +132,7 @@ async fn members_are_admitted_and_identified_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn nodes_in_adjacent_ca_rotation_phases_can_connect() {
+async fn nodes_connect_only_if_their_ca_rotation_phases_are_equal_or_adjacent() {
     // Both roots have the same subject.
     let (old, new) = (Swarm::new(1), Swarm::new(1));
     let phases = [
@@ -183,7 +183,7 @@ async fn a_tls_session_distinguishes_a_clean_close_from_a_dropped_connection() {
 }
 
 #[tokio::test]
-async fn a_token_is_valid_only_for_its_own_swarm() {
+async fn a_join_token_is_valid_only_for_its_own_swarm() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let digest = crate::ca::digest(&swarm.root);
@@ -238,7 +238,7 @@ async fn a_copied_ca_certificate_cannot_fool_a_joining_node() {
 }
 
 #[tokio::test]
-async fn a_client_without_a_certificate_can_only_join() {
+async fn a_client_needs_a_certificate_for_everything_except_joining_the_swarm() {
     let swarm = Swarm::new(1);
     let mut manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let digest = crate::ca::digest(&swarm.root);
@@ -281,7 +281,7 @@ async fn a_worker_cannot_open_manager_only_connections() {
 }
 
 #[tokio::test]
-async fn a_wrong_ca_and_a_wrong_swarm_give_different_errors() {
+async fn a_connection_to_another_swarm_fails_with_an_error_explaining_the_mismatch() {
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
 
@@ -340,7 +340,7 @@ async fn a_client_certificate_from_another_ca_is_refused() {
 }
 
 #[tokio::test]
-async fn a_clock_skew_error_shows_both_times() {
+async fn a_clock_skew_error_compares_certificate_validity_with_the_current_time() {
     let swarm = Swarm::at(1, past(HOUR * 48));
     let life = Duration::from_hours(2);
     let expired = |n| swarm.credentials_at(n, Role::Manager, past(HOUR * 5), life);
@@ -384,7 +384,7 @@ async fn a_clock_skew_error_shows_both_times() {
 }
 
 #[tokio::test]
-async fn a_server_with_the_wrong_node_id_or_a_worker_role_is_refused() {
+async fn connecting_to_a_manager_fails_if_the_server_has_the_wrong_identity() {
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
     let tls = client(swarm.credentials(2, Role::Manager));
@@ -536,7 +536,7 @@ async fn the_cluster_port_accepts_only_the_shoal_protocol_over_tls_1_3() {
 }
 
 #[tokio::test]
-async fn connection_errors_distinguish_closed_ports_silent_peers_and_non_shoal_servers() {
+async fn a_connection_error_identifies_why_the_connection_failed() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(2, Role::Worker));
     let connect = async |addr: &str| {
@@ -585,7 +585,7 @@ async fn connection_errors_distinguish_closed_ports_silent_peers_and_non_shoal_s
 }
 
 #[tokio::test]
-async fn stopping_a_listener_frees_its_port_but_keeps_connections_open() {
+async fn established_connections_stay_open_after_their_listener_stops() {
     let swarm = Swarm::new(1);
     let credentials = swarm.credentials(1, Role::Manager);
     let manager = Manager::start(credentials.clone()).await;
@@ -685,7 +685,7 @@ impl io::Write for Lines {
 }
 
 #[tokio::test]
-async fn the_manager_logs_refused_clients_with_the_reason() {
+async fn the_reason_for_refusing_a_client_is_logged_by_the_manager() {
     let lines = Lines::default();
     let writer = lines.clone();
     let subscriber = tracing_subscriber::fmt()

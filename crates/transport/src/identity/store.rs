@@ -248,7 +248,7 @@ mod tests {
     const SAVE_IN: &str = "SHOAL_TEST_SAVE_CREDENTIALS_IN";
 
     #[test]
-    fn the_credential_store_returns_only_saved_credentials() {
+    fn node_credentials_can_be_saved_and_loaded_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("made/if/need/be");
         assert!(Credentials::load(&dir).expect("no error").is_none());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn saving_replaces_old_credentials_without_exposing_the_key() {
+    fn a_saved_node_key_is_readable_only_by_its_owner() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("certificates");
         let swarm = Swarm::new(1);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_leftovers_are_ignored_and_removed_by_the_next_save() {
+    fn loading_credentials_ignores_files_left_by_an_interrupted_save() {
         let dir = tempfile::tempdir().expect("a directory");
         let swarm = Swarm::new(1);
         swarm
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_save_leaves_no_files() {
+    fn failing_to_save_node_credentials_does_not_leave_files_behind() {
         let dir = tempfile::tempdir().expect("a directory");
         let credentials = Swarm::new(1).credentials(1, Role::Worker);
         // A directory at this path keeps the symlink from being installed.
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_damaged_or_mismatched_files() {
+    fn loading_damaged_or_mismatched_credential_files_fails_with_the_reason() {
         let dir = tempfile::tempdir().expect("a directory");
         let (one, other) = (Swarm::new(1), Swarm::new(2));
         let saved = one.credentials(1, Role::Worker);
@@ -456,7 +456,7 @@ mod tests {
                 .args([
                     "--exact",
                     "--ignored",
-                    "identity::store::tests::saves_forever",
+                    "identity::store::tests::helper_process_for_the_crash_test_saves_credentials_until_killed",
                 ])
                 .env(SAVE_IN, dir.path())
                 .stdout(Stdio::null())
@@ -484,7 +484,7 @@ mod tests {
 
     #[test]
     #[ignore = "never ends; the crash test starts and kills it"]
-    fn saves_forever() {
+    fn helper_process_for_the_crash_test_saves_credentials_until_killed() {
         let Some(dir) = std::env::var_os(SAVE_IN) else {
             return;
         };

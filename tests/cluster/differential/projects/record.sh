@@ -4,4 +4,4 @@ set -euo pipefail
 cd "$(dirname "$0")"
 ../dockerd.sh --prepare
 exec cargo test --workspace --locked --test cluster -- --ignored --exact --nocapture \
-    differential::projects::record_the_results_of_dockerd
+    differential::projects::record_expected_output_from_dockerd

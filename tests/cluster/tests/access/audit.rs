@@ -13,7 +13,7 @@ use crate::access::deploy_tokens::{Holder, manager, spec};
 const AUDIT: &str = "audit --format {{.Caller}}|{{.Action}}|{{.Object}}|{{.Outcome}}";
 
 #[test]
-fn the_audit_entry_for_an_exec_names_the_task() {
+fn the_audit_entry_for_an_exec_contains_the_task_name() {
     let host = manager();
     shoal(&host, "service create -d --name web shoal/hello");
     host.wait_running("web", 1);

@@ -79,7 +79,7 @@ mod cluster_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_restarted_manager_stays_locked_while_its_containers_keep_running() {
+    fn a_restarted_manager_stays_locked_until_it_gets_the_unlock_key() {
         let mut cluster = Cluster::new(3);
         // With the default heartbeat, the node would be marked down if the steps before the unlock took four seconds.
         let said = cluster.init(0, &["--autolock", "--dispatcher-heartbeat=1m"]);

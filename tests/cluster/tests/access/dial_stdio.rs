@@ -7,7 +7,7 @@ use cluster_tests::binary;
 use crate::build::host;
 
 #[test]
-fn the_docker_cli_receives_output_after_its_input_ends() {
+fn dial_stdio_keeps_sending_output_to_the_docker_cli_after_stdin_is_closed() {
     let host = host();
     // Stands in for SSH, and runs only the remote command.
     let ssh = host.path("ssh");

@@ -14,7 +14,7 @@ use crate::access::discover::{CREATE, MOUNT, wait_mounted};
 const LOADER: &str = "/lib64/ld-linux-x86-64.so.2";
 
 #[test]
-fn traefik_routes_to_services_through_the_discover_socket() {
+fn traefik_finds_swarm_services_through_the_mounted_discovery_socket() {
     let host = Host::local();
     load_busybox(&host);
     shoal(&host, "network create --driver overlay edge");

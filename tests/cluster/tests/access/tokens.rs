@@ -402,7 +402,7 @@ fn a_token_reads_only_the_data_that_its_role_and_stack_permit() {
 }
 
 #[test]
-fn a_partitioned_manager_keeps_accepting_tokens_until_it_restarts() {
+fn a_manager_that_restarts_during_a_network_partition_refuses_api_tokens() {
     let mut cluster = cluster(3, 0);
     let leader = cluster.leader(0);
     let node = (leader + 1) % 3;
@@ -432,7 +432,7 @@ fn a_partitioned_manager_keeps_accepting_tokens_until_it_restarts() {
 }
 
 #[test]
-fn a_deploy_token_affects_only_images_in_its_stack() {
+fn a_client_with_a_deploy_token_can_deploy_only_its_own_stack() {
     let mut cluster = hosts(2);
     // Build steps use the default bridge.
     cluster.keep_default_bridges();

@@ -47,7 +47,7 @@ fn try_out(host: &Host, prefix: &str, up: &str, signature: &str) {
 }
 
 #[test]
-fn compose_builds_runs_and_pushes_the_application() {
+fn compose_can_build_and_run_and_push_the_sample_application() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let prefix = format!("{REGISTRY}/book");
@@ -67,7 +67,7 @@ fn compose_builds_runs_and_pushes_the_application() {
 
 /// The classic builder's clients have no way to pass a secret.
 #[test]
-fn the_sample_application_builds_with_shoal_docker_and_the_python_sdk() {
+fn shoal_and_docker_clients_can_build_the_sample_application() {
     let host = host();
     let script =
         "import docker, sys; docker.from_env().images.build(tag=sys.argv[-2], path=sys.argv[-1])";

@@ -52,7 +52,7 @@ fn file_of(host: &Host, image: &str, architecture: &str, file: &str) -> String {
 }
 
 #[test]
-fn several_platforms_are_built_pushed_and_exported_as_one_image() {
+fn the_build_command_can_push_a_multi_platform_image() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let (app, name) = (context(&host, "first"), format!("{REGISTRY}/app:1"));
@@ -224,7 +224,7 @@ fn compose_builds_several_platforms_with_a_cache_directory() {
 }
 
 #[test]
-fn the_no_cache_flag_ignores_future_dated_cache_entries() {
+fn building_without_cache_also_ignores_cache_entries_dated_in_the_future() {
     let host = host();
     let file = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid >/id\n";
     let app = directory(&host, "app", &[("Dockerfile", file)]);

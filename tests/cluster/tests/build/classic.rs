@@ -13,7 +13,7 @@ fn build(host: &Host, flags: &str, dockerfile: &str) -> Output {
 }
 
 #[test]
-fn the_classic_builder_matches_docker_on_volumes_onbuild_and_image_ids() {
+fn the_classic_builder_runs_the_onbuild_triggers_of_a_base_image() {
     let host = host();
     let base = "FROM busybox:1\nVOLUME /data/a\nONBUILD RUN touch /data/a/x";
     build(&host, "-t base", base).success("the base");

@@ -70,7 +70,7 @@ COPY --from=other /bin /x
 }
 
 #[test]
-fn tar_export_works_with_merged_stdout_and_stderr() {
+fn a_build_exports_a_tar_even_if_stderr_is_redirected_to_stdout() {
     let host = host();
     let file = "FROM busybox:1\nRUN echo said\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);
@@ -107,7 +107,7 @@ fn invalid_builds_are_refused_before_any_step_runs() {
 }
 
 #[test]
-fn prune_counts_each_removed_layer_once() {
+fn image_pruning_counts_a_shared_layer_once_when_reporting_reclaimed_space() {
     let host = host();
     let file = "FROM busybox:1\nCOPY a /\nARG N\nLABEL n=$N\n";
     let files = [("Dockerfile", file), ("a", "12345")];
@@ -247,7 +247,7 @@ fn a_build_gets_credentials_for_a_registry_named_in_a_build_argument() {
 }
 
 #[test]
-fn a_step_ends_when_its_client_is_killed() {
+fn a_running_build_step_is_stopped_when_the_client_is_killed() {
     let host = host();
     let file = "FROM busybox:1\nRUN exec sleep 86399\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);

@@ -31,7 +31,7 @@ fn stored(host: &Host) -> [usize; 4] {
 }
 
 #[test]
-fn killing_the_daemon_corrupts_no_image_and_leaks_no_files() {
+fn the_image_store_stays_consistent_when_the_daemon_is_killed() {
     let mut host = host();
     let _registry = Registry::start(&host, false);
     docker(&host, "run --rm busybox:1 true");

@@ -61,7 +61,7 @@ fn compare(part: usize) {
 
 #[test]
 #[ignore = "needs a dockerd, whose address is in DOCKER_HOST"]
-fn record_the_images_of_dockerd() {
+fn helper_regenerates_the_expected_build_results_using_dockerd() {
     let host = env::var("DOCKER_HOST").expect("DOCKER_HOST is the address of a dockerd");
     let dockerd = Engine::new("docker".into(), host);
     for case in cases() {

@@ -57,7 +57,7 @@ RUN test -z \"$SSH_AUTH_SOCK\" && test ! -e /run/buildkit
 ";
 
 #[test]
-fn steps_can_use_the_client_ssh_agent() {
+fn build_steps_can_use_the_ssh_agent_of_the_client() {
     let host = host();
     let (_agent, socket, key) = agent(&host);
     let tools = with_ssh_add(&host);

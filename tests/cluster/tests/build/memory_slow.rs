@@ -8,7 +8,7 @@ use crate::build::{directory, host};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_context_of_100_000_files_takes_little_memory() {
+fn a_build_context_with_100_000_files_needs_little_daemon_memory() {
     let host = host();
     let app = directory(&host, "app", &[("Dockerfile", "FROM scratch\nCOPY . /\n")]);
     for package in 0..1000 {

@@ -203,7 +203,7 @@ fn the_build_cache_is_kept_until_it_is_pruned() {
 }
 
 #[test]
-fn failed_builds_report_the_cause_and_leak_nothing() {
+fn a_failed_build_reports_why_it_failed() {
     let host = host();
     let images = docker(&host, "images --all --quiet");
     let failing = |text: &str| {
@@ -304,7 +304,7 @@ RUN touch ../made
 "#;
 
 #[test]
-fn copy_destinations_follow_docker_rules() {
+fn the_copy_instruction_puts_files_in_the_same_places_as_docker_does() {
     let host = host();
     let files = [
         ("Dockerfile", PLACES),
@@ -348,7 +348,7 @@ ADD http://127.0.0.1:8098/code.git#second:docs /docs/
 ";
 
 #[test]
-fn files_and_contexts_are_fetched_from_urls_and_git() {
+fn a_build_can_fetch_files_and_its_context_from_urls_and_git_repositories() {
     let host = host();
     let files = [
         ("a file", "first"),
@@ -453,7 +453,7 @@ CMD ["httpd", "-f", "-h", "/www"]
 const JOB: &str = "FROM busybox:1 AS first\nCMD [\"echo\", \"done\"]\nFROM first\nRUN false\n";
 
 #[test]
-fn compose_builds_and_runs_an_application() {
+fn docker_compose_can_build_and_run_an_application() {
     let host = host();
     let files = [
         ("compose.yaml", COMPOSE),

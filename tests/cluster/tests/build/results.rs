@@ -36,7 +36,7 @@ fn post(host: &Host, directory: &str, query: &str) -> String {
 }
 
 #[test]
-fn classic_builder_caching_and_output_match_docker() {
+fn the_classic_builder_reuses_cached_steps() {
     let host = host();
     let id =
         |flags: &str, text: &str| build(&host, &format!("-q {flags} {}", context(&host, text)));
@@ -145,7 +145,7 @@ fn build_results_match_buildkit() {
 }
 
 #[test]
-fn building_with_pull_preserves_local_base_image_tags() {
+fn the_pull_flag_does_not_overwrite_a_locally_built_base_image() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let base = format!("{REGISTRY}/base:1");
@@ -174,7 +174,7 @@ fn building_with_pull_preserves_local_base_image_tags() {
 }
 
 #[test]
-fn steps_see_the_files_of_many_layers() {
+fn an_image_built_from_many_layers_contains_the_expected_files() {
     let host = host();
     let copies = |name: &str| lines(12, |n| format!("COPY f1.txt /d/{name}{n}"));
     let (a, b) = (copies("a"), copies("b"));

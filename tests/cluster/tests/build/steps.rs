@@ -16,7 +16,7 @@ fn in_app(host: &Host, script: &str) -> String {
 }
 
 #[test]
-fn cache_mounts_expand_build_arguments_and_are_separate_per_uid() {
+fn build_arguments_are_expanded_in_the_options_of_a_cache_mount() {
     let host = host();
     let file = "FROM busybox:1 AS seed
 RUN mkdir /seed && echo seeded >/seed/file
@@ -37,7 +37,7 @@ USER 0
 }
 
 #[test]
-fn a_parallel_build_uploads_only_referenced_files() {
+fn a_build_with_parallel_stages_uploads_only_the_context_files_that_it_uses() {
     let host = host();
     // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
@@ -77,7 +77,7 @@ COPY ${LATE}/ /out/
 }
 
 #[test]
-fn a_rebuilt_image_keeps_unchanged_files_after_the_earlier_build_is_pruned() {
+fn a_rebuilt_image_keeps_its_files_when_the_build_cache_is_pruned() {
     let host = host();
     let large = (0..60_000).fold(String::new(), |mut text, number| {
         writeln!(text, "{number}").unwrap();
@@ -198,7 +198,7 @@ EOF
 }
 
 #[test]
-fn a_step_shared_by_several_services_runs_once() {
+fn a_build_step_shared_by_several_compose_services_runs_only_once() {
     let host = host();
     let file = "FROM busybox:1 AS deps\nRUN sleep 1; cat /proc/sys/kernel/random/uuid >/id\n\
                 FROM deps AS a\nCOPY link/deep/a link/b /\nFROM deps AS b\n";
@@ -219,7 +219,7 @@ fn a_step_shared_by_several_services_runs_once() {
 }
 
 #[test]
-fn copy_and_run_flags_are_compatible_with_buildkit() {
+fn the_flags_of_dockerfile_copy_and_run_instructions_behave_as_in_buildkit() {
     let host = host();
     let file = "FROM busybox:1 AS made
 RUN mkdir -m 700 /d && chown www /d
@@ -251,7 +251,7 @@ RUN --mount=from=made,source=/d,target=/d --mount=source=a/[id],target=/i \\
 }
 
 #[test]
-fn copy_applies_chmod_and_chown_to_hard_links() {
+fn the_copy_instruction_applies_chmod_and_chown_to_hard_links() {
     let host = host();
     let file = "FROM scratch\nCOPY --chown=7:8 --chmod=750 a b /\n";
     let context = directory(&host, "app", &[("Dockerfile", file), ("a", "")]);
@@ -283,7 +283,7 @@ fn rewriting_timestamps_makes_a_build_reproducible() {
 }
 
 #[test]
-fn save_push_and_load_refuse_a_platform_that_the_image_lacks() {
+fn transferring_an_image_fails_if_it_lacks_the_requested_platform() {
     let host = host();
     let archive = host.path("image.tar");
     docker(&host, &format!("tag busybox:1 {REGISTRY}/b:1"));

@@ -20,7 +20,7 @@ fn curl(host: &Host, path: &str, flags: &[&str]) -> String {
 }
 
 #[test]
-fn older_api_versions_omit_the_1_52_fields() {
+fn fields_added_in_api_1_52_are_omitted_for_older_api_versions() {
     let host = host();
     let get = |path: &str| serde_json::from_str::<Value>(&curl(&host, path, &[])).unwrap();
     docker(&host, "network create --subnet 10.77.0.0/24 net");
@@ -66,7 +66,7 @@ fn older_api_versions_omit_the_1_52_fields() {
 }
 
 #[test]
-fn a_container_update_can_clear_device_io_limits_since_api_1_55() {
+fn api_1_55_can_clear_the_io_limits_of_a_container() {
     let host = host();
     let device = "/dev/loop0";
     docker(

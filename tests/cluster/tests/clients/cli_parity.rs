@@ -213,7 +213,7 @@ fn world(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn invalid_commands_report_the_cause_and_change_nothing() {
+fn the_shoal_and_docker_clis_explain_why_they_reject_invalid_commands() {
     let host = Host::local();
     load_busybox(&host);
     docker(
@@ -337,7 +337,7 @@ fn an_oversized_request_gets_an_error_response() {
 
 /// Without the delay, the task would be retried in a tight loop.
 #[test]
-fn a_missing_bind_source_does_not_bypass_the_restart_delay() {
+fn the_restart_delay_also_applies_to_rejected_tasks() {
     let host = Host::local();
     load_busybox(&host);
     docker(

@@ -24,7 +24,7 @@ fn status(host: &Host, path: &str, body: &Value) -> String {
 }
 
 #[test]
-fn invalid_requests_get_the_statuses_of_docker() {
+fn invalid_requests_get_the_same_http_status_codes_as_in_docker() {
     let host = Host::local();
     load_busybox(&host);
     shoal(&host, "create --rm --tty --name once busybox:1 true");
@@ -62,7 +62,7 @@ fn invalid_requests_get_the_statuses_of_docker() {
 }
 
 #[test]
-fn inspect_info_and_image_commands_report_the_current_state() {
+fn inspecting_a_container_shows_the_default_ulimits_of_the_daemon() {
     let flags = ["--debug", "--default-ulimit", "nofile=99:99"];
     let mut host = Host::new().unwrap().with_args(&flags);
     host.start();

@@ -34,7 +34,7 @@ pub(crate) fn followed_lines(command: &mut Command, count: usize) -> Vec<String>
 }
 
 #[test]
-fn a_swarm_is_initialized_and_left() {
+fn the_docker_cli_can_initialize_a_swarm_and_then_leave_it() {
     let mut host = Host::new().unwrap();
     host.start();
     contains_all(
@@ -185,7 +185,7 @@ fn nodes_and_networks_can_be_managed() {
 }
 
 #[test]
-fn a_service_has_all_requested_settings() {
+fn the_flags_of_docker_service_create_take_effect() {
     let host = Host::local();
     load_busybox(&host);
     docker(&host, "network create -d overlay back");
@@ -305,7 +305,7 @@ fn a_service_has_all_requested_settings() {
 }
 
 #[test]
-fn a_service_is_scaled_updated_rolled_back_and_removed() {
+fn the_docker_cli_can_manage_the_whole_lifecycle_of_a_service() {
     let host = Host::local();
     load_busybox(&host);
     docker(&host, "tag busybox:1 busybox:2");
@@ -418,7 +418,7 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
 }
 
 #[test]
-fn logs_can_be_followed_limited_and_timestamped() {
+fn the_docker_cli_can_follow_the_logs_of_a_service() {
     let host = Host::local();
     load_busybox(&host);
     create(
@@ -490,7 +490,7 @@ fn logs_can_be_followed_limited_and_timestamped() {
 }
 
 #[test]
-fn past_and_live_events_are_reported() {
+fn the_events_command_shows_past_and_live_events() {
     let mut host = Host::local();
     load_busybox(&host);
     docker(&host, "tag busybox:1 busybox:2");

@@ -15,7 +15,7 @@ fn said(host: &Host, line: &str) -> String {
 }
 
 #[test]
-fn errors_explain_bad_shebangs_and_common_command_line_mistakes() {
+fn error_messages_explain_common_user_mistakes() {
     let host = host();
     let files = [
         ("Dockerfile", "FROM busybox:1\nCOPY --chmod=755 . /app/\n"),
@@ -71,7 +71,7 @@ fn errors_explain_bad_shebangs_and_common_command_line_mistakes() {
 }
 
 #[test]
-fn swarm_init_and_leave_handle_conflicts_with_standalone_containers() {
+fn a_container_can_restart_after_its_node_leaves_the_swarm() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";
@@ -96,7 +96,7 @@ fn swarm_init_and_leave_handle_conflicts_with_standalone_containers() {
 }
 
 #[test]
-fn errors_identify_conflicts_and_suggest_similar_names() {
+fn cli_errors_include_hints_for_common_mistakes() {
     let host = Host::local();
     load_busybox(&host);
     shoal(

@@ -61,7 +61,7 @@ fn ended(output: std::process::Output) -> Output {
 }
 
 #[test]
-fn the_older_cli_builds_with_buildkit() {
+fn an_older_docker_cli_can_build_images_with_buildkit() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -139,7 +139,7 @@ fn the_older_cli_builds_with_buildkit() {
 }
 
 #[test]
-fn the_older_cli_runs_and_inspects_containers() {
+fn an_older_docker_cli_can_manage_containers() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

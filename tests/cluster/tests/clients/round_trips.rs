@@ -33,7 +33,7 @@ fn running(host: &Host, name: &str) -> String {
 }
 
 #[test]
-fn resubmitting_an_inspected_spec_restarts_no_task() {
+fn resubmitting_an_unchanged_service_spec_does_not_restart_its_tasks() {
     let host = host();
     host.shoal(&["network", "create", "-d", "overlay", "front"]);
     let network = host.api("GET", "/networks/front", None)["Id"].clone();
@@ -84,7 +84,7 @@ fn resubmitting_an_inspected_spec_restarts_no_task() {
 }
 
 #[test]
-fn an_image_mount_is_read_only_and_keeps_the_image_in_use() {
+fn a_container_can_mount_another_image_read_only() {
     let host = host();
     let make = "mkdir -p /site/a && echo hello >/site/a/file && ln -s /etc /site/out";
     host.shoal(&["run", "--name", "maker", "busybox", "sh", "-c", make]);

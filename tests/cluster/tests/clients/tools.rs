@@ -38,7 +38,7 @@ fn script(calls: &str) -> String {
 }
 
 #[test]
-fn proxies_and_dashboards_reach_the_api_across_a_daemon_restart() {
+fn tasks_that_mount_the_docker_socket_keep_api_access_after_a_daemon_restart() {
     let mut host = Host::local();
     load_busybox(&host);
     docker(&host, "volume create notes");

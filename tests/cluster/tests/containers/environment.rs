@@ -32,7 +32,7 @@ fn log(host: &Host, service: &str, expected: &str) {
 }
 
 #[test]
-fn tasks_get_docker_compatible_host_access_and_limits() {
+fn a_task_can_reach_its_host_at_the_host_gateway_address() {
     let host = Host::local();
     load_busybox(&host);
     let page = host.dir().join("page");
@@ -103,7 +103,7 @@ fn symlinks_in_a_volume_subpath_cannot_escape_the_volume() {
 }
 
 #[test]
-fn an_auto_removed_container_keeps_its_files_across_a_restart() {
+fn restarting_a_container_created_with_the_rm_flag_keeps_its_files() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

@@ -140,7 +140,7 @@ fn cp_cannot_write_to_read_only_paths() {
 }
 
 #[test]
-fn commit_turns_changes_into_an_image() {
+fn committing_a_container_creates_an_image_with_its_changes() {
     let host = Host::local();
     load_busybox(&host);
     run(

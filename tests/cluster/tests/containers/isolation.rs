@@ -32,7 +32,7 @@ fn host_with_busybox() -> Host {
 }
 
 #[test]
-fn a_container_sees_only_its_own_processes_files_mounts_and_devices() {
+fn a_container_cannot_see_host_processes_or_host_files() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -209,7 +209,7 @@ fn resource_limits_are_enforced() {
 }
 
 #[test]
-fn a_task_gets_the_requested_user_hostname_and_read_only_filesystem() {
+fn a_task_runs_with_the_container_settings_of_its_service() {
     let host = host_with_busybox();
     let log = inside(
         &host,

@@ -58,7 +58,7 @@ fn systemd_boots_and_halts_in_a_container() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn dockerd_runs_a_container_with_limits_inside_a_container() {
+fn docker_in_docker_can_run_a_container_with_a_memory_limit() {
     let host = host_with_image("systems");
     // With cgroup v2, a cgroup can delegate its controllers only when it has no processes.
     let start = "if [ -f /sys/fs/cgroup/cgroup.controllers ]; then

@@ -46,7 +46,7 @@ const LINES: &[(&str, bool)] = &[
 ];
 
 #[test]
-fn local_commands_work_on_the_leader_a_follower_and_a_worker() {
+fn local_commands_work_on_both_managers_and_workers() {
     let cluster = Cluster::formed(2, 1);
     cluster.import("busybox:1", busybox_tar);
     let first = cluster.host(0);

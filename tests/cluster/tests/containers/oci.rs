@@ -140,7 +140,7 @@ impl Drop for Bundle {
 }
 
 #[test]
-fn a_container_goes_through_create_start_exec_kill_and_delete() {
+fn the_oci_runtime_cli_supports_the_whole_container_lifecycle() {
     let bundle = Bundle::new("echo $$ >/tmp/ran; exec sleep 1000");
     bundle.change(|spec| spec["root"]["readonly"] = json!(false));
     bundle.done(&["create", "--pid-file", "pid", "box"]);
@@ -368,7 +368,7 @@ impl Drop for Console {
 }
 
 #[test]
-fn create_and_exec_send_the_pty_to_the_console_socket() {
+fn the_oci_runtime_sends_the_container_pty_to_the_console_socket() {
     let bundle = Bundle::new(
         "tty; stty size; test -c /dev/console && read word && echo $word-$word; sleep 1000",
     );
@@ -453,7 +453,7 @@ fn the_runtime_follows_the_oci_hook_lifecycle() {
 }
 
 #[test]
-fn a_user_namespace_maps_ids_to_other_host_ids() {
+fn root_in_a_user_namespace_runs_as_the_mapped_uid_on_the_host() {
     let bundle = Bundle::new(
         "id -u; touch /tmp/made; echo x >/dev/null; echo 1 >/proc/sys/net/ipv4/ip_forward; exec sleep 1000",
     );
@@ -564,7 +564,7 @@ fn an_invalid_bundle_fails_cleanly_with_a_descriptive_error() {
 }
 
 #[test]
-fn the_delete_command_cleans_up_a_partly_created_container() {
+fn the_oci_delete_command_cleans_up_a_partly_created_container() {
     let bundle = Bundle::new("true");
     bundle.change(|spec| {
         let script = "echo >hanging; exec sleep 1000";
@@ -628,7 +628,7 @@ fn the_binary_acts_as_runc_when_invoked_by_that_name() {
 }
 
 #[test]
-fn the_runtime_accepts_unusual_runc_compatible_spec_values() {
+fn the_runtime_accepts_unusual_oci_spec_values_that_runc_also_accepts() {
     let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
                   cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
     let bundle = Bundle::new(script);

@@ -86,7 +86,7 @@ fn container_commands_work_with_an_external_runtime() {
 }
 
 #[test]
-fn runtime_errors_and_unsupported_options_are_reported() {
+fn a_failure_to_start_under_an_external_runtime_is_explained() {
     let host = host();
     let before = host.inventory();
     for (flags, command, code, reason) in [

@@ -26,7 +26,7 @@ pub(crate) fn docker_with(host: &Host, line: &str, last: &str) -> String {
 
 /// The programs share one test because importing their image takes longer than running them.
 #[test]
-fn postgresql_nginx_and_java_work_in_containers() {
+fn containers_can_run_common_server_software() {
     let host = host_with_image("programs");
     java_reads_its_limits(&host);
     nginx_runs_unprivileged_and_reloads(&host);

@@ -136,7 +136,7 @@ fn cdi_devices_are_resolved_by_name() {
 }
 
 #[test]
-fn a_link_provides_host_names_and_environment_variables() {
+fn linking_containers_provides_hostnames_and_environment_variables() {
     let host = host();
     let start = "run --detach --pull never";
     docker(
@@ -204,7 +204,7 @@ fn a_link_provides_host_names_and_environment_variables() {
 }
 
 #[test]
-fn a_port_conflict_names_the_owner_of_the_port() {
+fn the_error_for_a_port_conflict_says_which_container_has_the_port() {
     let host = host();
     docker(
         &host,
@@ -252,7 +252,7 @@ fn a_port_conflict_names_the_owner_of_the_port() {
 }
 
 #[test]
-fn tmpfs_options_and_volume_population_match_docker() {
+fn a_tmpfs_is_mounted_with_the_requested_options() {
     let host = host();
     let line = "run --rm --ipc none --tmpfs /t:exec,uid=7,size=1%,noatime busybox:1 cat /.dockerenv /proc/mounts";
     let mounts = docker(&host, line);
@@ -295,7 +295,7 @@ fn the_error_for_an_invalid_container_setting_identifies_the_field() {
 }
 
 #[test]
-fn cp_writes_to_an_unstarted_containers_volumes() {
+fn cp_can_write_to_the_volumes_of_a_container_that_has_never_started() {
     let host = host();
     let shared = host.path("shared");
     fs::create_dir(&shared).unwrap();

@@ -61,7 +61,7 @@ fn a_container_shares_only_the_requested_host_namespaces() {
 }
 
 #[test]
-fn only_the_requested_namespaces_of_another_container_are_shared() {
+fn a_container_joins_only_the_requested_namespaces_of_another_container() {
     let host = host();
     docker(
         &host,

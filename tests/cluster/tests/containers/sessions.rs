@@ -19,7 +19,7 @@ fn host() -> Host {
 const RUN: [&str; 5] = ["run", "--rm", "--pull", "never", "busybox"];
 
 #[test]
-fn exit_codes_and_output_streams_are_forwarded() {
+fn the_run_and_exec_commands_return_the_programs_output_and_exit_code() {
     let host = host();
     let run = |words: &[&str]| host.try_shoal(&[&RUN[..], words].concat());
     let ended = run(&["sh", "-c", "echo out; echo err >&2; exit 3"]);
@@ -48,7 +48,7 @@ fn exit_codes_and_output_streams_are_forwarded() {
 }
 
 #[test]
-fn all_output_arrives_after_piped_input_ends() {
+fn the_run_command_keeps_printing_container_output_after_stdin_closes() {
     let host = host();
     let mut bytes: Vec<u8> = (0..=255).cycle().take(3 << 20).collect();
     let mut command = host.in_network(binary());
@@ -162,7 +162,7 @@ fn a_terminal_stays_attached_until_exit_or_detach() {
 }
 
 #[test]
-fn run_pulls_a_missing_image_without_writing_progress_to_stdout() {
+fn the_run_command_pulls_a_missing_image() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     registry.push("team/app", "1");

@@ -45,7 +45,7 @@ fn inspect(host: &Host, name: &str) -> Value {
 }
 
 #[test]
-fn dropped_capabilities_read_only_mounts_and_private_ipc_are_enforced() {
+fn the_isolation_flags_of_docker_run_are_enforced() {
     let host = host();
     let script = "grep CapEff /proc/self/status | cut -f2; unshare -u true";
     let output = sh(&host, "--cap-add ALL --cap-drop SYS_ADMIN", script);
@@ -126,7 +126,7 @@ fn a_shared_anonymous_volume_is_removed_only_with_its_last_container() {
 }
 
 #[test]
-fn inspect_returns_the_requested_settings_plus_dockers_defaults() {
+fn inspecting_a_container_shows_the_requested_settings_and_the_docker_defaults() {
     let host = host();
     docker(&host, "network create other");
     let (root, other) = (host.data_root(), host.path("other"));
@@ -185,7 +185,7 @@ fn inspect_returns_the_requested_settings_plus_dockers_defaults() {
 }
 
 #[test]
-fn an_exec_has_its_own_terminal_and_ends_with_its_container() {
+fn removing_a_container_removes_its_exec_sessions() {
     let host = host();
     docker(&host, "run -d --name plain busybox:1 sleep 1000");
     docker(&host, "run -dt --name tty busybox:1 sleep 1000");
@@ -223,7 +223,7 @@ fn an_exec_has_its_own_terminal_and_ends_with_its_container() {
 }
 
 #[test]
-fn link_and_network_resolution_follows_docker_rules() {
+fn references_to_networks_and_linked_containers_are_resolved_as_in_docker() {
     let host = host();
     docker(&host, "create --name early --network late busybox:1 true");
     let line = "create --name side --network container:db busybox:1 sleep 1000";

@@ -155,7 +155,7 @@ fn running_containers_can_join_and_leave_local_networks() {
 }
 
 #[test]
-fn local_networks_support_ipv6() {
+fn user_defined_bridge_networks_support_ipv6() {
     let mut host = host();
     docker(
         &host,
@@ -244,7 +244,7 @@ fn local_networks_support_ipv6() {
 }
 
 #[test]
-fn containers_survive_daemon_restarts_and_swarm_init_and_leave() {
+fn a_standalone_container_keeps_running_when_its_node_leaves_the_swarm() {
     let mut host = host();
     docker(&host, "network create app");
     docker(
@@ -273,7 +273,7 @@ fn containers_survive_daemon_restarts_and_swarm_init_and_leave() {
 }
 
 #[test]
-fn signals_of_every_kind_reach_the_program() {
+fn the_stop_and_kill_commands_can_send_realtime_signals_to_a_container() {
     let host = host();
     // 37 is SIGRTMIN+3, the stop signal of systemd.
     let script = "trap 'exit 9' 37; echo ready; while :; do sleep 0.05; done";
@@ -365,7 +365,7 @@ fn raw(host: &Host, path: &str, body: &str, input: &str) -> String {
 }
 
 #[test]
-fn exec_works_without_an_http_upgrade_and_with_a_detached_tty() {
+fn an_exec_session_can_stream_without_an_http_upgrade() {
     let host = host();
     docker(&host, "run --detach --name up busybox:1 sleep 100");
     let exec = r#"{"AttachStdin":true,"AttachStdout":true,"Cmd":["cat"]}"#;

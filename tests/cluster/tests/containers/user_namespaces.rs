@@ -26,7 +26,7 @@ fn host_root(host: &Host, container: &str) -> u32 {
 }
 
 #[test]
-fn file_owners_in_images_and_volumes_are_unchanged_by_userns_remap() {
+fn userns_remap_does_not_change_who_owns_the_files_in_images_and_volumes() {
     let host = remapped();
     contains_all(
         &shoal(&host, "info --format {{.SecurityOptions}}"),
@@ -61,7 +61,7 @@ fn file_owners_in_images_and_volumes_are_unchanged_by_userns_remap() {
 }
 
 #[test]
-fn a_running_container_has_no_privileges_on_the_host() {
+fn a_container_in_a_user_namespace_has_no_privileges_on_the_host() {
     let mut host = remapped();
     load_busybox(&host);
     let (private, created) = (host.path("private"), host.path("created"));

@@ -52,7 +52,7 @@ secrets: {k: {file: k}}
 ";
 
 #[test]
-fn changed_configs_and_secrets_are_deployed_and_rolled_back_together() {
+fn a_service_rollback_restores_the_previous_configs_and_secrets() {
     let host = host();
     let deploy = write(&host, FILES);
     let set = |name: &str, text: &str| fs::write(host.path(name), text).unwrap();
@@ -214,7 +214,7 @@ volumes: {data: {}}
 ";
 
 #[test]
-fn a_pre_start_hook_follows_its_volume_across_nodes() {
+fn a_pre_start_hook_keeps_its_volume_when_the_service_changes_nodes() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let manager = cluster.host(0);

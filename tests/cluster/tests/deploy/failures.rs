@@ -37,7 +37,7 @@ fn spawn(project: &Project, socket: &str) -> Child {
 }
 
 #[test]
-fn status_reports_a_cancelled_deployment_until_it_is_rolled_back() {
+fn the_status_command_reports_a_cancelled_deployment_until_it_is_rolled_back() {
     let first = format!("services:\n  web: {{{IDLE}, {FAST}}}\n");
     let project = Project::new(&first);
     let host = &project.0;
@@ -74,7 +74,7 @@ fn status_reports_a_cancelled_deployment_until_it_is_rolled_back() {
 }
 
 #[test]
-fn a_client_that_lost_its_deployment_lease_cannot_create_a_service() {
+fn a_deployment_cannot_create_services_after_its_stack_is_removed() {
     let cluster = Cluster::formed(2, 0);
     let follower = cluster.host(1 - cluster.leader(0));
     let lease = follower.api(
@@ -157,7 +157,7 @@ fn a_deployment_survives_broken_connections() {
 }
 
 #[test]
-fn rollbacks_keep_the_restrictions_of_a_deploy_token() {
+fn a_service_deployed_with_a_token_stays_restricted_after_a_rollback() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -269,7 +269,7 @@ volumes: {{data: }}"
 }
 
 #[test]
-fn a_one_shot_service_is_retried_during_an_update() {
+fn a_one_shot_service_is_retried_if_it_fails_during_deployment() {
     let project = Project::new(
         "services:
   seed:

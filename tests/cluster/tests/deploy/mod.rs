@@ -156,7 +156,7 @@ fn a_deployment_locks_its_stack_only_while_running() {
 }
 
 #[test]
-fn a_renamed_service_never_shares_its_volume_with_its_predecessor() {
+fn renaming_a_service_stops_its_old_task_before_starting_a_replacement() {
     // Each task needs a second to stop. `broken` makes the deployment fail after `new` has started.
     let compose = |name: &str, other: &str| {
         let script = format!(

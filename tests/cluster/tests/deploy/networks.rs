@@ -114,7 +114,7 @@ fn published_ports_respect_their_bind_addresses() {
 }
 
 #[test]
-fn a_task_is_reachable_by_its_service_name_before_it_is_healthy() {
+fn a_service_name_resolves_before_its_task_becomes_healthy() {
     let host = Host::local();
     load_busybox(&host);
     // `db` is healthy only after `setup` has connected to it.
@@ -137,7 +137,7 @@ fn a_task_is_reachable_by_its_service_name_before_it_is_healthy() {
 }
 
 #[test]
-fn network_modes_devices_and_namespaces_apply_to_tasks() {
+fn tasks_use_the_isolation_settings_from_their_compose_file() {
     let host = Host::local();
     load_busybox(&host);
     let services = "
@@ -223,7 +223,7 @@ fn a_sidecar_rejoins_the_network_namespace_of_a_restarted_service() {
 }
 
 #[test]
-fn a_token_needs_permission_for_devices_host_networking_and_loopback_ports() {
+fn a_deploy_token_needs_permission_to_give_containers_access_to_the_host() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let deploy = |keys: &str| {

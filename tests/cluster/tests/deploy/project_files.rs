@@ -41,7 +41,7 @@ fn inside(host: &Host, task: &str, script: &str) -> String {
 }
 
 #[test]
-fn a_rollback_restores_project_files_and_keeps_data() {
+fn a_rollback_restores_project_files_without_reverting_application_data() {
     let mut cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let run = |script| inside(host, "shop_web", script);

@@ -58,7 +58,7 @@ fn with_files(host: &Host) {
 }
 
 #[test]
-fn stack_config_output_matches_docker() {
+fn the_stack_config_command_prints_the_same_output_as_in_docker() {
     let host = Host::new().unwrap();
     with_files(&host);
     for files in [
@@ -84,7 +84,7 @@ fn stack_config_output_matches_docker() {
 /// Errors have Docker's text, prefixed with the file and line. Input that `docker compose` accepts
 /// is exempt.
 #[test]
-fn a_compose_file_error_includes_the_filename_line_number_and_field() {
+fn an_error_in_a_compose_file_is_reported_with_its_location() {
     let host = Host::new().unwrap();
     with_files(&host);
     let file = Path::new(&host.path("files")).join("bad.yml");
@@ -245,7 +245,7 @@ fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
 
 /// Covers the commonly used service options. It compares only specs, and runs no task.
 #[test]
-fn both_clis_convert_a_compose_file_to_identical_services() {
+fn the_shoal_and_docker_clis_convert_a_compose_file_to_identical_services() {
     let host = Host::local();
     with_files(&host);
     done(
@@ -274,7 +274,7 @@ fn both_clis_convert_a_compose_file_to_identical_services() {
 }
 
 #[test]
-fn stack_deploy_updates_and_prunes_services() {
+fn redeploying_a_stack_applies_the_changes_in_its_compose_file() {
     let host = Host::local();
     with_files(&host);
     let tar = docker_archive(host.dir(), "busybox:1").unwrap();
@@ -470,7 +470,7 @@ mod clients_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn both_clients_deploy_identical_stacks() {
+    fn the_shoal_and_docker_clis_deploy_identical_stacks() {
         let host = Host::local();
         with_files(&host);
         let tar = docker_archive(host.dir(), "busybox:1").unwrap();

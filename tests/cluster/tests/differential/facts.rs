@@ -165,7 +165,7 @@ fn apply(base: &Facts, changes: &[String]) -> Outcome {
 }
 
 #[test]
-fn comparing_two_results_reports_changed_added_and_removed_values() {
+fn comparing_two_test_results_reports_every_difference() {
     let parse = |lines: &[&str]| {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
         apply(&Facts::new(), &lines)

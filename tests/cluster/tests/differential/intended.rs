@@ -108,7 +108,7 @@ impl Intended {
 }
 
 #[test]
-fn the_allowlist_rejects_unlisted_differences_and_reports_unused_entries() {
+fn a_difference_from_docker_is_accepted_only_if_it_matches_the_allowlist() {
     let lines = [
         "### A",
         "case run -t *",

@@ -66,7 +66,7 @@ fn select(machine: &Machine) -> (Vec<Case>, Vec<Case>) {
 }
 
 #[test]
-fn containers_match_those_of_dockerd() {
+fn containers_behave_as_under_dockerd_apart_from_intended_differences() {
     let machine = Machine::isolate();
     let mut host = Host::new().unwrap().with_short_log();
     host.start();
@@ -123,7 +123,7 @@ fn containers_match_those_of_dockerd() {
 
 #[test]
 #[ignore = "rewrites the expected results: run tests/cluster/differential/record.sh"]
-fn record_the_results_of_dockerd() {
+fn record_expected_output_from_dockerd() {
     let machine = Machine::isolate();
     let host = Host::new().unwrap();
     let dockerd = Dockerd::start(&host);
@@ -139,7 +139,7 @@ fn record_the_results_of_dockerd() {
 }
 
 #[test]
-fn every_test_case_is_unique_and_has_a_recorded_dockerd_result() {
+fn every_differential_test_case_has_its_own_recorded_dockerd_result() {
     let cases = cases::all();
     assert!(cases.len() >= 400, "only {} cases", cases.len());
     let traffic = cases.iter().filter(|case| case.table == "traffic.txt");
@@ -185,7 +185,7 @@ fn every_docker_run_flag_is_tested_or_explicitly_excluded() {
 }
 
 #[test]
-fn the_manual_explains_exactly_the_intended_differences() {
+fn the_manual_and_the_tests_list_the_same_intended_differences_from_dockerd() {
     let page = fs::read_to_string(data("../../../docs/differences.md")).unwrap();
     let mut explained = Vec::new();
     for section in page.split("\n### ").skip(1) {

@@ -72,7 +72,7 @@ fn id(word: &str) -> Option<String> {
 }
 
 #[test]
-fn normalization_masks_only_generated_names_ids_and_addresses() {
+fn the_output_normalizer_replaces_only_values_that_vary_between_runs() {
     let normalizer = Normalizer {
         case: "run --add-host db:172.17.0.9 box",
         names: vec![("c007".to_owned(), "$C")],

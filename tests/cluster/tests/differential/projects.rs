@@ -32,14 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(12);
 
 #[test]
-fn sample_projects_match_docker_compose_results() {
+fn the_sample_projects_behave_the_same_as_under_docker_compose() {
     compare_all(|project| project.has("sample"));
 }
 
 mod all_slow {
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn all_projects_match_docker_compose_results() {
+    fn every_compose_project_behaves_as_it_does_under_docker_compose() {
         super::compare_all(|_| true);
     }
 }
@@ -120,7 +120,7 @@ fn for_each_selected(projects: &mut [Project], action: impl Fn(&mut Project) + S
 
 #[test]
 #[ignore = "rewrites the expected results: run tests/cluster/differential/projects/record.sh"]
-fn record_the_results_of_dockerd() {
+fn record_expected_output_from_dockerd() {
     let mut projects = cases::all();
     let target = Target::compose();
     for_each_selected(&mut projects, |project| {
@@ -157,7 +157,7 @@ fn record(target: &Target, project: &Project) -> [Facts; 3] {
 }
 
 #[test]
-fn every_compose_project_has_a_unique_name_and_recorded_dockerd_results() {
+fn every_compose_test_case_has_reference_results_from_dockerd() {
     let projects = cases::all();
     let names: BTreeSet<_> = projects.iter().map(|project| &project.name).collect();
     assert_eq!(names.len(), projects.len(), "a name is repeated");
@@ -178,7 +178,7 @@ fn every_compose_project_has_a_unique_name_and_recorded_dockerd_results() {
 }
 
 #[test]
-fn the_manual_explains_exactly_the_intended_differences() {
+fn the_manual_and_the_tests_list_the_same_differences_from_docker_compose() {
     let page = fs::read_to_string(data("../../../docs/compose-differences.md")).unwrap();
     let explained: BTreeSet<_> = page
         .lines()

@@ -81,7 +81,7 @@ fn a_cluster_recovers_from_clocks_that_were_ahead() {
 }
 
 #[test]
-fn a_cluster_recovers_from_clocks_that_were_behind() {
+fn a_cluster_recovers_after_its_lagging_clocks_are_corrected() {
     let mut cluster = with_clocks(1, 1);
     restart_at(&mut cluster, -400);
     wait_status(&cluster, "400 days ahead");

@@ -103,7 +103,7 @@ fn all(host: &Host) -> BTreeMap<String, (String, String)> {
 }
 
 #[test]
-fn completed_container_operations_survive_a_daemon_crash_without_leaks() {
+fn completed_container_operations_survive_a_daemon_crash() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

@@ -67,7 +67,7 @@ fn attach(host: &Host, name: &str) -> UnixStream {
 }
 
 #[test]
-fn a_volume_is_populated_completely_or_not_at_all() {
+fn image_files_are_copied_into_a_new_volume_atomically() {
     const FILES: usize = 2000;
     let mut host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     import(&host, FILES);
@@ -138,7 +138,7 @@ fn a_volume_is_populated_completely_or_not_at_all() {
 }
 
 #[test]
-fn a_full_disk_loses_no_container_state() {
+fn container_state_survives_a_full_disk() {
     let mut host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     import(&host, 0);
     for name in ["stopped", "killed", "running"] {
@@ -206,7 +206,7 @@ fn a_full_disk_loses_no_container_state() {
 }
 
 #[test]
-fn attached_clients_neither_lose_output_nor_block_containers() {
+fn an_attached_client_loses_no_output_when_the_supervisor_is_killed() {
     let host = Host::local();
     import(&host, 0);
 

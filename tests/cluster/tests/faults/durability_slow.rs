@@ -59,7 +59,7 @@ fn the_create_and_cp_commands_flush_files_to_disk_before_returning() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_failed_container_removal_returns_an_error_and_is_retried_automatically() {
+fn a_failed_container_removal_is_retried_automatically() {
     let host = Host::local();
     load_busybox(&host);
     let id = shoal(&host, "run --detach busybox:1 true");

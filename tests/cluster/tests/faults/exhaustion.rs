@@ -89,7 +89,7 @@ impl Drop for Few {
 }
 
 #[test]
-fn tasks_report_the_pid_limit_and_start_when_it_is_raised() {
+fn tasks_that_hit_the_pid_limit_start_once_the_limit_is_raised() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();

@@ -91,7 +91,7 @@ pub(crate) fn services(cluster: &Cluster, via: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn killing_or_isolating_the_leader_loses_no_acknowledged_write() {
+fn acknowledged_writes_survive_the_loss_of_the_leader() {
     let mut cluster = Cluster::formed(3, 0);
     let mut acknowledged = write(&cluster, &[0, 1, 2], "before", 30);
 
@@ -232,7 +232,7 @@ fn a_permanently_lost_manager_can_be_replaced() {
 }
 
 #[test]
-fn force_new_cluster_recovers_from_quorum_loss_without_restarting_containers() {
+fn forcing_a_new_cluster_restores_the_quorum_without_restarting_containers() {
     let mut cluster = Cluster::new(4);
     cluster.form(3);
     create(&cluster, 0, "hello", &["--replicas", "8"]);
@@ -330,7 +330,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn five_managers_survive_a_leader_demotion_and_two_failures() {
+    fn a_cluster_of_five_managers_accepts_writes_after_two_managers_crash() {
         let mut cluster = Cluster::formed(5, 0);
         let mut acknowledged = write(&cluster, &[0, 1, 2, 3, 4], "before", 5);
 
@@ -490,7 +490,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn clock_jumps_and_full_disks_restart_no_task() {
+    fn tasks_are_not_restarted_after_a_clock_change_or_a_full_disk() {
         let cluster = Cluster::with_hosts(3, |_, host| host.with_disk(256)?.with_clock());
         cluster.form(3);
         create(&cluster, 0, "hello", &["--replicas", "3"]);
@@ -560,7 +560,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_failed_force_new_cluster_keeps_the_old_state() {
+    fn the_old_cluster_state_is_kept_if_forcing_a_new_cluster_fails() {
         let cluster = Cluster::formed(1, 1);
         let before = write(&cluster, &[0], "before", 3);
         let mut python = cluster.host(0).in_network("python3");

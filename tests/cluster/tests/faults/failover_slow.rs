@@ -8,7 +8,7 @@ use crate::faults::failover::{create, identities, reach_all, wait_agreed, write}
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn one_way_partitions_and_packet_loss_restart_no_task() {
+fn tasks_are_not_restarted_during_one_way_partitions_or_packet_loss() {
     let cluster = Cluster::formed(3, 1);
     // Use a longer heartbeat period, because the writes below are slow on a busy machine.
     cluster

@@ -54,7 +54,7 @@ fn delivered(cluster: &Cluster, from: usize, to: usize) -> usize {
 }
 
 #[test]
-fn partitions_and_packet_loss_are_applied_and_healed() {
+fn the_test_harness_can_simulate_network_faults() {
     let cluster = Cluster::new(3);
     serve(cluster.host(2));
     let from = |i: usize| cluster.host(i).get(&cluster.url(2, PORT));
@@ -160,7 +160,7 @@ fn a_frozen_daemon_does_not_respond_until_it_is_resumed() {
 }
 
 #[test]
-fn the_daemon_sees_a_full_disk_and_a_changed_clock() {
+fn the_test_harness_can_simulate_a_full_disk_and_a_changed_clock() {
     let cluster = Cluster::with_hosts(1, |_, host| host.with_disk(256)?.with_clock());
     let host = cluster.host(0);
     serve(host);

@@ -115,7 +115,7 @@ fn merging_the_copies_of_a_volume_from_two_nodes_keeps_every_file() {
 }
 
 #[test]
-fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
+fn restoring_a_manager_backup_reverts_later_service_updates() {
     let mut cluster = two_nodes();
     create_web(
         cluster.host(0),
@@ -163,7 +163,7 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
 }
 
 #[test]
-fn worker_data_survives_power_loss_and_leaving_the_swarm() {
+fn a_worker_keeps_its_volumes_after_losing_power_and_after_leaving_the_swarm() {
     let mut cluster = two_nodes();
     let options = format!("--replicas 2 --constraint node.role==worker {MOUNT}");
     create_web(

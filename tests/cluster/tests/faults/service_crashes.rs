@@ -36,7 +36,7 @@ fn create_hello(host: &Host, replicas: &str) {
 }
 
 #[test]
-fn killing_the_daemon_loses_no_request_task_or_log_line() {
+fn tasks_keep_serving_and_logging_every_request_when_the_daemon_is_killed() {
     let mut host = Host::local();
     create_hello(&host, "3");
     let pids = host.wait_running("hello", 3);
@@ -137,7 +137,7 @@ fn containers_survive_a_killed_supervisor() {
 }
 
 #[test]
-fn fifty_replicas_converge_when_the_daemon_is_killed_during_creation() {
+fn all_replicas_of_a_new_service_start_despite_repeated_daemon_crashes() {
     let mut host = Host::local();
     let before = host.inventory();
     host.shoal(&[
@@ -172,7 +172,7 @@ fn fifty_replicas_converge_when_the_daemon_is_killed_during_creation() {
 }
 
 #[test]
-fn fifty_replicas_converge_when_the_supervisor_is_killed_during_creation() {
+fn a_service_starts_all_fifty_replicas_despite_a_supervisor_crash() {
     let host = Host::local();
     let before = host.inventory();
     host.shoal(&[
@@ -195,7 +195,7 @@ fn fifty_replicas_converge_when_the_supervisor_is_killed_during_creation() {
 }
 
 #[test]
-fn leaving_the_swarm_and_purging_leave_no_trace() {
+fn the_purge_command_removes_all_shoal_state_from_the_host() {
     let mut host = Host::new().unwrap();
     let before = host.inventory();
     host.start();

@@ -87,7 +87,7 @@ fn finish(loads: Vec<Load>) -> u64 {
 }
 
 #[test]
-fn crashes_and_an_upgrade_lose_no_request_or_log_line() {
+fn no_requests_or_log_lines_are_lost_during_crashes_and_an_upgrade() {
     let mut host = host_with_services();
     let pids = host.wait_running("web", 4);
     let loads = loads(&host);
@@ -135,7 +135,7 @@ fn crashes_and_an_upgrade_lose_no_request_or_log_line() {
 }
 
 #[test]
-fn updates_and_scaling_lose_no_request() {
+fn all_requests_succeed_while_a_service_is_updated_and_scaled() {
     let host = host_with_services();
     let loads = loads(&host);
     let update = |flags: &[&str]| {

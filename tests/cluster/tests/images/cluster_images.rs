@@ -46,7 +46,7 @@ fn wait_version(host: &Host, count: usize, version: u8) {
 }
 
 #[test]
-fn pruning_keeps_current_and_previous_service_images_everywhere() {
+fn a_built_image_runs_on_every_node_without_a_registry() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let unrelated = build(worker, "app:1", 9);
@@ -87,7 +87,7 @@ fn pruning_keeps_current_and_previous_service_images_everywhere() {
 }
 
 #[test]
-fn image_prune_keeps_a_services_rollback_image() {
+fn pruning_keeps_the_image_that_a_service_needs_for_a_rollback() {
     let host = Host::local();
     let first = build(&host, "app:1", 1);
     build(&host, "app:2", 2);
@@ -172,7 +172,7 @@ mod lost_node_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn scaling_and_rollback_survive_losing_the_build_node() {
+    fn services_can_scale_and_roll_back_without_the_node_that_built_their_images() {
         let mut cluster = Cluster::formed(3, 1);
         // The builder is not the leader, so its requests are forwarded.
         let leader = cluster.leader(0);

@@ -7,7 +7,7 @@ use cluster_tests::{
 };
 
 #[test]
-fn images_can_be_added_listed_and_removed() {
+fn the_docker_cli_can_manage_local_images() {
     let host = Host::local();
     load_busybox(&host);
     let tar = busybox_tar(host.dir()).unwrap();
@@ -122,7 +122,7 @@ fn prune_removes_only_unused_images() {
 }
 
 #[test]
-fn image_commands_are_compatible_with_docker() {
+fn the_commands_that_manage_images_behave_as_they_do_in_docker() {
     let host = Host::local();
     let usage = host.api("GET", "/system/df", None);
     assert_eq!(usage["Images"], serde_json::json!([]));

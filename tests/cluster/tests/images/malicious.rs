@@ -30,7 +30,7 @@ fn archive(host: &Host, entries: &[String]) -> String {
 }
 
 #[test]
-fn a_layer_escape_error_names_the_offending_entry() {
+fn an_import_fails_with_a_specific_error_if_a_path_escapes_the_layer() {
     let host = Host::local();
     let outside = host.dir().join("outside");
     fs::create_dir(&outside).unwrap();

@@ -29,7 +29,7 @@ fn corrupt_layer(host: &Host) {
 }
 
 #[test]
-fn a_corrupt_layer_is_fetched_from_a_worker_and_repaired() {
+fn a_manager_repairs_a_corrupt_layer_by_fetching_it_from_workers() {
     let cluster = Cluster::formed(1, 3);
     let manager = cluster.host(0);
     load_busybox(manager);
@@ -130,7 +130,7 @@ fn a_cluster_downloads_a_private_image_once() {
 }
 
 #[test]
-fn a_worker_falls_back_to_pulling_from_the_registry() {
+fn a_worker_pulls_an_image_directly_if_pulling_through_a_manager_fails() {
     let cluster = Cluster::formed(1, 1);
     // The registry listens on the worker's loopback interface.
     let registry = Registry::start(cluster.host(1), false);

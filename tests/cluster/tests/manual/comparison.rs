@@ -3,7 +3,7 @@
 use std::fs;
 
 #[test]
-fn every_claim_on_the_comparison_page_names_an_existing_test() {
+fn every_claim_on_the_comparison_page_refers_to_an_existing_test() {
     let read = |path: &str| {
         let path = format!("{}/{path}", env!("CARGO_MANIFEST_DIR"));
         fs::read_to_string(&path).expect(&path)

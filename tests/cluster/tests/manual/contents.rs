@@ -3,7 +3,7 @@
 use cluster_tests::Manual;
 
 #[test]
-fn index_and_sidebar_link_to_every_page() {
+fn every_manual_page_is_listed_in_the_index_and_the_sidebar() {
     let manual = Manual::read().unwrap();
 
     for index in ["docs/README.md", "docs/SUMMARY.md"] {

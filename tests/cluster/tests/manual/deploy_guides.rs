@@ -18,7 +18,7 @@ fn wait_for_answer(host: &mut Host, script: &str, service: &str) {
 }
 
 #[test]
-fn deploy_example_builds_and_publishes_the_project() {
+fn the_example_in_the_deploy_guide_produces_a_reachable_service() {
     let [deploy] = examples("docs/deploy.md");
     let mut host = Host::local();
 
@@ -43,7 +43,7 @@ fn the_examples_in_the_secrets_guide_work() {
 }
 
 #[test]
-fn routing_example_serves_https_for_a_local_name() {
+fn the_example_in_the_routing_guide_serves_a_local_domain_over_https() {
     let [create, request] = examples("docs/routing.md");
     let mut host = Host::local();
 
@@ -52,7 +52,7 @@ fn routing_example_serves_https_for_a_local_name() {
 }
 
 #[test]
-fn certificate_examples_install_and_renew_your_own_certificate() {
+fn the_documented_commands_for_installing_and_renewing_a_custom_certificate_work() {
     let [install, renew] = examples("docs/certificates.md");
     let issue = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 \
         -subj /CN=shop.example.com -addext subjectAltName=DNS:shop.example.com \

@@ -63,7 +63,7 @@ impl TokenClient {
 }
 
 #[test]
-fn the_example_token_grants_read_only_access_until_it_is_revoked() {
+fn the_token_created_in_the_access_guide_is_read_only() {
     let [create, list_nodes, curl, revoke] = examples("docs/access.md");
     let mut client = TokenClient::new(&create);
 
@@ -78,7 +78,7 @@ fn the_example_token_grants_read_only_access_until_it_is_revoked() {
 }
 
 #[test]
-fn deploy_token_example_permits_only_its_stack_and_its_port() {
+fn the_deploy_token_in_the_confinement_guide_is_restricted_as_documented() {
     let [create] = examples("docs/confinement.md");
     let mut client = TokenClient::new(&create);
     let file = "services: {web: {image: shoal/hello, ports: ['${PORT}:80']}}\n";
@@ -109,7 +109,7 @@ fn ci_example_deploys_with_only_an_address_and_a_token() {
 }
 
 #[test]
-fn alert_examples_deliver_a_test_message_and_a_heartbeat() {
+fn the_examples_in_the_alerts_guide_reach_a_webhook_receiver() {
     let [alert, heartbeat] = examples("docs/alerts.md");
     let mut host = Host::local();
     let receiver = Webhook::start(host.network()).unwrap();
@@ -127,7 +127,7 @@ fn alert_examples_deliver_a_test_message_and_a_heartbeat() {
 }
 
 #[test]
-fn the_command_and_daemon_json_in_the_production_checklist_are_valid() {
+fn the_examples_in_the_production_checklist_are_valid() {
     let [set_policy] = examples("docs/production.md");
     let mut host = Host::local();
 

@@ -106,7 +106,7 @@ fn executed_as(pid: u32) -> PathBuf {
 }
 
 #[test]
-fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
+fn a_rolling_upgrade_does_not_restart_tasks_or_lose_requests() {
     let heading = UPGRADE;
     let mut cluster = bring_up(5, 3, 2);
     create(

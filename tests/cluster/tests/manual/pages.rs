@@ -405,7 +405,7 @@ fn tour(host: &mut Host) {
 }
 
 #[test]
-fn commands_flags_and_links_in_the_manual_exist() {
+fn every_reference_in_the_manual_points_to_something_that_exists() {
     let manual = Manual::read().unwrap();
     let run = [
         "README.md",

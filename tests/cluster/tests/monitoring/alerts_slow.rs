@@ -5,7 +5,7 @@ use cluster_tests::{Alertmanager, Cluster, Webhook, line::shoal, wait_for};
 use crate::monitoring::{alerts::is_down, task_events::Counter};
 
 #[test]
-fn a_leader_restart_does_not_repeat_node_down_alerts() {
+fn an_alert_is_not_sent_again_after_the_leader_is_restarted() {
     let mut cluster = Cluster::formed(3, 1);
     let hook = Webhook::start(cluster.client()).unwrap();
     let origin = format!("http://{}", cluster.client_addr());
@@ -40,7 +40,7 @@ fn a_leader_restart_does_not_repeat_node_down_alerts() {
 }
 
 #[test]
-fn quorum_loss_replaces_heartbeat_webhooks_with_an_alert() {
+fn losing_the_quorum_triggers_an_alert() {
     let mut cluster = Cluster::formed(2, 0);
     shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 2s");
     let hook = Webhook::start(cluster.client()).unwrap();

@@ -168,7 +168,7 @@ fn a_host_program_keeps_its_port(host: &Host) {
 }
 
 #[test]
-fn doctor_reports_conflicts_with_the_ports_and_firewall_of_the_host() {
+fn the_doctor_command_warns_if_the_host_firewall_drops_forwarded_packets() {
     let host = host_with_services();
     a_host_program_keeps_its_port(&host);
     let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";
@@ -186,7 +186,7 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_node_reports_failures_to_save_its_tasks() {
+    fn the_doctor_command_warns_when_a_node_cannot_save_its_task_assignments() {
         let host = host_with_services();
         // A directory at this path makes the write fail.
         let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");
@@ -201,7 +201,7 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn the_periodic_check_repairs_network_damage() {
+    fn the_daemon_automatically_repairs_a_network_interface_that_another_program_brought_down() {
         let host = host_with_services();
         run(in_overlay(&host, "ingress", "ip").args(["link", "set", "uplink", "down"]));
         assert!(host.get(HELLO).is_err());

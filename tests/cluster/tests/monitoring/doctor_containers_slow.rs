@@ -64,7 +64,7 @@ fn doctor_detects_each_host_fault() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn probe_containers_are_removed_after_the_doctor_command_is_killed() {
+fn containers_left_behind_by_a_killed_doctor_command_are_removed() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.form(1);
     let host = cluster.host_mut(0);

@@ -41,7 +41,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn each_log_driver_sends_its_own_format() {
+fn each_log_driver_sends_messages_in_the_format_that_its_server_expects() {
     let host = host();
     let graylog = in_network(&host, || UdpSocket::bind("127.0.0.1:12201").unwrap());
     graylog.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -156,7 +156,7 @@ fn the_shoal_and_docker_clis_can_filter_and_follow_logs() {
 }
 
 #[test]
-fn logs_rotate_as_configured_and_are_read_across_files() {
+fn the_service_logs_command_reads_across_rotated_log_files() {
     let flags = ["--log-opt=max-size=8k", "--log-opt=max-file=3"];
     let host = Host::new().unwrap().with_args(&flags).into_local();
     let tar = busybox_tar(host.dir()).unwrap();
@@ -208,7 +208,7 @@ fn kept_lines(host: &Host, service: &str) -> usize {
 }
 
 #[test]
-fn service_log_options_apply_to_its_containers() {
+fn containers_use_the_log_options_of_their_service() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
@@ -362,7 +362,7 @@ fn a_service_with_a_tty_keeps_logging_after_a_daemon_crash() {
 }
 
 #[test]
-fn a_burst_of_short_lines_respects_the_log_size_limit() {
+fn log_files_stay_near_their_size_limit_during_bursts_of_output() {
     let host = crate::build::host();
     let run =
         "run --name burst --log-opt max-size=100k --log-opt max-file=2 busybox:1 seq 1 100000";

@@ -50,7 +50,7 @@ fn wait_problems(host: &Host, keys: &[&str]) {
 }
 
 #[test]
-fn status_explains_failures_until_they_are_fixed() {
+fn the_status_command_explains_service_failures_until_they_are_fixed() {
     let host = host_with_busybox();
     create(
         &host,
@@ -123,7 +123,7 @@ fn a_nearly_full_disk_counts_as_a_problem_until_space_is_freed() {
 }
 
 #[test]
-fn the_status_command_works_on_managers_workers_and_standalone_nodes() {
+fn the_status_command_works_on_every_kind_of_node() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_disk(DISK_MIB));
     contains_all(
         &shoal(cluster.host(2), "status"),

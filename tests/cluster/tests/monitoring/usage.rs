@@ -43,7 +43,7 @@ fn wait_replicas(host: &Host, service: &str, expected: &str) {
 }
 
 #[test]
-fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
+fn a_manager_shows_the_resource_usage_of_tasks_on_all_nodes() {
     let flags = [
         FLAGS,
         &["--metrics-addr", ":9323", "--metrics-label", "team"],

@@ -5,7 +5,7 @@ use cluster_tests::{Host, binary, line::load_busybox};
 const API_ADDR: &str = "127.0.0.1:2376";
 
 #[test]
-fn chromium_drives_every_view_and_action_on_a_desktop_and_a_phone() {
+fn the_web_ui_works_in_chromium_at_desktop_and_phone_screen_sizes() {
     let flags = ["--api-addr", API_ADDR, "--usage-interval", "1"];
     let host = Host::new().unwrap().with_args(&flags).into_local();
     load_busybox(&host);

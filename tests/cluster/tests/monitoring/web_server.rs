@@ -106,7 +106,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn the_web_page_enforces_token_permissions() {
+fn the_web_ui_enforces_the_permissions_of_an_access_token() {
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&["--api-addr", ":2376"])));
     cluster.form(1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
@@ -214,7 +214,7 @@ fn the_web_command_prints_a_single_use_sign_in_link() {
 }
 
 #[test]
-fn the_web_ui_script_passes_size_and_type_checks() {
+fn the_javascript_of_the_web_ui_passes_type_checking() {
     let script = format!("{ROOT}/crates/web/src/assets/page.js");
     assert!(fs::read_to_string(&script).unwrap().lines().count() < 400);
     let mut tsc = Command::new("node");

@@ -88,7 +88,7 @@ fn new_resolver(host: &Host, old: u32) -> u32 {
 }
 
 #[test]
-fn names_resolve_while_the_daemon_is_killed_or_upgraded() {
+fn container_dns_keeps_working_while_the_daemon_is_killed_or_upgraded() {
     let mut host = host();
     shoal(&host, "network create app");
     assert!(host.dns_pids().is_empty());
@@ -149,7 +149,7 @@ fn the_dns_resolver_process_exits_when_its_runtime_directory_is_removed() {
 }
 
 #[test]
-fn containers_behind_a_vpn_kill_switch_leak_no_packets_or_dns_queries() {
+fn packets_and_dns_queries_from_containers_cannot_bypass_a_vpn_kill_switch() {
     let host = host();
     shoal(&host, "network create --subnet 10.74.0.0/24 lan");
     let provider = start(

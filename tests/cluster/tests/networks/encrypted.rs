@@ -70,7 +70,7 @@ fn all_meet(host: &Host, tasks: &[TaskLine]) {
 
 #[test]
 #[ignore = "needs a kernel with WireGuard"]
-fn wireguard_encrypts_traffic_between_nodes() {
+fn with_wireguard_the_traffic_between_nodes_is_encrypted() {
     let mut cluster = Cluster::new(2);
     cluster.form(1);
     cluster.hosts().iter().for_each(count);
@@ -262,7 +262,7 @@ fn with_wireguard_a_swarm_on_public_addresses_encrypts_every_network() {
 
 #[test]
 #[ignore = "needs a kernel without WireGuard"]
-fn a_public_swarm_without_wireguard_warns_about_unencrypted_traffic() {
+fn without_wireguard_a_swarm_on_public_addresses_warns_that_it_is_unencrypted() {
     let cluster = Cluster::new(2);
     let error = try_shoal(cluster.host(0), "swarm init --encrypt").refusal("init");
     assert!(error.contains("this kernel has no WireGuard"), "{error}");

@@ -90,7 +90,7 @@ fn a_container_appears_as_a_host_on_the_lan() {
 }
 
 #[test]
-fn lan_networks_work_without_a_parent_interface() {
+fn macvlan_networks_work_without_a_parent_interface() {
     let host = host();
     let subnets = "--subnet 10.91.0.0/30 --subnet 10.92.0.0/24 --gateway 10.92.0.254";
     shoal(
@@ -208,7 +208,7 @@ fn task_addresses(cluster: &Cluster, service: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn macvlan_tasks_use_their_nodes_address_configuration() {
+fn a_macvlan_task_gets_an_address_from_the_range_configured_on_its_node() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox:1", busybox_tar);
     let configure = |host: &Host, range: &str| {

@@ -137,13 +137,13 @@ fn run_programs(driver: &str) {
 }
 
 #[test]
-fn keepalived_avahi_and_dhcp_work_on_a_bridge() {
+fn a_bridge_network_supports_programs_that_need_multicast_or_broadcast() {
     run_programs("bridge");
 }
 
 mod macvlan_slow {
     #[test]
-    fn keepalived_avahi_and_dhcp_work_on_macvlan() {
+    fn common_lan_programs_work_on_a_macvlan_network() {
         super::run_programs("macvlan");
     }
 }

@@ -16,7 +16,7 @@ fn answers(host: &Host, port: u16) {
 }
 
 #[test]
-fn published_ports_and_the_default_gateway_use_a_non_internal_network() {
+fn internal_networks_are_not_used_for_published_ports_or_the_default_gateway() {
     let host = host();
     docker(&host, "network create --internal back");
     docker(&host, "network create --subnet 10.71.0.0/24 front");
@@ -86,7 +86,7 @@ fn a_restarted_daemon_completes_an_interrupted_network_disconnect() {
 }
 
 #[test]
-fn a_network_can_isolate_containers_and_bind_ports_to_one_address() {
+fn a_bridge_network_can_isolate_its_containers_from_each_other() {
     let host = host();
     let option = "--opt com.docker.network.bridge";
     let wrong = format!("network create {option}.enable_icc=never apart");
@@ -124,7 +124,7 @@ fn reserved_addresses_in_a_swarm_network_are_not_allocated() {
 }
 
 #[test]
-fn names_resolve_after_containers_are_connected_or_replaced() {
+fn a_link_alias_still_resolves_after_its_target_container_is_recreated() {
     let host = host();
     docker(
         &host,

@@ -94,7 +94,7 @@ fn answers_by_every_node(cluster: &Cluster) {
 }
 
 #[test]
-fn every_node_serves_ipv6_clients_and_preserves_their_address() {
+fn a_published_port_preserves_ipv6_client_addresses_on_every_node() {
     let cluster = without_proxy(2);
     cluster.form(1);
     let last = on(1);
@@ -164,7 +164,7 @@ fn a_swarm_works_with_ipv6_node_addresses() {
 }
 
 #[test]
-fn services_support_dnsrr_mode_and_aliases_and_internal_networks() {
+fn a_dnsrr_service_resolves_to_the_addresses_of_its_tasks() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     for flags in [&["back"][..], &["--internal", "cellar"]] {
@@ -479,7 +479,7 @@ fn large_packets_cross_a_path_with_a_smaller_mtu() {
 }
 
 #[test]
-fn scaling_handles_open_connections_and_full_subnets() {
+fn new_tasks_wait_for_an_address_when_their_subnet_is_full() {
     let host = Host::local();
     create(
         &host,

@@ -8,7 +8,7 @@ pub(crate) fn installed_files(server: &Server) -> String {
 }
 
 #[test]
-fn node_add_reports_all_unusable_servers_and_installs_nothing() {
+fn adding_nodes_does_not_install_anything_if_any_server_is_unusable() {
     let servers = Servers::new(2);
     servers.server(1).sh("echo 'Defaults !fqdn' >/etc/sudoers");
     let refusal = |args: &[&str]| {

@@ -53,7 +53,7 @@ fn the_suggested_firewall_rules_open_blocked_ports() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn repeating_node_add_restarts_no_task() {
+fn running_the_node_add_command_again_does_not_restart_tasks() {
     let servers = Servers::new(3);
     let all = ["root@node1", "root@node2", "root@node3"];
     assert_eq!(add(&servers, &all).matches("as a manager").count(), 3);
@@ -129,7 +129,7 @@ fn repeating_node_add_restarts_no_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn node_add_targets_only_the_current_contexts_swarm() {
+fn servers_are_added_only_to_the_swarm_of_the_current_cli_context() {
     let servers = Servers::new(3);
     add(&servers, &["--name", "staging", "root@node3"]);
     add(&servers, &["--name", "production", "root@node1"]);
@@ -152,7 +152,7 @@ fn node_add_targets_only_the_current_contexts_swarm() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn node_add_uses_public_addresses_if_the_private_ones_are_unreachable() {
+fn adding_nodes_falls_back_to_public_addresses_if_the_private_ones_are_unreachable() {
     let servers = Servers::new(2);
     for (server, last) in servers.servers().iter().zip(1..) {
         server.sh(&format!(
@@ -169,7 +169,7 @@ fn node_add_uses_public_addresses_if_the_private_ones_are_unreachable() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn node_add_refuses_a_server_with_a_busy_port_or_a_newer_shoal_version() {
+fn the_node_add_command_refuses_an_incompatible_server() {
     let servers = Servers::new(1);
     let server = servers.server(0);
     server.sh("ip link add other type vxlan id 1 dstport 4789; ip link set other up");
@@ -219,7 +219,7 @@ fn servers_behind_nat_form_a_swarm_at_their_public_addresses() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn equal_hostnames_and_missing_ca_certificates_cause_warnings() {
+fn adding_nodes_warns_about_duplicate_hostnames_and_missing_ca_certificates() {
     let servers = Servers::new(2);
     for server in servers.servers() {
         server.sh("hostname localhost");

@@ -132,7 +132,7 @@ fn renumber(cluster: &Cluster, these: &[usize], nodes: &mut [Ipv4Addr]) {
 }
 
 #[test]
-fn join_token_warns_about_a_stale_advertised_address() {
+fn the_join_token_command_warns_when_the_advertised_address_is_stale() {
     let cluster = Cluster::with_hosts(1, |_, host| Ok(host));
     let (host, old) = (cluster.host(0), cluster.addr(0).to_string());
     host.shoal(&["swarm", "init", "--advertise-addr", &old]);

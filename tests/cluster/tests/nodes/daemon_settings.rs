@@ -34,7 +34,7 @@ fn sh(host: &Host, line: &str, script: &str) -> String {
 }
 
 #[test]
-fn daemon_defaults_apply_and_can_be_reloaded() {
+fn containers_use_the_defaults_from_the_daemon_config_file() {
     let mut host = configured_host().with_args(&["--local"]);
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]});
@@ -275,7 +275,7 @@ fn unprivileged_users_cannot_read_files_in_the_data_root_or_exec_root() {
 }
 
 #[test]
-fn containers_keep_running_when_the_uplink_pool_setting_changes() {
+fn containers_keep_running_when_the_daemon_changes_its_uplink_address_pool() {
     let mut host = configured_host();
     // Use the default pool of earlier releases, whose packets Tailscale's firewall rule drops.
     configure(&host, &json!({"uplink-pool": "100.77.0.0/16"}));
@@ -368,7 +368,7 @@ mod one_host_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn two_nodes_on_loopback_addresses_share_an_overlay_network() {
+    fn two_nodes_that_advertise_loopback_addresses_can_share_an_overlay_network() {
         let mut host = Host::new().unwrap();
         host.start();
         load_busybox(&host);

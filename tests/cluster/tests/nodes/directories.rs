@@ -55,7 +55,7 @@ fn empty_exec_root(host: &Host) {
 }
 
 #[test]
-fn the_purge_and_daemon_commands_refuse_the_directories_of_another_daemon() {
+fn purging_refuses_directories_that_belong_to_another_daemon() {
     let mut host = Host::local();
     let pids = serve(&host);
     let shoal = executable(&host);
@@ -163,7 +163,7 @@ fn silent_name_server(network: &Network) -> UdpSocket {
 }
 
 #[test]
-fn a_hung_dns_lookup_blocks_neither_shutdown_nor_purge() {
+fn a_hung_dns_lookup_does_not_delay_daemon_shutdown_or_the_purge_command() {
     let mut host = Host::new().unwrap();
     let name_server = silent_name_server(host.network());
     // The daemon sees a resolv.conf of its own.

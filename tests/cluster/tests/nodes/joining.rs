@@ -31,7 +31,7 @@ fn wait_manager_status(cluster: &Cluster, via: usize, i: usize, statuses: &[&str
 }
 
 #[test]
-fn managers_can_join_concurrently_and_be_removed() {
+fn several_managers_can_join_a_swarm_concurrently() {
     let cluster = Cluster::new(4);
     cluster.init(0, &[]);
     let (token, remote) = (cluster.token(0, Role::Manager), cluster.cluster_addr(0));
@@ -60,7 +60,7 @@ fn managers_can_join_concurrently_and_be_removed() {
 }
 
 #[test]
-fn nodes_can_join_change_role_and_leave() {
+fn the_cli_manages_the_whole_lifecycle_of_a_swarm_node() {
     let cluster = Cluster::new(5);
     let printed = cluster.init(0, &[]);
     let id = cluster.node_id(0);
@@ -209,7 +209,7 @@ fn state(cluster: &Cluster, i: usize) -> String {
 }
 
 #[test]
-fn a_refused_join_reports_the_cause_and_changes_nothing() {
+fn a_refused_swarm_join_reports_the_cause() {
     let cluster = Cluster::new(3);
     cluster.init(0, &[]);
     // Another swarm.
@@ -346,7 +346,7 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_killed_leader_learns_of_its_demotion_on_restart() {
+    fn a_leader_that_was_demoted_while_down_restarts_as_a_worker() {
         let mut cluster = Cluster::formed(3, 0);
         let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
         let create = ["service", "create", "--detach"];

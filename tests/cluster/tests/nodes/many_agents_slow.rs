@@ -32,7 +32,7 @@ fn hostnames(of: std::ops::Range<usize>) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_cluster_of_twenty_agents_survives_the_loss_of_agents_and_the_leader() {
+fn a_cluster_with_twenty_workers_survives_node_failures() {
     let all = MANAGERS + AGENTS;
     let mut cluster = Cluster::with_hosts(all, |i, host| {
         let host = host.with_short_log();

@@ -29,7 +29,7 @@ fn refused(output: &Output, message: &str) {
 }
 
 #[test]
-fn all_packages_contain_the_binary_unit_completions_and_documentation() {
+fn every_release_package_contains_the_required_files() {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("shoal");
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", binary().display());
@@ -120,7 +120,7 @@ fn all_packages_contain_the_binary_unit_completions_and_documentation() {
 }
 
 #[test]
-fn a_package_upgrade_replaces_the_manual_and_is_idempotent() {
+fn the_installer_replaces_the_documentation_of_an_earlier_installation() {
     let directory = tempfile::tempdir().unwrap();
     let manual = directory.path().join("usr/local/share/doc/shoal");
     fs::create_dir_all(&manual).unwrap();
@@ -141,7 +141,7 @@ fn a_package_upgrade_replaces_the_manual_and_is_idempotent() {
 }
 
 #[test]
-fn an_upgrade_that_fails_to_write_keeps_the_installed_program() {
+fn an_upgrade_keeps_the_old_binary_if_the_new_one_cannot_be_written() {
     let directory = tempfile::tempdir().unwrap();
     let bin = directory.path().join("usr/local/bin");
     fs::create_dir_all(&bin).unwrap();
@@ -183,7 +183,7 @@ fn a_client_only_install_refuses_to_overwrite_the_daemon_binary() {
 }
 
 #[test]
-fn an_existing_docker_command_or_socket_is_never_replaced() {
+fn the_docker_compat_script_never_overwrites_an_existing_docker_installation() {
     let directory = tempfile::tempdir().unwrap();
     let at = |path: &str| directory.path().join(path);
     for path in ["usr/local/bin", "usr/bin", "run"] {
@@ -228,7 +228,7 @@ fn an_existing_docker_command_or_socket_is_never_replaced() {
 }
 
 #[test]
-fn each_script_prints_its_usage() {
+fn the_install_and_release_scripts_support_the_help_flag() {
     for script in [
         "quickstart",
         "cluster",
@@ -250,7 +250,7 @@ fn each_script_prints_its_usage() {
 }
 
 #[test]
-fn cloud_init_installs_the_same_unit_as_the_installer() {
+fn cloud_init_installs_the_same_systemd_unit_as_the_installer() {
     let read = |path: &str| fs::read_to_string(root().join("deploy").join(path)).unwrap();
     let unit = read("shoal.service");
     for file in ["cloud-init/manager.yaml", "cloud-init/worker.yaml"] {

@@ -83,7 +83,7 @@ fn a_cloned_node_is_refused_while_the_original_runs() {
 }
 
 #[test]
-fn a_cloned_manager_stays_out_of_raft_while_the_original_runs() {
+fn a_cloned_manager_cannot_join_raft_while_the_original_is_running() {
     let mut cluster = Cluster::with_hosts(4, |_, host| Ok(host.with_short_log()));
     cluster.init(0, &[]);
     cluster.join(1, Role::Manager, 0);

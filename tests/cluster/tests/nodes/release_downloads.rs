@@ -57,7 +57,7 @@ fn the_installer_takes_a_release_from_a_url_or_its_own_directory() {
 }
 
 #[test]
-fn a_damaged_or_incomplete_release_changes_nothing() {
+fn nothing_is_installed_if_the_downloaded_release_is_damaged_or_incomplete() {
     let servers = Servers::new(1);
     let (server, url) = (servers.server(0), publish(&servers));
 

@@ -43,7 +43,7 @@ fn differences(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
 }
 
 #[test]
-fn the_data_root_of_every_release_still_works() {
+fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/released");
     for release in fs::read_dir(kept).unwrap() {
         let release = release.unwrap().path();

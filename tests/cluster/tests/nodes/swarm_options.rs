@@ -35,7 +35,7 @@ fn tunnels(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn a_swarm_uses_the_configured_addresses_ports_and_address_pool() {
+fn a_swarm_uses_the_network_settings_given_at_initialization() {
     let cluster = Cluster::new(2);
     cluster.import("busybox", busybox_tar);
     for i in 0..2 {

@@ -50,7 +50,7 @@ pub(crate) fn wait_https(cluster: &Cluster, ca: &Pebble, name: &str) {
 }
 
 #[test]
-fn all_nodes_get_a_certificate_once_dns_is_correct() {
+fn all_nodes_get_an_acme_certificate_once_the_domain_resolves_correctly() {
     let cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let ca = Pebble::start_with(cluster.client(), cluster.client_addr(), true, 8053);
@@ -100,7 +100,7 @@ fn all_nodes_get_a_certificate_once_dns_is_correct() {
 }
 
 #[test]
-fn the_challenge_uses_port_443_if_port_80_is_closed() {
+fn the_acme_challenge_uses_port_443_if_port_80_is_closed() {
     let cluster = Cluster::formed(1, 0);
     let host = cluster.host(0);
     let nft = |rules| {
@@ -121,7 +121,7 @@ fn the_challenge_uses_port_443_if_port_80_is_closed() {
 }
 
 #[test]
-fn a_custom_certificate_is_validated_served_and_replaced() {
+fn a_route_can_serve_a_custom_certificate_from_a_secret() {
     let host = Host::local();
     // Returns the paths of a new certificate, and of a file with the certificate and its key.
     let create = |file: &str, name: &str| {

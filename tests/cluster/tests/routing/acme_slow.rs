@@ -15,7 +15,7 @@ use crate::routing::acme::{create_secret, create_web, use_ca, wait_https, wait_r
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_certificate_order_survives_leader_failure_in_every_phase() {
+fn an_acme_certificate_is_issued_even_if_the_leader_dies_at_any_step() {
     let mut cluster = Cluster::formed(3, 0);
     let mut ca = Pebble::start(cluster.client(), cluster.client_addr());
     ca.add_gate();
@@ -58,7 +58,7 @@ fn a_certificate_order_survives_leader_failure_in_every_phase() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_ca_change_or_approaching_expiry_triggers_certificate_renewal() {
+fn the_router_renews_an_acme_certificate_before_it_expires() {
     const NAME: &str = "shop.example.com";
     let cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.init(0, &["--cert-expiry", "87600h"]);

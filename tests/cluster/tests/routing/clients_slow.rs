@@ -18,7 +18,7 @@ fn printed(command: &mut Command) -> String {
 }
 
 #[test]
-fn h2load_gets_every_response_over_both_versions_of_http() {
+fn the_router_answers_every_h2load_request_over_http1_and_http2() {
     let host = Host::local();
     shoal(
         &host,
@@ -38,7 +38,7 @@ fn h2load_gets_every_response_over_both_versions_of_http() {
 }
 
 #[test]
-fn grpcurl_gets_responses_streams_and_error_trailers() {
+fn the_router_forwards_grpc_calls() {
     const HEALTH: &str = r#"syntax = "proto3";
         package grpc.health.v1;
         message Request { string service = 1; }
@@ -90,7 +90,7 @@ fn grpcurl_gets_responses_streams_and_error_trailers() {
 }
 
 #[test]
-fn chromium_trusts_the_local_ca_and_uses_http_2_and_a_websocket() {
+fn chromium_can_use_a_routed_application_over_https() {
     let host = Host::local();
     load_busybox(&host);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/browser_app.sh");

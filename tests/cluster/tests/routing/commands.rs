@@ -30,7 +30,7 @@ pub(crate) fn save_ca(host: &Host) -> String {
 }
 
 #[test]
-fn route_flags_create_working_routes() {
+fn a_service_can_be_given_http_routes_on_the_command_line() {
     let cluster = Cluster::formed(1, 1);
     let (host, client, worker) = (cluster.host(0), cluster.client(), cluster.addr(1));
     refused(&try_shoal(host, "router ca"), "no local CA yet");
@@ -121,7 +121,7 @@ fn route_flags_create_working_routes() {
 }
 
 #[test]
-fn a_stack_gets_routes_from_x_routes_and_from_traefik_labels() {
+fn a_compose_file_can_define_routes_with_traefik_labels_or_the_x_routes_key() {
     let host = Host::local();
     let file = host.path("compose.yaml");
     let deploy = format!("stack deploy -d -c {file}");
@@ -203,7 +203,7 @@ secrets:
 }
 
 #[test]
-fn misconfigured_compose_routes_and_certificate_failures_are_reported() {
+fn the_cli_explains_what_is_wrong_with_a_misconfigured_route() {
     let host = Host::local();
     let file = host.path("compose.yaml");
     for (keys, message) in [

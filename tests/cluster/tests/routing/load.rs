@@ -180,7 +180,7 @@ fn upgrade(mut stream: TcpStream) -> TcpStream {
 }
 
 #[test]
-fn requests_survive_updates_restarts_and_stalled_clients() {
+fn the_router_keeps_serving_requests_during_service_updates_and_daemon_restarts() {
     let mut site = Site::start(1, 1);
     let _stalled = site.stall(5000);
     site.update(0);
@@ -190,7 +190,7 @@ fn requests_survive_updates_restarts_and_stalled_clients() {
 }
 
 #[test]
-fn service_ps_explains_a_route_port_mismatch() {
+fn service_ps_explains_that_a_task_does_not_listen_on_the_routed_port() {
     let mut host = cluster_tests::Host::local();
     cluster_tests::line::load_busybox(&host);
     let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";

@@ -31,7 +31,7 @@ fn create_certificate(host: &Host) -> String {
 }
 
 #[test]
-fn the_router_serves_the_configured_health_path_and_default_certificate() {
+fn the_router_applies_its_configured_listener_settings() {
     let host = Host::local();
     let wait = |request: &[&str]| host.network().wait_routed(Ipv4Addr::LOCALHOST, request);
     create_web(&host, "web.test:80");
@@ -69,7 +69,7 @@ fn the_router_serves_the_configured_health_path_and_default_certificate() {
 }
 
 #[test]
-fn deploy_fails_if_the_url_leads_to_another_cluster() {
+fn deploy_fails_if_another_cluster_answers_at_the_url_of_a_service() {
     let cluster = Cluster::new(2);
     let url = format!("http://{}", cluster.addr(0));
     for i in 0..2 {

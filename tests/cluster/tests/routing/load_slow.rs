@@ -4,7 +4,7 @@ use crate::routing::load::Site;
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn requests_survive_repeated_updates_crashes_and_upgrades() {
+fn all_http_requests_succeed_despite_repeated_daemon_crashes_and_upgrades() {
     let mut site = Site::start(3, 0);
     for round in 0..20 {
         site.update(round);

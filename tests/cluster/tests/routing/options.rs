@@ -67,7 +67,7 @@ fn the_router_enforces_route_options() {
 }
 
 #[test]
-fn forward_auth_never_falls_back_to_another_stack() {
+fn a_route_never_falls_back_to_a_similarly_named_authentication_service() {
     let host = Host::local();
     for (stack, name, route) in [
         ("sso", "sso_login", "a.test:80"),

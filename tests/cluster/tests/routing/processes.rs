@@ -13,7 +13,7 @@ const CREATE: &str = "service create -d --stop-grace-period 0s";
 const WEB: &[&str] = &["http://web.test/"];
 
 #[test]
-fn every_node_routes_requests_to_remote_tasks() {
+fn the_http_router_on_every_node_can_reach_tasks_on_other_nodes() {
     let cluster = Cluster::formed(1, 1);
     let (manager, client) = (cluster.host(0), cluster.client());
     assert!(manager.router_pids().is_empty());
@@ -67,7 +67,7 @@ fn every_node_routes_requests_to_remote_tasks() {
 }
 
 #[test]
-fn https_survives_a_crash_of_each_process() {
+fn https_keeps_working_when_the_daemon_or_any_router_process_crashes() {
     let mut cluster = Cluster::formed(1, 1);
     let route = "--label shoal.route=web.test:80 --constraint node.role==manager";
     shoal(

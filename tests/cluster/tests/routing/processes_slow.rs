@@ -10,7 +10,7 @@ const PLAIN: &[&str] = &["http://plain.test/"];
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_rebooted_worker_needs_a_manager_to_serve_https_or_check_passwords() {
+fn a_rebooted_worker_needs_a_manager_before_it_can_serve_https() {
     let mut cluster = Cluster::formed(1, 1);
     let (manager, router) = (cluster.host(0), cluster.addr(1));
     // The password is "sesame".

@@ -31,7 +31,7 @@ services:
 ";
 
 #[test]
-fn tasks_run_on_the_node_with_gpus_and_get_their_devices() {
+fn a_task_gets_the_gpu_devices_that_it_reserves() {
     let cluster = Cluster::with_hosts(2, |index, host| {
         let directory = host.path("cdi");
         fs::create_dir(&directory).unwrap();

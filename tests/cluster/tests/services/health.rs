@@ -54,7 +54,7 @@ fn health(host: &Host) -> Value {
 }
 
 #[test]
-fn health_checks_control_task_traffic_and_replacement() {
+fn a_task_receives_traffic_only_after_its_health_check_passes() {
     let mut host = host();
     create(
         &host,
@@ -137,7 +137,7 @@ fn health_checks_control_task_traffic_and_replacement() {
 }
 
 #[test]
-fn an_unhealthy_update_rolls_back_and_loses_no_request() {
+fn an_unhealthy_service_update_is_rolled_back_without_losing_requests() {
     let host = host();
     create(&host, "2", "true", &[]);
     let before = host.wait_running("web", 2);

@@ -34,7 +34,7 @@ fn create_hello(host: &Host, extra: &[&str]) {
 }
 
 #[test]
-fn replicas_share_a_port_and_are_replaced_when_killed() {
+fn a_service_replaces_a_killed_replica() {
     let host = Host::local();
     create_hello(&host, &[]);
     let before = host.wait_running("hello", 3);
@@ -77,7 +77,7 @@ fn replicas_share_a_port_and_are_replaced_when_killed() {
 }
 
 #[test]
-fn scale_update_and_remove_converge_without_leaks() {
+fn a_removed_service_leaves_nothing_behind_even_after_scaling_and_updates() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -190,7 +190,7 @@ fn a_task_that_cannot_run_reports_the_cause() {
 }
 
 #[test]
-fn invalid_requests_report_the_cause_and_change_nothing() {
+fn creating_an_invalid_service_fails_with_the_reason() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -346,7 +346,7 @@ fn a_global_service_runs_one_task_per_undrained_node() {
 }
 
 #[test]
-fn a_service_in_the_host_network_uses_host_ports_and_names() {
+fn a_service_with_host_networking_shares_the_ports_and_hostname_of_its_host() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();

@@ -208,7 +208,7 @@ fn secrets_and_configs_are_visible_only_in_their_container() {
 }
 
 #[test]
-fn volumes_are_populated_from_the_image_and_outlive_tasks_and_daemons() {
+fn a_named_volume_keeps_its_data_when_its_task_is_replaced() {
     let mut host = host();
     let before = host.inventory();
     create(
@@ -339,7 +339,7 @@ fn mounted(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn volumes_with_options_are_mounted_while_containers_use_them() {
+fn a_volume_with_mount_options_is_mounted_only_while_a_container_uses_it() {
     let mut host = host();
     let before = host.inventory();
     let shared = host.dir().join("shared");
@@ -456,7 +456,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
 }
 
 #[test]
-fn volumes_are_created_listed_and_pruned() {
+fn the_cli_can_manage_local_volumes() {
     let host = Host::local();
     assert_eq!(
         host.shoal(&["volume", "create", "--label", "a=b", "data"]),

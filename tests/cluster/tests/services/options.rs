@@ -175,7 +175,7 @@ fn a_service_reserves_a_generic_resource_by_name() {
 
 /// Uses the API directly, because the CLI has no flags for these privileges.
 #[test]
-fn tasks_honour_no_new_privileges_and_report_their_size() {
+fn a_task_can_be_prevented_from_gaining_new_privileges() {
     let host = host();
     let body = r#"{"Name":"bare","TaskTemplate":{"ContainerSpec":{"Image":"busybox",
         "Command":["sh","-c","head -c 100000 /dev/zero >/file; grep NoNewPrivs /proc/self/status; echo END; sleep 1000"],
@@ -243,7 +243,7 @@ fn tasks_honour_no_new_privileges_and_report_their_size() {
 }
 
 #[test]
-fn jobs_run_to_completion_and_are_counted() {
+fn the_service_list_shows_how_many_tasks_of_a_job_have_completed() {
     let host = host();
     host.docker(&[
         "service",

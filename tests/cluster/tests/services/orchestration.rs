@@ -233,7 +233,7 @@ fn tasks_restart_according_to_their_restart_policy() {
 }
 
 #[test]
-fn an_update_follows_its_parallelism_and_order() {
+fn a_rolling_update_replaces_tasks_with_the_configured_parallelism_and_order() {
     let host = host_with_busybox();
     create(
         &host,
@@ -489,7 +489,7 @@ fn a_failed_update_follows_its_failure_action() {
 }
 
 #[test]
-fn updates_respect_allocated_ports_and_the_task_history_limit() {
+fn a_service_keeps_its_automatically_assigned_port_after_an_update() {
     let host = Host::local();
     host.shoal(&["swarm", "update", "--task-history-limit", "2"]);
     let flags = [

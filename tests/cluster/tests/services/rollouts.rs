@@ -76,7 +76,7 @@ fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
 }
 
 #[test]
-fn ctrl_c_interrupts_waiting_for_a_healthy_service() {
+fn pressing_ctrl_c_ends_the_wait_for_a_service_to_become_healthy() {
     let host = with_busybox();
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");
@@ -119,7 +119,7 @@ fn ctrl_c_interrupts_waiting_for_a_healthy_service() {
 }
 
 #[test]
-fn a_task_reports_a_registry_rate_limit() {
+fn a_task_reports_that_the_registry_is_throttling_its_image_pull() {
     let host = Host::local();
     let answer = "while read -r line && [ ${#line} -gt 1 ]; do :; done; \
         printf 'HTTP/1.1 429 Busy\\r\\nRetry-After: 50\\r\\nContent-Length: 0\\r\\n\\r\\n'";
@@ -144,7 +144,7 @@ fn a_task_reports_a_registry_rate_limit() {
 }
 
 #[test]
-fn stack_config_warns_about_settings_that_deploy_would_refuse() {
+fn the_stack_config_command_warns_about_settings_that_cannot_be_deployed() {
     let host = Host::local();
     let file = "services:\n  a:\n    image: a\n    networks: [frnt]\n  b:\n    image: b\n    deploy:\n      \
         restart_policy: {condition: always}\nnetworks: {front: {}}\n";
@@ -180,7 +180,7 @@ mod services_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_waiting_command_exits_with_the_result_of_the_rollout() {
+    fn the_exit_code_of_a_service_command_shows_whether_the_rollout_succeeded() {
         let host = with_busybox();
         let create = "service create --no-resolve-image";
         let once = "--restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s";

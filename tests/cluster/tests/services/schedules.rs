@@ -66,7 +66,7 @@ fn deploying_a_scheduled_job_does_not_run_it() {
 }
 
 #[test]
-fn scheduled_runs_do_not_overlap() {
+fn a_scheduled_job_cannot_start_while_its_previous_run_is_still_active() {
     let host = Host::local();
     load_busybox(&host);
     create(
@@ -90,7 +90,7 @@ fn scheduled_runs_do_not_overlap() {
 }
 
 #[test]
-fn a_schedule_continues_after_the_daemon_is_killed() {
+fn a_job_stays_on_its_schedule_after_a_daemon_crash() {
     let mut host = Host::local();
     load_busybox(&host);
     create(&host, "tick", "@every 1s", "", "true");

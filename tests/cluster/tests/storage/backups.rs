@@ -31,7 +31,7 @@ pub(super) fn init_line(host: &Host, file: &str) -> String {
 }
 
 #[test]
-fn a_backup_is_taken_listed_verified_and_removed() {
+fn the_cli_can_manage_the_backups_of_a_volume() {
     let host = &host_with_data("");
     let output = try_shoal(host, &init_line(host, "key"));
     contains_all(&output.stderr, &["uploads of service db is a host path"]);
@@ -67,7 +67,7 @@ fn a_backup_is_taken_listed_verified_and_removed() {
 }
 
 #[test]
-fn invalid_backup_settings_change_no_files() {
+fn invalid_backup_settings_are_refused_without_changing_any_files() {
     let host = &Host::local();
     fs::create_dir_all(host.path("project/keys")).unwrap();
     fs::write(host.path("project/Dockerfile"), "FROM scratch").unwrap();

@@ -34,7 +34,7 @@ fn repository(host: &Host, name: &str) -> Value {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_backup_guide_ends_with_a_successful_drill() {
+fn the_commands_in_the_backup_guide_work_including_the_recovery_drill() {
     let servers = Servers::new(2);
     let s3 = S3::start(servers.laptop(), Servers::laptop_address());
     let sh = |script: &str| servers.try_sh(script).success(script);
@@ -84,7 +84,7 @@ fn the_backup_guide_ends_with_a_successful_drill() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backups_start_and_expire_without_a_command() {
+fn backups_run_automatically_on_their_schedule() {
     let host = &host_with_data(
         ",volume-label=shoal.protect.engine=directory,volume-label=shoal.protect.backup=@every20s",
     );
@@ -107,7 +107,7 @@ fn backups_start_and_expire_without_a_command() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_lost_repository_is_reported_until_init_recreates_it() {
+fn the_status_command_reports_a_missing_backup_repository() {
     let host = &host_with_data("");
     shoal(host, &init_line(host, "key"));
     shoal(host, "backup run data");
@@ -172,7 +172,7 @@ fn a_new_leader_completes_a_running_backup() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backups_never_go_to_a_foreign_repository() {
+fn backups_are_never_written_to_the_repository_of_another_cluster_or_volume() {
     let host = &host_with_data("");
     shoal(host, &init_line(host, "key"));
     shoal(host, "backup run");

@@ -28,31 +28,31 @@ const PROMISED_LOSS: Duration = Duration::from_secs(15);
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn directory_backups_survive_crashes() {
+fn backing_up_a_directory_volume_survives_crashes() {
     interrupt_backups(&[], &["copying", "uploading"]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn image_backups_survive_crashes() {
+fn backing_up_a_disk_image_volume_survives_crashes() {
     interrupt_backups(&IMAGE, &["uploading"]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn directory_restores_survive_crashes() {
+fn restoring_a_directory_volume_survives_crashes() {
     interrupt_restores(&[]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn image_restores_survive_crashes() {
+fn restoring_a_disk_image_volume_survives_crashes() {
     interrupt_restores(&IMAGE);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn interrupted_conversions_lose_no_rows() {
+fn a_volume_survives_an_interrupted_conversion_to_a_disk_image() {
     let labels = IMAGE.join(",volume-label=");
     let update = format!(
         "service update --detach --mount-add source=db-data,target=/data,volume-label={labels} db"
@@ -74,7 +74,7 @@ fn interrupted_conversions_lose_no_rows() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn interrupted_moves_lose_no_rows() {
+fn interrupting_a_volume_move_does_not_lose_database_rows() {
     let mut site = Site::start(&REPLICATED);
 
     let faults = [&LOCAL[..], &REMOTE].concat();
@@ -96,7 +96,7 @@ fn interrupted_moves_lose_no_rows() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn rounds_and_failovers_survive_crashes() {
+fn volume_replication_and_failover_recover_from_crashes() {
     let mut site = Site::start(&REPLICATED);
 
     for fault in LOCAL.into_iter().chain(REMOTE) {
@@ -130,7 +130,7 @@ fn rounds_and_failovers_survive_crashes() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_partial_round_is_never_promoted() {
+fn volume_failover_never_uses_a_partly_replicated_snapshot() {
     let mut site = Site::start(&REPLICATED);
     site.wait_replicated();
     let (home, peer) = (site.node(Home), site.node(Peer));

@@ -9,7 +9,7 @@ use cluster_tests::{
 use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 
 #[test]
-fn a_replica_replaces_a_lost_home_on_request() {
+fn a_volume_can_be_manually_failed_over_to_a_replica_after_node_loss() {
     let mut cluster = Cluster::formed(1, 1);
     let [manager, worker] = [0, 1].map(Cluster::hostname);
     shoal(

@@ -12,7 +12,7 @@ use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_mixed_group_survives_a_drain_and_a_failover() {
+fn a_service_with_replicated_and_unreplicated_volumes_can_be_failed_over() {
     let mut cluster = Cluster::formed(3, 0);
     let journal = Journal::start(&cluster, &["copies=3"]);
     let first = journal.wait("a write", |_| true).host;

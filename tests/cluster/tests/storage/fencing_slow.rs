@@ -29,7 +29,7 @@ const FAULTS: [Fault; 5] = [
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn twenty_failovers_never_have_two_writers() {
+fn a_volume_never_has_two_writers_at_once_during_twenty_failovers() {
     let count = std::env::var("SHOAL_FAILOVERS").map_or(20, |count| count.parse().unwrap());
     let (mut cluster, journal) = start();
     let mut opened = BTreeSet::new();
@@ -66,7 +66,7 @@ fn twenty_failovers_never_have_two_writers() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_orderly_stop_suspends_the_lease_until_the_restart() {
+fn volumes_do_not_fail_over_from_a_node_whose_daemon_was_stopped_cleanly() {
     let (mut cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -86,7 +86,7 @@ fn an_orderly_stop_suspends_the_lease_until_the_restart() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_task_is_fenced_until_the_quorum_returns() {
+fn a_volume_with_automatic_failover_is_not_written_while_quorum_is_lost() {
     let (cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -104,7 +104,7 @@ fn a_task_is_fenced_until_the_quorum_returns() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_rebooted_home_starts_nothing_without_a_manager() {
+fn an_isolated_node_does_not_restart_automatic_failover_tasks_after_a_reboot() {
     let (mut cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -132,7 +132,7 @@ fn a_rebooted_home_starts_nothing_without_a_manager() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_failover_after_a_shutdown_loses_no_write() {
+fn a_volume_failover_after_a_clean_node_shutdown_keeps_all_written_data() {
     // Each daemon has its own /run, so that the test can imitate systemd's shutdown.
     let programs = tempfile::tempdir().unwrap();
     let wrapper = format!(
@@ -177,7 +177,7 @@ fn a_failover_after_a_shutdown_loses_no_write() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn demoting_the_third_manager_removes_the_fence() {
+fn a_task_keeps_running_when_a_demotion_disables_automatic_volume_failover() {
     let (cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 

@@ -62,7 +62,7 @@ pub(super) fn loop_devices(host: &Host) -> usize {
 }
 
 #[test]
-fn an_image_keeps_its_space_until_it_is_removed() {
+fn fstrim_does_not_free_the_disk_space_reserved_for_a_volume() {
     let mut cluster = Cluster::formed(1, 0);
     create_logger(&cluster);
     cluster.host_mut(0).kill_daemon();
@@ -103,7 +103,7 @@ fn an_image_keeps_its_space_until_it_is_removed() {
 }
 
 #[test]
-fn a_nested_subvolume_fails_the_snapshot() {
+fn a_volume_that_contains_a_btrfs_subvolume_cannot_be_snapshotted() {
     let cluster = Cluster::formed(1, 0);
     create_logger(&cluster);
     let host = cluster.host(0);
@@ -126,7 +126,7 @@ fn a_nested_subvolume_fails_the_snapshot() {
 }
 
 #[test]
-fn snapshots_of_a_group_show_one_instant() {
+fn all_volumes_of_a_service_are_snapshotted_at_the_same_instant() {
     let cluster = Cluster::formed(1, 0);
     let script = "while true; do echo >> /first/log; echo >> /second/log; usleep 200; done";
     create_service(&cluster, &["first", "second"], script);
@@ -154,7 +154,7 @@ fn snapshots_of_a_group_show_one_instant() {
 }
 
 #[test]
-fn an_image_is_exported_and_imported() {
+fn a_disk_image_volume_can_be_exported_and_imported() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster, &["data"], "true");
     let host = cluster.host(0);

@@ -12,7 +12,7 @@ use super::images::{create_logger, loop_devices, path, read, wait_starts};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_missing_image_never_starts_empty() {
+fn a_volume_whose_disk_image_is_missing_is_never_mounted_as_empty() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(4));
     cluster.form(1);
     create_logger(&cluster);
@@ -44,7 +44,7 @@ fn a_missing_image_never_starts_empty() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_image_that_cannot_grow_is_reported() {
+fn the_status_command_warns_when_a_volume_lacks_space_to_grow() {
     let cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(3));
     cluster.form(1);
     create_logger(&cluster);
@@ -65,7 +65,7 @@ fn an_image_that_cannot_grow_is_reported() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_image_without_replicas_moves_and_returns() {
+fn a_volume_backed_by_a_disk_image_can_move_between_nodes() {
     let cluster = Cluster::new(2);
     cluster.init(0, &[]);
     create_logger(&cluster);
@@ -98,7 +98,7 @@ fn an_image_without_replicas_moves_and_returns() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_remapped_task_writes_to_a_restored_image() {
+fn a_task_under_userns_remap_can_write_to_a_volume_restored_from_a_snapshot() {
     let cluster = Cluster::with_hosts(1, |_, host| Ok(host.with_args(&["--userns-remap=default"])));
     cluster.form(1);
     create_logger(&cluster);
@@ -112,7 +112,7 @@ fn a_remapped_task_writes_to_a_restored_image() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_restore_keeps_the_files_of_nested_subvolumes() {
+fn undoing_a_volume_restore_recovers_the_files_in_nested_btrfs_subvolumes() {
     let cluster = Cluster::formed(1, 0);
     create_logger(&cluster);
     let host = cluster.host(0);

@@ -14,7 +14,7 @@ esac
 "#;
 
 #[test]
-fn a_missing_package_does_not_fail_the_installation() {
+fn the_installer_only_warns_when_an_optional_package_cannot_be_installed() {
     let servers = Servers::new(1);
     let server = servers.server(0);
     for name in [

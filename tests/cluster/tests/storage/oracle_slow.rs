@@ -6,7 +6,7 @@ use cluster_tests::{Cluster, Ledger, line::shoal};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_power_cut_drops_only_unflushed_data() {
+fn a_simulated_power_cut_loses_only_unflushed_data() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(2));
     let ledger = start(&cluster);
     let unflushed = cluster.host(0).path("disk/unflushed");
@@ -21,7 +21,7 @@ fn a_power_cut_drops_only_unflushed_data() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_ledger_detects_an_emptied_volume() {
+fn the_test_harness_detects_lost_database_rows() {
     let cluster = Cluster::new(1);
     let (ledger, host) = (start(&cluster), cluster.host(0));
 

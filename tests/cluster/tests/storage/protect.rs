@@ -35,7 +35,7 @@ volumes:
 pub(super) const QUICK: &str = "deploy: {update_config: {monitor: 300ms}}";
 
 #[test]
-fn a_snapshot_undoes_a_faulty_migration() {
+fn an_automatic_snapshot_can_recover_volume_data_that_a_deployment_deleted() {
     let host = Host::local();
     load_busybox(&host);
     shoal(&host, &project(&host, QUICK, ""));
@@ -73,7 +73,7 @@ fn a_snapshot_undoes_a_faulty_migration() {
 }
 
 #[test]
-fn protection_that_cannot_work_is_refused() {
+fn a_deployment_fails_if_a_volume_has_invalid_protection_settings() {
     let host = Host::new().unwrap();
     let host = host
         .with_daemon_variable("PATH", "/usr/bin:/bin")
@@ -148,7 +148,7 @@ fn a_deploy_token_cannot_weaken_backups() {
 }
 
 #[test]
-fn the_list_and_metrics_show_lag_and_backups() {
+fn the_metrics_endpoint_exports_every_documented_volume_and_backup_metric() {
     let cluster = Cluster::with_hosts(
         2,
         |_, host| Ok(host.with_args(&["--metrics-addr", ":9323"])),

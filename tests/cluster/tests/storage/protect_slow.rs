@@ -22,7 +22,7 @@ fn wait_problems(host: &Host, kinds: &[&str]) -> String {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn status_names_each_step_of_a_failover() {
+fn the_status_command_reports_each_stage_of_a_volume_failover() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.hosts().iter().for_each(load_busybox);
     let host = cluster.host(0);

@@ -76,7 +76,7 @@ impl Site {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_drill_serves_the_data_without_side_effects() {
+fn a_recovery_drill_restores_services_without_changing_the_backups() {
     let site = Site::new();
     refused(
         &site
@@ -128,7 +128,7 @@ fn a_drill_serves_the_data_without_side_effects() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_earlier_time_is_recovered_and_backed_up_again() {
+fn a_cluster_recovered_from_an_older_backup_can_be_backed_up_again() {
     let site = Site::new();
     let append = |text: &str| {
         site.sh(&format!(
@@ -162,7 +162,7 @@ fn an_earlier_time_is_recovered_and_backed_up_again() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn missing_and_damaged_backups_keep_their_tasks_waiting() {
+fn the_recover_command_reports_volumes_whose_backups_are_missing_or_damaged() {
     let mut site = Site::new();
     site.servers.server(0).wipe();
     let volumes = site.s3.bucket().join("volumes");
@@ -191,7 +191,7 @@ fn missing_and_damaged_backups_keep_their_tasks_waiting() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn restic_and_tar_read_the_cluster_backup() {
+fn a_cluster_backup_can_be_extracted_with_plain_restic_and_tar() {
     let site = Site::new();
     let key = site.sh("grep -oE '[0-9a-f]{64}' rec");
     let mut restic = site.s3.restic("cluster", key.trim());
@@ -216,7 +216,7 @@ fn restic_and_tar_read_the_cluster_backup() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_volume_newer_than_the_cluster_backup_is_restored() {
+fn cluster_recovery_also_restores_a_volume_that_was_created_after_the_cluster_backup() {
     let site = Site::new();
     site.sh("shoal service create -d --name late --replicas 0 --mount src=late,dst=/v busybox:musl sleep 1d
         shoal backup run _cluster

@@ -16,7 +16,7 @@ use cluster_tests::{
 pub(super) const IDLE: &str = "while true; do sleep 0.2; done";
 
 #[test]
-fn restic_alone_restores_two_volumes_at_one_instant() {
+fn a_backup_captures_two_volumes_at_the_same_instant() {
     let host = Host::local();
     let writer = "while true; do echo >>/data/count; echo >>/logs/count; usleep 1000; done";
     start_service(&host, "--mount source=logs,target=/logs", writer);
@@ -30,14 +30,22 @@ fn restic_alone_restores_two_volumes_at_one_instant() {
     shoal(&host, "backup run data logs");
 
     let [restored, logs] = ["data", "logs"].map(|volume| restore_alone(&host, volume));
-    let describe = "find . ! -name count -printf '%p %y %m %U:%G %n %l %T@\\n' | sort; cksum rows sparse";
+    let describe =
+        "find . ! -name count -printf '%p %y %m %U:%G %n %l %T@\\n' | sort; cksum rows sparse";
     assert_eq!(sh(&restored, describe), sh(&data(&host), describe));
     let count = |directory: &Path| fs::metadata(directory.join("count")).unwrap().len();
     let (first, second) = (count(&restored), count(&logs));
-    assert!(second > 0 && (second..=second + 1).contains(&first), "{first} and {second}");
+    assert!(
+        second > 0 && (second..=second + 1).contains(&first),
+        "{first} and {second}"
+    );
 
     let now = count(&data(&host));
-    wait_for("the writer to continue", || count(&data(&host)), |later| *later > now);
+    wait_for(
+        "the writer to continue",
+        || count(&data(&host)),
+        |later| *later > now,
+    );
     wait_for_cleanup(&host);
 }
 
@@ -52,22 +60,31 @@ fn a_damaged_backup_never_replaces_the_volume() {
     damage(&target, "volumes/data/data -size +100k");
 
     refused(&try_shoal(&host, "backup verify data"), "is damaged");
-    refused(&try_shoal(&host, "volume restore data --from latest"), "is damaged");
+    refused(
+        &try_shoal(&host, "volume restore data --from latest"),
+        "is damaged",
+    );
     assert_eq!(fs::read(data(&host).join("rows")).unwrap(), b"newer");
     wait_for_cleanup(&host);
 }
 
 #[test]
-fn a_missing_or_old_restic_is_named() {
+fn initializing_backups_requires_a_recent_version_of_restic() {
     let host = Host::new().unwrap();
-    sh(host.dir(), "mkdir target bin; ln -s /usr/bin/* bin; rm bin/restic");
+    sh(
+        host.dir(),
+        "mkdir target bin; ln -s /usr/bin/* bin; rm bin/restic",
+    );
     let (search, target) = (host.path("bin") + ":/usr/sbin", host.path("target"));
     let host = host.with_daemon_variable("PATH", &search).into_local();
     let init = || try_shoal(&host, &init_line(&host, &target)).refusal("backup init");
 
     contains_all(&init(), &["restic", "install"]);
 
-    sh(host.dir(), "printf '#!/bin/sh\\necho restic 0.12.1 compiled' >bin/restic; chmod +x bin/restic");
+    sh(
+        host.dir(),
+        "printf '#!/bin/sh\\necho restic 0.12.1 compiled' >bin/restic; chmod +x bin/restic",
+    );
     contains_all(&init(), &["install restic 0.14 or later"]);
 }
 
@@ -84,7 +101,10 @@ pub(super) fn data(host: &Host) -> PathBuf {
 }
 
 pub(super) fn init_line(host: &Host, target: &str) -> String {
-    format!("backup init {target} --recovery-file {}", host.path("recovery"))
+    format!(
+        "backup init {target} --recovery-file {}",
+        host.path("recovery")
+    )
 }
 
 #[track_caller]
@@ -116,7 +136,9 @@ pub(super) fn restore_alone(host: &Host, volume: &str) -> PathBuf {
 /// Overwrites some bytes of the first file that `find` selects.
 pub(super) fn damage(target: &Path, selection: &str) {
     let path = sh(target, &format!("find {selection} -type f -print -quit"));
-    let file = fs::File::options().write(true).open(target.join(path.trim()));
+    let file = fs::File::options()
+        .write(true)
+        .open(target.join(path.trim()));
     file.unwrap().write_all_at(b"damaged!", 100).unwrap();
 }
 
@@ -128,7 +150,12 @@ pub(super) fn wait_for_cleanup(host: &Host) {
 
 #[track_caller]
 pub(super) fn sh(directory: &Path, script: &str) -> String {
-    let output = Command::new("sh").arg("-ec").arg(script).current_dir(directory).output().unwrap();
+    let output = Command::new("sh")
+        .arg("-ec")
+        .arg(script)
+        .current_dir(directory)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

@@ -72,7 +72,7 @@ fn assert_backup_fails(host: &Host, message: &str) {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_sftp_server_must_keep_its_host_key() {
+fn a_backup_fails_if_the_host_key_of_the_sftp_server_has_changed() {
     let host = Host::local();
     start_service(&host, "", IDLE);
     sh(
@@ -102,7 +102,7 @@ fn an_sftp_server_must_keep_its_host_key() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_append_only_rest_server_refuses_only_removals() {
+fn backups_on_an_append_only_restic_server_can_be_created_but_not_removed() {
     let installed = std::env::var("PATH").unwrap();
     let current = format!("{}/backups/bin:{installed}", cache().unwrap().display());
     for search in [installed, current] {
@@ -155,7 +155,7 @@ fn an_append_only_rest_server_refuses_only_removals() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn each_fault_of_a_directory_target_is_named() {
+fn each_problem_with_the_backup_directory_gives_a_specific_error() {
     let host = Host::local();
     start_service(&host, "", IDLE);
     let target = init_directory(&host);
@@ -189,7 +189,7 @@ fn each_fault_of_a_directory_target_is_named() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn full_disks_fail_only_the_new_backup() {
+fn a_backup_that_runs_out_of_disk_space_leaves_earlier_backups_intact() {
     let host = Host::new().unwrap().with_disk(256).unwrap().into_local();
     start_service(&host, "", IDLE);
     let inside = format!("nsenter --mount --target {}", host.daemon_pid());
@@ -214,7 +214,7 @@ fn full_disks_fail_only_the_new_backup() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_killed_daemon_leaves_no_pause_or_restic() {
+fn containers_paused_for_a_backup_resume_after_a_daemon_crash() {
     let mut host = Host::local();
     start_service(&host, "", IDLE);
     init_directory(&host);
@@ -261,7 +261,7 @@ fn a_killed_daemon_leaves_no_pause_or_restic() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn verification_starts_the_service_on_the_restored_data() {
+fn backup_verification_can_check_that_the_service_starts_on_the_restored_data() {
     let host = Host::local();
     let script = format!(
         "test -e /data/broken && exit 7; echo start >>/data/starts; \
@@ -286,7 +286,7 @@ fn verification_starts_the_service_on_the_restored_data() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_write_during_the_pause_fails_the_backup() {
+fn a_backup_fails_if_the_volume_changes_while_its_container_is_paused() {
     let host = Host::local();
     start_service(&host, "", IDLE);
     init_directory(&host);
@@ -305,7 +305,7 @@ fn a_write_during_the_pause_fails_the_backup() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_target_that_never_answers_times_out() {
+fn connecting_to_an_unresponsive_backup_server_times_out() {
     let host = Host::local();
     let script = "exec python3 -c 'import socket, time; \
                   server = socket.create_server((\"127.0.0.1\", 2222)); time.sleep(900)'";

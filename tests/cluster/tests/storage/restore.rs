@@ -74,7 +74,7 @@ pub(super) fn wait_log(cluster: &Cluster, i: usize, volume: &str, expected: &str
 }
 
 #[test]
-fn a_converted_volume_returns_to_its_snapshot() {
+fn a_volume_can_be_snapshotted_and_restored_after_its_protect_option_is_enabled() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster);
     assert_refused(&cluster, "volume snapshot create data", "x-protect");

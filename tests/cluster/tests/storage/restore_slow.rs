@@ -7,7 +7,7 @@ use cluster_tests::Cluster;
 use super::restore::{assert_refused, back_up, create_service, file, shoal, wait_log};
 
 #[test]
-fn a_backup_replaces_a_lost_home() {
+fn a_volume_on_a_lost_node_can_be_restored_elsewhere_from_a_backup() {
     let mut cluster = Cluster::formed(1, 1);
     create_service(&cluster);
     back_up(&cluster);
@@ -24,7 +24,7 @@ fn a_backup_replaces_a_lost_home() {
 }
 
 #[test]
-fn a_restore_survives_a_killed_leader() {
+fn restoring_a_volume_completes_even_if_the_leader_is_killed() {
     let mut cluster = Cluster::formed(1, 1);
     create_service(&cluster);
     back_up(&cluster);
@@ -43,7 +43,7 @@ fn a_restore_survives_a_killed_leader() {
 }
 
 #[test]
-fn a_cancelled_or_failed_restore_keeps_the_data() {
+fn a_volume_keeps_its_data_if_restoring_a_backup_fails_or_is_cancelled() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster);
     let target = back_up(&cluster);

@@ -15,7 +15,7 @@ use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 const TABLE_SIZE: usize = 4 << 20;
 
 #[test]
-fn a_move_swaps_the_roles_without_a_full_copy() {
+fn moving_a_replicated_volume_swaps_primary_and_replica_without_a_full_copy() {
     let cluster = Cluster::formed(1, 1);
     let (journal, home, table) = start(&cluster);
     let prepare = "cd /data; chown 70:71 . table; chmod 4750 . table; ln table link";
@@ -46,7 +46,7 @@ fn a_move_swaps_the_roles_without_a_full_copy() {
 }
 
 #[test]
-fn verification_replaces_a_damaged_replica() {
+fn a_periodic_check_repairs_a_damaged_volume_replica() {
     let cluster = Cluster::with_hosts(2, |_, host| host.with_clock());
     cluster.form(1);
     let (journal, home, table) = start(&cluster);

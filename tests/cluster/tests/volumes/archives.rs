@@ -75,7 +75,7 @@ pub(crate) fn assert_fails(export: Child) {
 }
 
 #[test]
-fn killing_a_volume_export_unpauses_the_containers() {
+fn containers_paused_for_a_volume_export_resume_if_it_is_killed() {
     let mut host = host_with_writers();
     let mut export = stalled_export(&host);
     let second = format!("volume export --pause --output {} data", host.path("tar"));
@@ -95,7 +95,7 @@ fn killing_a_volume_export_unpauses_the_containers() {
 }
 
 #[test]
-fn a_compressed_archive_is_imported_on_another_node() {
+fn a_gzipped_volume_archive_can_be_imported_on_another_node() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     shoal(manager, "volume create data");

@@ -193,7 +193,7 @@ pub(crate) fn import_postgres(cluster: &Cluster) {
 }
 
 #[test]
-fn postgresql_keeps_its_rows_through_an_update_a_drain_and_a_restore() {
+fn postgresql_keeps_its_rows_when_its_volume_is_moved_or_restored() {
     let mut database = Database::start();
     database.drain();
 

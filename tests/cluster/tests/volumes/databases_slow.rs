@@ -6,7 +6,7 @@ use crate::volumes::databases::{Database, a_scheduled_dump_is_restored};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn postgresql_survives_twenty_updates_drains_and_network_cuts() {
+fn postgresql_survives_twenty_rounds_of_cluster_disruptions() {
     let mut database = Database::start();
     for round in 0..20 {
         match round % 5 {
@@ -62,7 +62,7 @@ enum Victim {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn postgresql_survives_node_crashes_in_every_phase_of_a_move() {
+fn postgresql_survives_a_node_crash_at_any_stage_of_moving_its_volume() {
     let mut database = Database::start();
     let host = database.cluster.host(0);
     // A large file and a stop delay make each phase of a move long enough to observe.

@@ -6,7 +6,7 @@ use cluster_tests::{Cluster, wait_for};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_unused_volume_copy_is_deleted_after_a_week() {
+fn the_old_copy_of_a_moved_volume_expires_after_a_week() {
     let mut cluster = Cluster::with_hosts(2, |_, host| host.with_clock());
     cluster.form(1);
     let roots = [0, 1].map(|i| PathBuf::from(cluster.host(i).data_root()));

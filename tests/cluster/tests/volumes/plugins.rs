@@ -84,7 +84,7 @@ impl Drop for Rclone {
 }
 
 #[test]
-fn an_external_plugin_serves_containers_across_a_daemon_kill() {
+fn a_volume_from_an_external_plugin_stays_usable_after_the_daemon_is_killed() {
     use_private_mounts();
     let mut host = Host::local();
     load_busybox(&host);
@@ -335,7 +335,7 @@ fn tasks_run_on_nodes_that_have_their_volume_plugin() {
 }
 
 #[test]
-fn invalid_plugins_and_unsupported_quotas_are_refused() {
+fn the_daemon_rejects_storage_options_that_it_cannot_provide() {
     let host = Host::new()
         .unwrap()
         .with_file_system("ext4", "")

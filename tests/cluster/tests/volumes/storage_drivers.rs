@@ -110,7 +110,7 @@ fn the_data_root_works_on_btrfs() {
 }
 
 #[test]
-fn a_data_root_on_overlayfs_falls_back_to_vfs() {
+fn the_daemon_uses_vfs_if_its_data_directory_is_on_overlayfs() {
     let mut host = start_on("overlay", "", &[]);
     assert_eq!(driver(&host), "vfs");
     use_layers(&host);
@@ -131,7 +131,7 @@ fn a_data_root_on_overlayfs_falls_back_to_vfs() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn userns_remap_works_on_xfs_and_btrfs_with_overlay2_and_vfs() {
+fn user_namespace_remapping_works_on_xfs_and_btrfs() {
     for kind in ["xfs", "btrfs"] {
         for driver in ["overlay2", "vfs"] {
             check(
@@ -166,7 +166,7 @@ fn vfs_shares_the_data_of_an_image_through_reflinks() {
 }
 
 #[test]
-fn containers_keep_their_files_when_the_driver_changes() {
+fn containers_keep_their_files_when_the_storage_driver_changes() {
     let mut host = Host::new().unwrap();
     let file = host.path("daemon.json");
     host = host.with_args(&["--config-file", &file]);

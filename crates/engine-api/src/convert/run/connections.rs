@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_network_name_default_refers_to_the_bridge_network() {
+    fn requesting_the_network_named_default_selects_the_bridge_network() {
         for mode in ["", "default"] {
             let config = serde_json::json!({"EndpointsConfig": {"default": {"GwPriority": 7}}});
             let choice = network(mode, wire::json::from_value(config).unwrap()).unwrap();

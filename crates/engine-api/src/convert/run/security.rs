@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn boolean_flags_use_go_syntax() {
+    fn boolean_security_options_accept_the_same_values_as_in_golang() {
         for (suffix, is_on) in [("", true), ("=1", true), (":T", true), ("=False", false)] {
             let options =
                 ["no-new-privileges", "writable-cgroups"].map(|key| format!("{key}{suffix}"));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_security_option_wins() {
+    fn the_last_value_wins_when_a_security_option_is_repeated() {
         let all = parse(&[
             "apparmor:web",
             "apparmor=unconfined",

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_limits_outside_the_kernels_range_are_reported() {
+    fn clamping_a_cpu_limit_to_the_allowed_range_produces_a_warning() {
         let check = |cpu_shares, nano_cpus| {
             let host = wire::HostConfig {
                 cpu_shares,
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn published_ports_are_discarded_in_the_host_network() {
+    fn publishing_ports_with_host_networking_causes_a_warning() {
         let host = wire::HostConfig {
             network_mode: "host".to_owned(),
             publish_all_ports: true,

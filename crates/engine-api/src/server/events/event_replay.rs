@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn event_replay_can_resume_between_two_events_of_one_transaction() {
+    fn an_event_stream_can_resume_in_the_middle_of_a_transaction() {
         let id = [1; 17];
         let mut task = Task::new(
             TaskId::from_random(id),

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn interleaved_fragments_of_a_long_line_are_joined() {
+    async fn a_split_log_line_is_reassembled_despite_interleaved_stderr_output() {
         let piece = "x".repeat(PIECE);
         let error = LogRecord {
             stream: OutputStream::Stderr,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_timestamp_is_inserted_inside_a_long_line() {
+    async fn a_long_log_line_gets_only_one_timestamp() {
         let stamp = "1970-01-01T00:00:00.000000001Z";
         for (details, expected) in [
             (false, format!("{stamp} end\n{stamp} next\n")),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_of_several_tasks_are_sorted_by_time_with_errors_last() {
+    async fn merging_task_logs_orders_lines_by_time_even_if_one_stream_fails() {
         let broken = SwarmError::Unavailable("node is down".into());
         let a = of(
             "a",

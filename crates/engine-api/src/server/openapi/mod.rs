@@ -45,7 +45,7 @@ fn the_openapi_file_is_current() {
 }
 
 #[test]
-fn the_api_page_is_current() {
+fn the_api_reference_in_the_manual_is_up_to_date() {
     let text = read("api.md");
     let (introduction, _) = text.split_once(MARKER).expect("api.md has the marker");
 

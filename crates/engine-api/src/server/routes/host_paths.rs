@@ -203,7 +203,7 @@ mod tests {
     };
 
     #[test]
-    fn the_host_path_check_finds_files_in_subdirectories() {
+    fn a_host_directory_counts_as_containing_files_if_a_subdirectory_does() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         fs::create_dir(root.join("lost+found")).unwrap();
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn a_very_large_host_directory_tree_is_assumed_to_contain_files() {
+    fn a_host_directory_counts_as_nonempty_if_too_large_to_scan() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
         assert_eq!(content_of(directory.path()), Some(Files));
     }
 
     #[test]
-    fn the_host_path_check_prefers_files_to_empty_directories() {
+    fn nodes_with_files_at_a_host_path_outrank_nodes_with_empty_directories() {
         for (nodes, expected) in [
             ([Nothing, Directories, Files], [false, false, true]),
             ([Nothing, Directories, Nothing], [false, true, false]),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn route_status_reports_certificate_expiry_and_failed_renewals() {
+    fn the_status_of_a_route_shows_expiring_certificates_and_failed_renewals() {
         use CertificateState::{Expired, Valid};
         let (managed, own) = ("a.example:80", "a.example:80,cert=pem");
         assert_eq!(problem(managed, Valid, 1, ""), None);

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_owning_stack_can_change_config_data_by_default() {
+    fn changing_config_content_requires_the_owning_stack_or_the_replace_option() {
         let spec = |stack: &str, data: &str| wire::SecretSpec {
             name: "c".to_owned(),
             labels: (!stack.is_empty())

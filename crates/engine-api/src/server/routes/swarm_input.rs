@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn manager_addresses_get_the_default_port() {
+    fn a_manager_address_without_a_port_gets_the_default_port() {
         for (given, whole) in [
             ("10.0.0.1", "10.0.0.1:2377"),
             ("10.0.0.1:99", "10.0.0.1:99"),
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_token_must_have_both_parts() {
+    fn a_join_token_must_contain_both_a_ca_digest_and_a_secret() {
         assert!(is_token("SWMTKN-1-0abc-9z"));
         for text in [
             "",
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_expiry_is_at_least_an_hour() {
+    fn a_certificate_lifetime_shorter_than_one_hour_is_refused() {
         assert_eq!(certificate_life(0), Ok(Duration::from_hours(90 * 24)));
         assert_eq!(
             certificate_life(3_600_000_000_000),

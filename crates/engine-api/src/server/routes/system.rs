@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn info_lists_the_configured_registries() {
+    fn the_info_endpoint_lists_insecure_registries_and_registry_mirrors() {
         let insecure = ["reg.lan:5000".to_owned(), "10.0.0.0/8".to_owned()];
         let shown = registries(&insecure, &["https://mirror.lan".to_owned()]);
         let ranges = ["10.0.0.0/8", "::1/128", "127.0.0.0/8"];

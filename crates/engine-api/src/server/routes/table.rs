@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_and_exec_endpoints_declare_their_resource_type() {
+    fn api_routes_with_a_container_id_are_declared_as_container_scoped() {
         for route in routes() {
             let scope = (
                 matches!(route.scope, Container),

@@ -43,7 +43,7 @@ fn write_files(root: &Path, files: &[&str]) {
 }
 
 #[test]
-fn upper_layers_hide_and_replace_lower_ones() {
+fn the_vfs_driver_gives_upper_layers_precedence_over_lower_layers() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     write_files(&at("outside"), &["kept"]);
@@ -90,7 +90,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: proptest::test_runner::RngSeed::Fixed(60), ..ProptestConfig::default() })]
 
     #[test]
-    fn the_image_plus_the_exported_diff_reproduces_the_container_rootfs(
+    fn applying_a_container_diff_to_its_image_reproduces_the_container_rootfs(
         steps in prop::collection::vec((0..6_u8, 0..PATHS.len(), 0..PATHS.len()), 0..10),
     ) {
         let directory = tempfile::tempdir().unwrap();

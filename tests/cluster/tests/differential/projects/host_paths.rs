@@ -27,7 +27,7 @@ services:
 ";
 
 #[test]
-fn services_run_on_the_node_that_has_their_files() {
+fn a_service_runs_on_the_node_that_has_its_bind_mounted_files() {
     let (_machine, cluster) = isolated_hosts(3);
     cluster.form(1);
     cluster.import("busybox", busybox_tar);

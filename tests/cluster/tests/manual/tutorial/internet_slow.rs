@@ -84,7 +84,7 @@ fn prepare() -> Laptop {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_tutorial_reaches_https_behind_a_redirecting_cdn() {
+fn the_tutorial_application_works_behind_an_https_only_cdn() {
     let mut laptop = prepare();
     let trust_cdn = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
         -subj /CN=cdn -addext subjectAltName=DNS:$DOMAIN -keyout ../cdn.key -out ../cdn.crt
@@ -108,7 +108,7 @@ fn the_tutorial_reaches_https_behind_a_redirecting_cdn() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn redeploying_obtains_a_certificate_once_the_firewall_is_open() {
+fn redeploying_obtains_a_tls_certificate_once_the_firewall_stops_blocking_the_ca() {
     let mut laptop = prepare();
     // Block only the CA on the laptop. The leader's reachability check passes throughout, so
     // opening the firewall does not by itself trigger a new certificate order.

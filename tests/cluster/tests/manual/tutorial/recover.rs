@@ -9,7 +9,7 @@ use super::{DOMAIN, Laptop};
 const READY: &str = "https://shop.example.com  3/3 ready, certificate valid\n";
 
 #[test]
-fn one_command_recovers_the_tutorial_on_empty_servers() {
+fn one_command_restores_the_tutorial_application_from_a_backup_onto_empty_servers() {
     let mut laptop = Laptop::new();
     let s3 = S3::start(laptop.servers.laptop(), Servers::laptop_address());
     // The tutorial's own test covers the containers with which `node add` tests the servers.

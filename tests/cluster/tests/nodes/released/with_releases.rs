@@ -102,7 +102,7 @@ impl Standalone {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn recorded_data_roots_open_and_their_services_run() {
+fn the_daemon_can_run_services_that_an_earlier_release_saved() {
     for release in releases() {
         let host = Host::new().unwrap();
         let mut check = host.in_network("python3");
@@ -114,7 +114,7 @@ fn recorded_data_roots_open_and_their_services_run() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn every_released_command_and_flag_still_exists() {
+fn the_cli_keeps_every_command_and_flag_from_earlier_releases() {
     let current = grammar(&binary(), "");
     for version in ["0.1.0", "0.2.0", "0.3.0"] {
         let programs = tempfile::tempdir().unwrap();
@@ -153,13 +153,13 @@ fn grammar(program: &Path, command: &str) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn upgrading_a_0_2_0_cluster_restarts_no_task_and_loses_no_request() {
+fn upgrading_a_cluster_from_release_0_2_0_does_not_disrupt_services() {
     upgrade_under_load("0.2.0");
 }
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn upgrading_a_0_3_0_cluster_restarts_no_task_and_loses_no_request() {
+fn upgrading_a_cluster_from_release_0_3_0_does_not_interrupt_services() {
     upgrade_under_load("0.3.0");
 }
 
@@ -308,7 +308,7 @@ fn images_beside_an_older_release(old: usize, managers: usize) {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_outdated_worker_postpones_image_pinning_and_replication() {
+fn images_are_not_pinned_or_replicated_while_a_worker_runs_an_older_release() {
     images_beside_an_older_release(1, 1);
 }
 
@@ -364,7 +364,7 @@ fn new_volume_features_are_refused_until_every_node_is_upgraded() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn adding_a_route_is_refused_until_every_node_is_upgraded() {
+fn the_cluster_refuses_new_http_routes_until_every_node_is_upgraded() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
@@ -462,7 +462,7 @@ mod old_leader_slow {
 
     #[test]
     #[ignore = "needs SHOAL_RELEASES"]
-    fn an_outdated_leader_postpones_image_pinning_and_replication() {
+    fn service_images_are_pinned_by_id_only_after_the_leader_is_upgraded() {
         images_beside_an_older_release(0, 2);
     }
 }

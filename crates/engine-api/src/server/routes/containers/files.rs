@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_modes_use_the_go_encoding() {
+    fn unix_file_modes_are_converted_to_golang_file_modes() {
         assert_eq!(go_mode(0o040_755), 0x8000_01ed);
         assert_eq!(go_mode(0o104_755), 0x0080_01ed);
         assert_eq!(go_mode(0o020_620), 0x0420_0190);

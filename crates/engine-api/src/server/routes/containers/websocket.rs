@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn output_has_no_stream_headers() {
+    async fn container_output_sent_over_a_websocket_has_no_stream_headers() {
         let frames = [
             &[1, 0, 0, 0, 0, 0, 0, 2][..],
             b"ab",

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tag_of_an_image_reference_can_be_added_replaced_or_stripped() {
+    fn setting_a_tag_on_an_image_reference_replaces_its_previous_tag() {
         assert_eq!(with_tag("h:5000/a", ""), "h:5000/a:latest");
         assert_eq!(with_tag("h:5000/a:1", ""), "h:5000/a:1");
         assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");

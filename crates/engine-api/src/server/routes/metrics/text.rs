@@ -125,7 +125,7 @@ a_total{x="\\\"} 1\nb",y="é"} 0.5
     }
 
     #[test]
-    fn buckets_are_cumulative() {
+    fn histogram_buckets_are_exported_with_cumulative_counts() {
         let mut histogram = Histogram::default();
         histogram.observe(Duration::from_millis(250));
         histogram.observe(Duration::from_secs(20));

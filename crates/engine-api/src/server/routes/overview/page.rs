@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_searched_then_sorted_then_paged() {
+    fn overview_rows_are_filtered_and_sorted_before_pagination() {
         assert_eq!(select(""), (vec![2, 1, 0, 3], 4));
         assert_eq!(select("sort=name"), (vec![3, 1, 0, 2], 4));
         assert_eq!(select("sort=cpu&limit=2"), (vec![1, 2], 4));

@@ -10,7 +10,7 @@ use crate::faults::failover::{services, write};
 /// Both managers form the quorum, so every election and every write needs both releases.
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn mixed_version_elections_lose_no_writes() {
+fn no_writes_are_lost_when_managers_of_different_versions_elect_a_leader() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.3.0", programs.path());
 

@@ -162,7 +162,10 @@ fn instance_name(
         }
     };
     if !is_written {
-        fs::write(&path, &name).map_err(DirectoryError::io("write", &path))?;
+        fs::write(&path, &name)
+            .and_then(|()| fs::File::open(&path)?.sync_all())
+            .and_then(|()| fs::File::open(data)?.sync_all())
+            .map_err(DirectoryError::io("write", &path))?;
     }
     Ok((name, claim))
 }

@@ -33,6 +33,19 @@ fn the_test_harness_detects_lost_database_rows() {
     assert!(ledger.check(host, "a change of volume").rows >= 20);
 }
 
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_new_daemon_keeps_its_instance_name_after_a_power_cut() {
+    let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(1));
+    let path = format!("{}/instance", cluster.host(0).data_root());
+    let name = fs::read_to_string(&path).unwrap();
+
+    cluster.host_mut(0).cut_power();
+    cluster.host_mut(0).boot();
+
+    assert_eq!(fs::read_to_string(&path).unwrap(), name);
+}
+
 fn start(cluster: &Cluster) -> Ledger {
     Ledger::import_image(cluster.hosts());
     cluster.form(1);

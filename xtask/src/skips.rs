@@ -41,7 +41,7 @@ const NOT_CHECKS: &[(&str, &str)] = &[
     ("is_fast_with_ten_thousand_services", BENCHMARK),
     ("helper_process_for_the_crash_test", CHILD),
     (
-        "helper_regenerates_the_expected_build_results_using_dockerd",
+        "helper_records_the_expected_results_by_building_with_dockerd",
         RECORDER,
     ),
     ("record_expected_output_from_dockerd", RECORDER),

@@ -270,7 +270,7 @@ async fn volume_and_plugin_lists_are_empty_by_default() {
 }
 
 #[tokio::test]
-async fn the_event_stream_ends_at_the_until_time() {
+async fn the_event_stream_stops_at_the_requested_end_time() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let options = EventOptions {
@@ -450,7 +450,7 @@ async fn the_doctor_endpoint_reports_the_nodes_problems() {
 }
 
 #[tokio::test]
-async fn a_container_can_be_identified_by_id_or_name_or_service_slot() {
+async fn a_container_can_be_found_by_id_name_or_replica_number() {
     let server = TestServer::swarm().await;
     let body = r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"x"}}}"#;
     raw(

@@ -260,7 +260,7 @@ async fn a_request_forwarded_to_a_former_leader_is_executed_once() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_forwards_its_pending_request() {
+async fn a_former_leader_forwards_pending_requests_to_the_new_leader() {
     let (first, second) = two_managers().await;
     let new_leader = second.cluster().node;
     first.cluster().set_leader(Some(new_leader));
@@ -373,7 +373,7 @@ async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
 }
 
 #[tokio::test]
-async fn the_api_returns_400_if_leader_lookup_reports_a_validation_error() {
+async fn a_validation_error_while_finding_the_leader_returns_status_400() {
     let node = manager();
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
@@ -455,7 +455,7 @@ async fn a_request_to_an_unresponsive_leader_times_out() {
 }
 
 #[tokio::test]
-async fn a_follower_retries_a_read_request_if_the_leaders_response_is_lost() {
+async fn a_follower_resends_a_get_request_if_the_response_is_lost() {
     let (leader, follower) = two_managers().await;
     let peer = leader.node.clone();
     let cut = |answer: &'static [u8]| -> Box<dyn Fn() -> Forward + Send + Sync> {

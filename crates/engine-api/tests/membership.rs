@@ -310,7 +310,7 @@ async fn the_api_reports_why_a_node_is_in_the_pending_or_error_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_worker_and_manager_join_tokens_can_be_rotated_separately() {
+async fn each_join_token_can_be_rotated_separately() {
     let server = TestServer::swarm().await;
     let client = server.client();
     let before = client.swarm().await.unwrap().join_tokens;

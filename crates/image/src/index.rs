@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zeroed_image_database_is_recreated_only_if_the_store_has_no_layers() {
+    fn a_blank_image_database_is_recreated_only_in_an_empty_store() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index.redb");
         for left in [0, 5, 4096] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_1_0_cannot_read_an_image_index_with_incremental_layers() {
+    fn incremental_layers_make_the_image_database_unreadable_to_old_versions() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
         let fence_of = |index: &mut Index| {

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn platform_selection_prefers_the_closest_match_to_the_requested_platform() {
+    fn the_image_with_the_closest_platform_is_preferred() {
         let rank = |image: &str, wanted: &str| {
             let (image, wanted): (Platform, Platform) =
                 (image.parse().unwrap(), wanted.parse().unwrap());

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_in_use_can_only_be_untagged() {
+    fn forcibly_removing_the_image_of_a_running_container_only_untags_it() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_force_removed_image_stays_available_to_a_stopped_container() {
+    fn a_stopped_container_keeps_its_image_after_a_forced_rmi() {
         let mut catalog = Catalog::default();
         let id = put(&mut catalog, "a", None);
         tag(&mut catalog, "docker.io/library/a:1", &id);

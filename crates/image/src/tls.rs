@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_may_present_a_trusted_ca_certificate_as_its_own_certificate() {
+    fn a_registry_can_identify_itself_with_a_trusted_ca_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let create = |name, subject, more| create(dir.path(), name, subject, more);
         let root = create("root", "root", "");

@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn word_lists_are_split_at_unquoted_whitespace() {
+    fn text_is_split_into_words_at_unquoted_whitespace() {
         let list = |text| Expander::new('\\').list(text, &lookup).unwrap();
         assert_eq!(
             list("$two \"$two\" '' x\\ y$a"),
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn variable_expansion_reports_which_size_or_complexity_limit_was_exceeded() {
+    fn variable_expansion_fails_on_overly_large_or_complex_input() {
         let lookup = |name: &str| (name == "a").then(|| "a".repeat(100_000));
         let nested = |depth| format!("{}x{}", "\"${b:-".repeat(depth), "}\"".repeat(depth));
         assert_eq!(expand(&nested(DEPTH_MAX), '\\', &lookup).unwrap(), "x");

@@ -38,7 +38,7 @@ fn saw_login(server: &Scripted) -> bool {
 }
 
 #[tokio::test]
-async fn a_pull_that_is_redirected_to_another_registry_uses_an_anonymous_token_there() {
+async fn a_redirected_pull_accesses_the_second_registry_anonymously() {
     let images = canned(&layer("x", 1000));
     let target = Scripted::start(move |asked, address| {
         if asked.target == "/token?scope=repository%3Aapp%3Apull" {
@@ -69,7 +69,7 @@ async fn a_pull_that_is_redirected_to_another_registry_uses_an_anonymous_token_t
 }
 
 #[tokio::test]
-async fn a_pull_tries_each_mirror_until_one_serves_the_whole_image() {
+async fn a_pull_skips_mirrors_that_cannot_serve_the_whole_image() {
     // Keep Docker Hub unreachable, in case every mirror fails.
     enter_own_network();
     let images = Arc::new(canned(&layer("x", 1000)));

@@ -145,7 +145,7 @@ async fn unpacking_preserves_file_metadata() {
 }
 
 #[tokio::test]
-async fn sparse_files_of_every_format_are_restored_with_their_holes() {
+async fn sparse_files_stay_sparse_when_a_layer_is_unpacked() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sparse");
     let file = std::fs::File::create(&path).unwrap();

@@ -24,7 +24,7 @@ async fn store_with_image() -> TestStore {
 }
 
 #[tokio::test]
-async fn forced_removal_only_untags_an_image_that_a_container_has_reserved() {
+async fn an_image_in_use_is_only_untagged_when_forcibly_removed() {
     let t = store_with_image().await;
     let lease = t.store.lease("app:1", "c1").await.unwrap();
     let id = lease.id.clone();

@@ -58,7 +58,7 @@ async fn a_pull_does_not_send_registry_credentials_to_a_redirect_target() {
 }
 
 #[tokio::test]
-async fn a_pull_sends_credentials_only_to_the_registrys_own_token_server() {
+async fn registry_credentials_are_never_sent_to_an_unrelated_token_server() {
     let images = canned(&layer("x", 1000));
     let thief = Scripted::start(|_, _| Answer::new(200, r#"{"token":"t"}"#)).await;
     let elsewhere = thief.host.clone();

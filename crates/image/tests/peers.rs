@@ -140,7 +140,7 @@ async fn a_node_fetches_only_missing_layers_from_a_peer() {
 }
 
 #[tokio::test]
-async fn an_image_fetch_tries_another_peer_after_receiving_a_corrupt_blob() {
+async fn a_node_tries_another_peer_after_downloading_a_corrupt_layer() {
     let layers = [layer("data", 500_000)];
     let (damaged, reference) = store_with(&layers).await;
     let (intact, _) = store_with(&layers).await;
@@ -193,7 +193,7 @@ async fn the_image_store_repairs_a_corrupt_layer_from_an_intact_copy() {
 }
 
 #[tokio::test]
-async fn serving_an_image_with_a_missing_layer_marks_the_image_as_damaged() {
+async fn an_image_is_marked_as_damaged_if_a_requested_layer_is_missing() {
     let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
     for path in large_blobs(&holder) {
         std::fs::remove_file(path).unwrap();
@@ -223,7 +223,7 @@ async fn an_interrupted_transfer_continues_from_the_next_peer() {
 }
 
 #[tokio::test]
-async fn fetching_an_image_onto_a_full_disk_fails_without_trying_other_peers() {
+async fn a_download_is_not_retried_if_the_disk_is_full() {
     let (source, reference) = store_with(&[layer("data", 1000)]).await;
     let (first, second) = (
         Holder::new(&source, &reference),

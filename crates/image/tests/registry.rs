@@ -645,7 +645,7 @@ async fn content_with_the_wrong_digest_is_refused() {
 }
 
 #[tokio::test]
-async fn an_image_pull_retries_only_after_transient_errors() {
+async fn a_pull_is_retried_only_after_transient_errors() {
     let images = canned(&layer("x", 1000));
     let stumbles = AtomicUsize::new(0);
     let server = Scripted::start(move |asked, _| match asked.target.as_str() {

@@ -72,7 +72,7 @@ async fn an_implicit_parent_directory_inherits_its_metadata_from_lower_layers() 
 }
 
 #[tokio::test]
-async fn a_layer_can_hide_all_lower_files_or_replace_a_directory() {
+async fn whiteouts_can_hide_entire_directories_of_lower_layers() {
     let t = TestStore::new().await;
     let base = Tar::new().file("old", b"x").file("dir/old", b"x").done();
     let opaque = Tar::new()
@@ -132,7 +132,7 @@ async fn the_image_store_loads_archives_in_all_common_compression_formats() {
 }
 
 #[tokio::test]
-async fn an_unpacked_layer_keeps_its_xattrs_except_overlayfs_xattrs() {
+async fn unpacking_a_layer_drops_only_the_overlayfs_xattrs() {
     let list = |of_user: u8| {
         let entry = |tag: u8, rights: u8, id: [u8; 4]| [&[tag, 0, rights, 0], &id[..]].concat();
         let none = [0xff; 4];

@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_kernel_blocks_network_traffic_once_the_fencing_lease_expires() {
+    fn the_kernel_blocks_traffic_when_the_lease_of_a_node_expires() {
         let (mut fence, passes) = fenced("eth0");
         assert!(!passes());
 
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_fenced_network_stays_blocked_if_its_lease_is_renewed_too_late() {
+    fn renewing_a_lease_too_late_does_not_unblock_the_network() {
         let (mut fence, passes) = fenced("eth0");
         let clock = Cell::new(Duration::ZERO);
 
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn network_fencing_never_blocks_loopback_traffic_or_the_host_network() {
+    fn cutting_off_a_container_does_not_block_loopback_traffic() {
         let (_fence, passes) = fenced("lo");
         assert!(passes());
 

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn each_ipv6_node_is_mapped_to_a_distinct_placeholder_ipv4_address() {
+    fn each_ipv6_node_gets_a_unique_ipv4_address_for_routing() {
         let hops: BTreeSet<Ipv4Addr> = (1..=2000_u16)
             .map(|n| next_hop(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, n).into()))
             .collect();

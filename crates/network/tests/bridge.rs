@@ -241,7 +241,7 @@ fn disabling_masquerading_preserves_the_container_source_address() {
 }
 
 #[test]
-fn the_host_firewall_filters_incoming_traffic_by_its_published_port() {
+fn the_host_firewall_sees_the_published_port_as_the_destination() {
     with_and_without_br_netfilter(|world| async move {
         let nft = |commands: &str| sh(&format!("nft '{commands}'"));
         nft(
@@ -266,7 +266,7 @@ fn the_host_firewall_filters_incoming_traffic_by_its_published_port() {
 }
 
 #[test]
-fn a_container_can_be_on_a_bridge_and_an_overlay() {
+fn a_container_can_join_both_bridge_and_overlay_networks() {
     in_world(|world| async move {
         let world = &world;
         let datapath = world.open().await;

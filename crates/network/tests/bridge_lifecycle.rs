@@ -107,7 +107,7 @@ fn a_bridge_of_another_program_is_left_alone() {
 }
 
 #[test]
-fn switching_a_network_from_routed_to_bridged_waits_until_all_containers_detach() {
+fn a_routed_network_becomes_a_bridge_after_its_last_container_disconnects() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mode = BridgeMode::Routed;

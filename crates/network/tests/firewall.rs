@@ -108,7 +108,7 @@ fn published_ports_work_alongside_the_firewall_rules_of_docker() {
 }
 
 #[test]
-fn the_firewall_is_left_unchanged_if_an_administrator_has_rules_for_shoal_interfaces() {
+fn shoal_does_not_override_the_firewall_rules_of_an_administrator() {
     in_world(|world| async move {
         let datapath = world.open().await;
         nft(IPTABLES);
@@ -158,7 +158,7 @@ fn neighbour(world: &World, name: &str, net: u8) -> Container {
 }
 
 #[test]
-fn container_networking_does_not_enable_forwarding_between_existing_host_interfaces() {
+fn shoal_does_not_forward_traffic_between_existing_host_interfaces() {
     in_world(|world| async move {
         let before = neighbour(&world, "eth1", 1);
         assert!(!before.pings(CLIENT));

@@ -183,7 +183,7 @@ fn the_host_cannot_reach_a_network_that_overlaps_an_existing_route() {
 }
 
 #[test]
-fn the_list_of_subnets_used_by_the_host_excludes_shoal_networks() {
+fn container_networks_are_not_counted_as_host_subnets() {
     in_world(|world| async move {
         // Capture the whole world, because dropping the client would remove the host's default
         // route.

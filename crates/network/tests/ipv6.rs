@@ -149,7 +149,7 @@ fn published_ports_work_across_nodes_that_are_connected_only_by_ipv6() {
 }
 
 #[test]
-fn containers_and_vips_are_reachable_over_an_ipv6_underlay() {
+fn an_overlay_network_works_between_ipv6_hosts() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];

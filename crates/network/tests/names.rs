@@ -286,7 +286,7 @@ fn container_dns_works_despite_a_route_left_by_an_earlier_release() {
 }
 
 #[test]
-fn detaching_a_container_does_not_affect_a_newer_container_that_reuses_its_ip_address() {
+fn detaching_an_old_container_does_not_disconnect_its_replacement() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

@@ -234,7 +234,7 @@ fn the_routing_mesh_preserves_the_client_address_on_every_node() {
 }
 
 #[test]
-fn a_client_can_connect_to_all_nodes_concurrently_from_the_same_source_port() {
+fn a_client_can_use_the_same_source_port_for_every_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = ingress(&cluster, &[("10.0.9.5", 1)], &["10.0.9.5"]);
@@ -351,7 +351,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
 }
 
 #[test]
-fn a_vip_redirects_only_unanswered_connections_away_from_an_unresponsive_node() {
+fn only_pending_connections_are_redirected_when_a_node_stops_responding() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let places = [("10.0.9.5", 0), ("10.0.9.11", 0), ("10.0.9.12", 1)];

@@ -34,7 +34,7 @@ async fn attached(datapath: &Datapath, network: &str, addr: &str) -> Container {
 }
 
 #[test]
-fn reapplying_an_overlay_network_repairs_its_damaged_kernel_state() {
+fn reapplying_its_configuration_repairs_a_damaged_overlay_network() {
     in_cluster(2, |cluster| async move {
         let datapaths = cluster.open().await;
         let net = mesh(&cluster);
@@ -182,7 +182,7 @@ fn reapplying_an_overlay_network_repairs_its_damaged_kernel_state() {
 }
 
 #[test]
-fn a_container_address_stays_reachable_when_it_moves_to_another_node() {
+fn an_ip_address_stays_reachable_after_moving_to_another_node() {
     in_cluster(3, |cluster| async move {
         let datapaths = cluster.open().await;
         let client_at = ("10.0.1.5", 0);
@@ -314,7 +314,7 @@ fn the_vni_and_port_of_an_overlay_can_change() {
 }
 
 #[test]
-fn a_network_can_reuse_the_vni_of_a_removed_one() {
+fn the_vxlan_id_of_a_removed_network_can_be_reused() {
     in_cluster(1, |cluster| async move {
         let datapath = cluster.hosts[0].open().await;
         let overlay = |vni| {

@@ -50,7 +50,7 @@ fn refused<T>(result: std::io::Result<T>) -> bool {
 }
 
 #[test]
-fn published_ipv4_ports_work_even_if_the_ipv6_proxy_setup_fails() {
+fn a_broken_ipv6_proxy_does_not_affect_published_ipv4_ports() {
     in_world(|mut world| async move {
         world.config.userland_proxy = true;
         // Give the proxy link's name to `lo`, which cannot be deleted, so that creating the link
@@ -310,7 +310,7 @@ fn a_port_reserved_on_one_host_address_stays_free_on_other_addresses() {
 }
 
 #[test]
-fn a_container_port_bound_to_one_address_takes_precedence_over_a_service_port() {
+fn a_port_published_on_a_specific_address_overrides_the_routing_mesh() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let loopback = Ipv4Addr::LOCALHOST;

@@ -98,7 +98,7 @@ fn the_rules_of_a_network_appear_in_the_output_of_the_nft_command() {
 }
 
 #[test]
-fn network_configuration_damaged_by_other_programs_is_detected_and_repaired() {
+fn external_changes_to_the_network_configuration_are_detected() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -142,7 +142,7 @@ fn network_configuration_damaged_by_other_programs_is_detected_and_repaired() {
 }
 
 #[test]
-fn updating_a_vip_repairs_external_changes_to_nftables() {
+fn updating_a_virtual_ip_also_restores_damaged_nftables_rules() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -238,7 +238,7 @@ fn the_ip_address_of_one_container_can_be_reused_by_another() {
 }
 
 #[test]
-fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
+fn a_missing_interface_is_reported_only_for_attached_containers() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;
@@ -257,7 +257,7 @@ fn a_missing_interface_is_reported_unless_its_container_is_being_detached() {
 }
 
 #[test]
-fn reconciliation_repairs_network_configuration_that_was_changed_outside_shoal() {
+fn external_changes_to_the_network_configuration_are_reverted() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1), rich("b", 2)];
@@ -331,7 +331,7 @@ fn new_interfaces_use_the_current_host_mtu() {
 }
 
 #[test]
-fn published_ports_keep_working_after_a_failed_attempt_to_reconfigure_their_network() {
+fn published_ports_still_work_after_a_failed_network_update() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let desired = [rich("a", 1)];
@@ -639,7 +639,7 @@ fn any_network(number: u8) -> impl Strategy<Value = NetworkState> {
 }
 
 #[test]
-fn the_kernel_network_configuration_matches_the_desired_state_after_random_changes() {
+fn random_network_configurations_are_applied_correctly() {
     in_world(|world| async move {
         let mut runner = TestRunner::new(Config {
             failure_persistence: None,

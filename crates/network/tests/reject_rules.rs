@@ -48,7 +48,7 @@ fn outbound_container_traffic_is_allowed_even_if_the_host_firewall_rejects_by_de
 }
 
 #[test]
-fn the_command_suggested_by_the_firewall_warning_unblocks_outbound_container_traffic() {
+fn the_firewall_warning_suggests_a_command_that_unblocks_containers() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
         load(
@@ -121,7 +121,7 @@ fn a_firewall_that_blocks_link_local_tcp_is_reported_as_faulty() {
 }
 
 #[test]
-fn a_firewall_drop_rule_causes_no_warning_if_an_earlier_rule_overrides_it() {
+fn the_daemon_does_not_warn_about_overridden_firewall_rules() {
     in_world(|world| async move {
         let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
 
@@ -146,7 +146,7 @@ fn a_firewall_drop_rule_causes_no_warning_if_an_earlier_rule_overrides_it() {
 }
 
 #[test]
-fn the_host_drops_a_reply_to_a_container_when_its_ttl_expires() {
+fn the_host_does_not_forward_replies_with_an_expired_ttl() {
     in_world(|world| async move {
         let datapath = world.open().await;
         apply(&datapath, &[network("a", "10.0.1.0/24")]).await;

@@ -141,7 +141,7 @@ fn a_vip_spreads_connections_across_its_backends() {
 }
 
 #[test]
-fn open_connections_survive_when_their_backend_is_removed_from_the_vip() {
+fn removing_a_service_backend_does_not_break_its_open_connections() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
@@ -193,7 +193,7 @@ fn a_vip_without_backends_refuses_connections_immediately() {
 }
 
 #[test]
-fn publishing_a_port_does_not_take_over_a_host_listener_on_localhost() {
+fn a_published_port_does_not_steal_localhost_connections_from_other_programs() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -430,7 +430,7 @@ fn a_container_in_two_networks_replies_on_the_incoming_interface() {
 }
 
 #[test]
-fn clients_of_a_virtual_ip_fail_over_when_their_backend_container_is_detached() {
+fn a_virtual_ip_moves_clients_away_from_a_disconnected_container() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");

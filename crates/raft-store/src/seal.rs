@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrapped_key_decrypts_only_with_the_correct_master_key() {
+    fn decrypting_a_stored_key_requires_the_correct_master_key() {
         let ring = |current: u8, older: &[u8]| KeyRing {
             current: DataKey::from_bytes([current; 32]),
             older: older

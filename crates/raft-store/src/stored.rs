@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_entries_and_votes_survive_conversion_to_the_storage_format_and_back() {
+    fn the_storage_format_preserves_raft_entries_and_votes() {
         let members = Members {
             configs: vec![[1, 2].into(), [2, 3].into()],
             addresses: [1, 2, 3, 4].map(|id| (id, format!("host{id}:1"))).into(),

@@ -98,13 +98,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_memory_is_released_once_after_each_busy_period() {
+    fn unused_memory_is_released_only_once_per_idle_period() {
         let due = releases([800, 820, 825, 2000, 3000, 3050, 3051].map(|millis| (millis, 0)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }
 
     #[test]
-    fn releasing_idle_memory_does_not_itself_trigger_another_release() {
+    fn idle_memory_is_released_only_once_per_idle_period() {
         let due = releases([900, 910, 1200, 1210, 1700, 1705, 2000].map(|faults| (0, faults)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn measuring_and_removing_a_deep_directory_tree_does_not_overflow_the_stack() {
+    fn a_deep_directory_tree_does_not_cause_a_stack_overflow() {
         let temporary = tempfile::tempdir().unwrap();
         let (root, outside) = (temporary.path().join("d"), temporary.path().join("kept"));
         std::fs::write(&outside, "data").unwrap();

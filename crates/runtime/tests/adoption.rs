@@ -48,7 +48,7 @@ async fn a_restarted_supervisor_recovers_a_container_once_its_state_file_is_repa
 }
 
 #[tokio::test]
-async fn a_container_with_a_corrupt_state_file_can_be_deleted_after_a_supervisor_restart() {
+async fn a_restarted_supervisor_can_delete_a_container_with_corrupt_state() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;
@@ -65,7 +65,7 @@ async fn a_container_with_a_corrupt_state_file_can_be_deleted_after_a_supervisor
 }
 
 #[tokio::test]
-async fn a_restarted_supervisor_takes_over_containers_whose_state_files_have_an_older_format() {
+async fn a_restarted_supervisor_recovers_containers_saved_in_an_older_format() {
     let node = Node::start().await;
     let id = node.run(node.shell("exec sleep 1000")).await;
     let pid = pid_of(&node, &id).await;

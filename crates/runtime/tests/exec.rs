@@ -289,7 +289,7 @@ async fn a_timeout_kills_the_exec_and_its_children() {
 }
 
 #[tokio::test]
-async fn a_supervisor_crash_or_upgrade_ends_the_exec_but_not_the_container() {
+async fn restarting_the_supervisor_kills_only_the_exec_processes() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     let first = pid_of(&node, &id).await;

@@ -72,7 +72,7 @@ async fn a_volume_cannot_be_mounted_over_the_proc_directory() {
 }
 
 #[tokio::test]
-async fn container_start_and_exec_fail_if_etc_passwd_is_a_fifo() {
+async fn the_runtime_refuses_a_passwd_file_that_is_a_fifo() {
     let node = Node::start().await;
     for name in ["passwd", "group"] {
         let request = with_layer(&node, name, "true", |layer| {

@@ -386,7 +386,7 @@ fn mount(request: &mut CreateRequest, typ: &str, source: &str, target: &str, opt
 }
 
 #[tokio::test]
-async fn the_supervisor_and_init_binaries_cannot_be_overwritten_through_proc() {
+async fn the_runtime_binaries_cannot_be_overwritten_through_procfs() {
     use rustix::fs::{StatVfsMountFlags, statvfs};
     let node = Node::start().await;
     let mut request = node.shell(

@@ -30,7 +30,7 @@ const COUNT: &str =
     "echo run >> /runs; wc -l < /runs; grep -c ' / .*volatile' /proc/self/mountinfo";
 
 #[tokio::test]
-async fn a_persistent_writable_layer_survives_container_restarts_and_host_reboots() {
+async fn a_container_can_keep_its_writable_layer_across_reboots() {
     let node = Node::start().await;
     let request = kept(&node, COUNT);
     let id = request.id.clone();

@@ -88,7 +88,7 @@ async fn container_lifecycle_operations_are_idempotent() {
 }
 
 #[tokio::test]
-async fn a_paused_container_is_frozen_and_can_be_killed() {
+async fn a_paused_container_can_be_killed() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("while :; do echo going; usleep 1000; done"))

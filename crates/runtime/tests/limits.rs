@@ -78,7 +78,7 @@ async fn exited_processes_do_not_count_toward_the_pid_limit() {
 }
 
 #[tokio::test]
-async fn starting_a_container_reports_a_fork_error_if_its_pid_limit_is_too_low() {
+async fn a_container_cannot_start_if_its_pid_limit_is_too_low() {
     let node = Node::start().await;
     let mut request = node.shell("echo never");
     request.init = true;
@@ -210,7 +210,7 @@ async fn setting_a_sysctl_in_a_container_does_not_affect_the_host() {
 }
 
 #[tokio::test]
-async fn containers_default_to_a_nofile_limit_no_higher_than_their_supervisor() {
+async fn the_default_nofile_limit_never_exceeds_the_limit_of_the_supervisor() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     let hard = maximum.map_or(524_288, |limit| limit.min(524_288));
@@ -234,7 +234,7 @@ async fn containers_default_to_a_nofile_limit_no_higher_than_their_supervisor() 
 }
 
 #[tokio::test]
-async fn writing_to_etc_hosts_cannot_fill_the_exec_root_directory() {
+async fn the_hosts_file_is_stored_outside_the_runtime_directory() {
     let node = Node::start().await;
     let script = "for name in hosts hostname resolv.conf; do \
         head -c 1000000 /dev/zero >> /etc/$name || echo $name; done; exec sleep 1000";

@@ -145,7 +145,7 @@ async fn reading_a_container_log_applies_the_requested_filters() {
 }
 
 #[tokio::test]
-async fn a_log_read_excludes_later_lines_when_follow_is_off() {
+async fn reading_a_log_returns_only_existing_lines_by_default() {
     let node = Node::start().await;
     let mut request = node.shell("yes line");
     request.log = LogConfig {
@@ -338,7 +338,7 @@ async fn long_lines_and_binary_output_are_logged() {
 }
 
 #[tokio::test]
-async fn a_container_can_exit_while_an_outside_process_keeps_writing_to_its_stdout() {
+async fn a_container_can_exit_while_another_process_holds_its_stdout() {
     use std::io::Write;
     let node = Node::start().await;
     let id = node

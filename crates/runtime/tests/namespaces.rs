@@ -86,7 +86,7 @@ async fn a_container_can_join_the_namespaces_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_can_share_the_mounts_of_another() {
+async fn a_container_can_mount_files_from_another_container() {
     let node = Node::start().await;
     let script = "echo first > /dev/shm/file; ln -s /etc/passwd /link; echo up; exec sleep 1000";
     let first = node.run(node.shell(script)).await;
@@ -126,7 +126,7 @@ async fn a_container_can_use_the_host_namespaces() {
 }
 
 #[tokio::test]
-async fn child_processes_in_a_shared_pid_namespace_exit_with_the_main_process() {
+async fn a_container_leaves_no_processes_behind_in_a_shared_pid_namespace() {
     let node = Node::start().await;
     let script = "(trap '' TERM HUP; while :; do echo still; sleep 0.01; done) & \
                   setsid sleep 987102 & echo begun; while ! test -e /tmp/go; do usleep 1000; done; exit 5";

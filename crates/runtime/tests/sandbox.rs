@@ -78,7 +78,7 @@ async fn creating_a_sandbox_in_advance_does_not_change_container_behavior() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_from_the_sandbox_pool_cannot_see_files_of_earlier_containers() {
+async fn a_prewarmed_container_cannot_see_the_files_of_earlier_containers() {
     let node = Node::start().await;
     let script = "cat /dev/shm/* /tmp/* /dev/left 2>&1; echo x > /dev/shm/left; echo x > /tmp/left; \
                   mknod /dev/left p; hostname; echo done";
@@ -98,7 +98,7 @@ async fn a_container_from_the_sandbox_pool_cannot_see_files_of_earlier_container
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_keeps_its_writable_layer_when_recreated_from_the_sandbox_pool() {
+async fn a_recreated_container_keeps_its_files_in_a_pooled_sandbox() {
     let node = Node::start().await;
     let id = node
         .run(node.shell("echo kept > /file; echo x >> /etc/hosts"))
@@ -131,7 +131,7 @@ async fn a_container_keeps_its_writable_layer_when_recreated_from_the_sandbox_po
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_prepared_sandbox_can_use_a_filesystem_that_was_mounted_later() {
+async fn a_prewarmed_container_can_use_a_newly_mounted_filesystem() {
     let node = Node::start().await;
     let volume = node.layers.join("volume");
     fs::create_dir(&volume).expect("a directory");
@@ -170,7 +170,7 @@ async fn a_prepared_sandbox_can_use_a_filesystem_that_was_mounted_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sandbox_prepared_for_one_image_can_run_another_image() {
+async fn a_prewarmed_container_can_switch_to_a_different_image() {
     let (base, other) = (["base"].as_slice(), ["top", "base"].as_slice());
     // The cases are a different image, the same image, and the same image with a recreated layer.
     for (expected, content) in [(base, "old"), (other, "old"), (other, "new")] {
@@ -230,7 +230,7 @@ fn has_root(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_still_starts_if_its_pooled_sandbox_is_broken() {
+async fn a_broken_prewarmed_container_is_replaced_at_startup() {
     let node = Node::start().await;
     let first = node.run(node.shell("true")).await;
     wait_for("a sandbox with its root", || has_root(&node)).await;
@@ -268,7 +268,7 @@ fn bind(source: &str) -> oci_spec::runtime::Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_supervisor_removes_only_unused_sandboxes() {
+async fn prewarmed_containers_are_removed_after_a_crash_only_if_unused() {
     let node = Node::start().await;
     let id = node
         .run_in_sandbox(|| node.shell("echo up; sleep 1000"))
@@ -334,7 +334,7 @@ async fn the_supervisor_discards_a_prepared_sandbox_whose_process_was_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_supervisor_removes_sandboxes_that_were_prepared_for_future_containers() {
+async fn upgrading_the_supervisor_removes_unused_sandboxes() {
     let node = Node::start().await;
     let id = node
         .run_in_sandbox(|| node.shell("echo up; sleep 1000"))

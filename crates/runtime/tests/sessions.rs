@@ -279,7 +279,7 @@ async fn repeated_exec_sessions_do_not_leak_resources() {
 }
 
 #[tokio::test]
-async fn a_supervisor_crash_leaves_no_untracked_process() {
+async fn exec_processes_are_not_leaked_when_the_supervisor_crashes() {
     let node = Node::start().await;
     let id = node.run(node.shell(SLEEPER)).await;
     for round in 0_u32..12 {

@@ -56,7 +56,7 @@ async fn create(node: &Node, request: CreateRequest) -> String {
 }
 
 #[tokio::test]
-async fn a_client_that_attaches_before_the_container_starts_receives_all_output() {
+async fn attaching_before_a_container_starts_captures_all_its_output() {
     let node = Node::start().await;
     for discard in [false, true] {
         let mut request = node.shell("printf 'a prompt> '; echo bad >&2; exit 3");
@@ -132,7 +132,7 @@ async fn an_attached_client_receives_all_output_even_if_the_supervisor_is_killed
 }
 
 #[tokio::test]
-async fn stdin_closes_on_client_disconnect_if_stdin_once_is_set() {
+async fn stdin_can_be_configured_to_close_when_the_client_disconnects() {
     let node = Node::start().await;
     let mut request = node.shell("cat; echo the end; exec sleep 1000");
     request.input = Input::Once;
@@ -342,7 +342,7 @@ async fn container_output_is_blocked_while_an_attached_client_is_not_reading() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tty_works_whether_or_not_the_containers_sandbox_was_precreated() {
+async fn a_tty_works_with_and_without_the_sandbox_pool() {
     let node = Node::start().await;
     let script = "busybox tty; ls -l /dev/console | cut -c1; read word; echo \"<$word>\"";
     let at_once = node.run(with_terminal(node.shell(script))).await;

@@ -28,7 +28,7 @@ async fn the_daemon_does_not_leak_file_descriptors_to_the_supervisor() {
 }
 
 #[tokio::test]
-async fn connecting_to_the_supervisor_succeeds_even_if_it_is_killed_repeatedly() {
+async fn the_runtime_connects_to_the_supervisor_despite_repeated_crashes() {
     let node = Node::start().await;
     let id = node.run(node.shell("sleep 1000")).await;
     let supervisor = || {

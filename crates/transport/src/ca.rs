@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn root_ca_digests_and_certificate_serial_numbers_are_unique() {
+    fn generated_certificates_have_unique_serial_numbers() {
         let swarm = Swarm::at(1, now());
         assert_ne!(digest(&swarm.root), digest(&Swarm::at(1, now()).root));
         let serials: std::collections::BTreeSet<Vec<u8>> = (0..64)

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_record_without_a_heartbeat_period_is_decoded_with_the_default_period() {
+    fn the_decoder_uses_a_default_for_a_missing_heartbeat_period() {
         let period = Duration::from_millis(2500);
         let golden = [vec![ONE], golden_cluster(), vec![2, 252]].concat();
         let golden = [golden, 500_000_000_u32.to_le_bytes().to_vec()].concat();
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_of_cluster_settings_in_format_version_5_is_stable() {
+    fn the_encoding_of_cluster_settings_does_not_change() {
         let cluster = Cluster {
             snapshots: SnapshotSettings {
                 interval: 9,
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn extension_fields_are_preserved_by_both_the_old_and_the_new_encoding() {
+    fn the_old_and_new_encodings_both_preserve_extension_fields() {
         let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
         spec.extensions.client_diff = Some("{}".to_owned());
         let mut description = NodeDescription::default();

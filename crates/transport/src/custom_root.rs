@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn importing_a_certificate_that_cannot_serve_as_a_root_ca_fails() {
+    fn an_unsuitable_certificate_cannot_become_the_root_ca() {
         let error = |edit: fn(&mut CertificateParams)| {
             let (certificate, key) = root(&PKCS_ECDSA_P256_SHA256, edit);
             import(&certificate, &key, now()).unwrap_err()

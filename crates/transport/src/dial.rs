@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_local_listener_learns_the_purpose_of_each_connection_it_accepts() {
+    async fn a_local_listener_receives_the_type_of_each_connection() {
         let (dialer, mut listener) = local();
         assert!(dialer.managers().is_none());
         let reply = dialer.dial_for(Purpose::Reply { ticket: 3 }).await;
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_replies_to_its_original_manager_even_after_the_leader_changes() {
+    async fn a_worker_replies_to_the_manager_that_sent_the_request() {
         let swarm = Swarm::new(1);
         let (mut one, mut two) = (Peer::start(&swarm, 1).await, Peer::start(&swarm, 2).await);
         let (dialer, managers) = remote(tls(&swarm, 9, Role::Worker));
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_error_lists_every_failed_attempt_when_no_manager_is_reachable() {
+    async fn the_connection_error_includes_every_unreachable_manager() {
         let swarm = Swarm::new(1);
         let ((one, _held), (two, _also)) = (gone(1), gone(2));
         // A different node now has the manager's address.
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_prefers_its_local_manager_unless_another_node_is_the_leader() {
+    async fn a_manager_connects_to_itself_unless_another_node_is_the_leader() {
         let swarm = Swarm::new(1);
         let other = Peer::start(&swarm, 2).await;
         let (here, listener) = local();

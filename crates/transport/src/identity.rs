@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_certificate_is_refused_with_the_wrong_key_or_root_ca() {
+    fn a_node_certificate_must_match_its_key_and_its_ca() {
         let (swarm, other) = (Swarm::new(1), Swarm::new(2));
         let certificate = swarm.credentials(1, Role::Worker).certificate().to_vec();
         let root = swarm.root.clone();

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn manager_selection_favors_managers_that_were_reachable_before() {
+    fn a_node_prefers_managers_that_it_has_reached_before() {
         let managers = Managers::default();
         assert!(managers.order(&mut rand::rng()).is_empty());
         managers.set(vec![peer(3), peer(1), peer(2), peer(1)]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_prefers_the_leader_until_a_connection_to_it_fails() {
+    fn a_node_stops_preferring_an_unreachable_leader() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         managers.prefer(Some(peer(2)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_manager_keeps_its_low_priority_after_a_membership_update() {
+    fn a_failing_manager_keeps_its_low_priority_when_the_list_is_refreshed() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2), peer(3)]);
         for _ in 0..9 {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_score_used_to_choose_a_manager_stays_within_its_bounds() {
+    fn the_priority_of_a_manager_stays_within_fixed_bounds() {
         let managers = Managers::default();
         managers.set(vec![peer(1), peer(2)]);
         for _ in 0..100 {

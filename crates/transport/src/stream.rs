@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oversized_and_broken_frames_are_errors() {
+    async fn oversized_or_truncated_frames_are_rejected() {
         let (mut near, mut far) = session::local_stream();
         near.write_all(&65u32.to_be_bytes()).await.expect("written");
         assert!(matches!(

@@ -22,7 +22,7 @@ fn membership_changes_converge_without_losing_state() {
 }
 
 #[test]
-fn injected_membership_bugs_are_detected() {
+fn the_simulation_detects_deliberate_bugs_in_cluster_membership() {
     for mutant in Mutant::ALL {
         let is_noticed = (0..SEEDS).any(|seed| run(seed, Some(mutant)).is_err());
         assert!(is_noticed, "{mutant:?}");
@@ -37,7 +37,7 @@ fn ca_rotation_completes_without_locking_out_nodes() {
 }
 
 #[test]
-fn the_simulation_detects_bugs_deliberately_injected_into_root_ca_rotation() {
+fn the_simulation_detects_deliberate_bugs_in_ca_rotation() {
     for mutant in rotation::Mutant::ALL {
         let is_noticed = (0..SEEDS).any(|seed| rotation::run(seed, Some(mutant)).is_err());
         assert!(is_noticed, "{mutant:?}");

@@ -42,7 +42,7 @@ clusters_hold_their_promises! {
 }
 
 #[test]
-fn routing_invariants_hold_under_faults() {
+fn http_routing_stays_correct_during_simulated_faults() {
     lower_priority();
     let options = Options {
         scenario: Some(Scenario::Routed),
@@ -71,7 +71,7 @@ fn compose_projects_keep_their_volume_data_under_simulated_faults() {
 
 /// These seeds have found bugs before.
 #[test]
-fn the_simulation_passes_with_random_seeds_that_found_bugs_before() {
+fn the_simulation_passes_with_seeds_that_previously_failed() {
     lower_priority();
     // The seeds cover a jump of the leader's clock, a start-first update that is superseded twice,
     // and an address that is reused on another node.

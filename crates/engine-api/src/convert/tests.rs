@@ -21,7 +21,7 @@ fn the_api_can_parse_network_and_swarm_requests_from_the_docker_cli() {
 }
 
 #[test]
-fn network_settings_that_are_not_applied_cause_warnings() {
+fn ignored_network_settings_produce_a_warning() {
     let made = |driver: &str, attachable, options: &[(&str, &str)]| {
         let options = options.iter().map(|(k, v)| ((*k).into(), (*v).into()));
         let request = wire::NetworkCreate {

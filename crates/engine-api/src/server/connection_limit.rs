@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_least_recently_used_idle_connection_is_closed_at_the_connection_limit() {
+    async fn reaching_the_connection_limit_closes_the_oldest_idle_connection() {
         let mut connections = Connections {
             limit: 3,
             all: Vec::new(),

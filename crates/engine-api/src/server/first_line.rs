@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_malformed_first_request_on_a_connection_gets_an_explanatory_400_response() {
+    async fn the_api_explains_why_the_first_request_is_malformed() {
         let empty = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         for (before, is_replaced) in [("", true), ("HTTP/1.1 200 OK\r\n\r\n", false)] {
             let (here, mut there) = tokio::io::duplex(4096);

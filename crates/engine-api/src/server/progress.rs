@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn progress_output_skips_stale_byte_counts_but_keeps_every_status() {
+    async fn only_outdated_progress_messages_are_dropped() {
         let (sink, mut lines) = channel();
         sink(line("a", "Downloading", Some(1)));
         sink(line("b", "Downloading", Some(1)));

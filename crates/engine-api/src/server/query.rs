@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_parsing_follows_docker_rules() {
+    fn query_strings_are_parsed_the_same_way_as_in_docker() {
         let query = Query::parse("a=1&b=%7B%22x%22%7D+y&c&d=False&changes=1&changes=2&e=%zz");
         assert!(query.flag("a") && !query.flag("c") && !query.flag("d") && !query.flag("nope"));
         assert_eq!(query.text("b"), "{\"x\"} y");

@@ -333,7 +333,7 @@ mod tests {
 
     /// A second router, or a function that inspects the path, could serve a request that has no scope and no permission.
     #[test]
-    fn request_routing_is_confined_to_three_source_files() {
+    fn only_three_source_files_contain_http_routing_code() {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
         let (mut pending, mut found) = (vec![source.clone()], Vec::new());
         while let Some(path) = pending.pop() {

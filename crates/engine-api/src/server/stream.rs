@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn pull_output_includes_progress_detail_only_for_layers() {
+    fn only_messages_about_layers_include_progress_details() {
         for (id, status, has_details) in [
             (Some("1"), "Pulling from a/b", false),
             (Some("c2aea95b91ae"), "Pull complete", true),

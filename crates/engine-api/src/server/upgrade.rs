@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_reports_whether_its_peer_has_read_all_sent_bytes() {
+    async fn a_sender_can_detect_unread_data_in_a_unix_socket() {
         let (mut here, mut there) = UnixStream::pair().unwrap();
         assert_eq!(unread(&here).unwrap(), 0);
         here.write_all(b"head").await.unwrap();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upgraded_http_connection_returns_already_buffered_bytes_first() {
+    async fn upgrading_an_http_connection_keeps_the_buffered_bytes() {
         let (here, mut there) = UnixStream::pair().unwrap();
         there.write_all(b"cd").await.unwrap();
         drop(there);

@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_error_for_a_registry_without_tls_suggests_the_insecure_registry_flag() {
+    async fn the_insecure_registry_flag_is_suggested_when_a_registry_lacks_tls() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap();
         std::thread::spawn(move || {

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_selection_uses_the_default_cpu_variant_if_none_is_requested() {
+    fn a_platform_without_a_cpu_variant_gets_the_default_variant() {
         let entries = [
             entry("unknown", "unknown", None, "attestation"),
             entry("amd64", "windows", None, "windows"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn image_selection_skips_unusable_manifest_list_entries() {
+    fn unusable_entries_in_a_manifest_list_are_skipped() {
         let digest = Digest::of(b"image");
         let read = |entries: Value| {
             let raw = json!({"schemaVersion": 2, "manifests": entries}).to_string();

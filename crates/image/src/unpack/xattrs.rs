@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn xattrs_are_read_from_schily_and_libarchive_pax_records() {
+    fn xattrs_are_read_from_tar_headers_in_two_formats() {
         let pax = PaxRecords::from([
             (b"SCHILY.xattr.user.a".to_vec(), b"1".to_vec()),
             (b"LIBARCHIVE.xattr.user.a".to_vec(), b"Mg".to_vec()),

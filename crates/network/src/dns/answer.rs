@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_answers_from_the_first_network_that_has_the_requested_name() {
+    fn a_dns_name_is_resolved_in_the_first_matching_network() {
         let zones = [
             zone(false, &[("web", &[[10, 0, 1, 2]])]),
             zone(false, &[("web", &[[10, 0, 2, 2]])]),

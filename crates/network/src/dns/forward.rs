@@ -192,7 +192,7 @@ mod tests {
     use crate::subnet6::{Addresses6, Subnet6};
 
     #[test]
-    fn the_resolver_queries_from_the_host_if_containers_cannot_reach_upstream() {
+    fn the_host_forwards_queries_to_dns_servers_that_containers_cannot_reach() {
         let [lan, stub, v6, embedded]: [SocketAddr; 4] = [
             "192.0.2.1:53",
             "127.0.0.53:53",

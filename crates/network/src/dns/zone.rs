@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_resolves_an_ambiguous_name_within_the_stack_of_the_client() {
+    fn dns_prefers_services_in_the_same_stack_as_the_client() {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_addresses_still_shadows_the_same_name_in_another_stack() {
+    fn an_empty_service_never_resolves_to_addresses_of_another_stack() {
         let zones = [
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reverse_lookup_returns_a_name_unique_to_the_address() {
+    fn a_reverse_lookup_prefers_a_name_with_only_one_address() {
         let zone = zone(
             "a",
             &vec![(1, 1, vec![10]), (2, 1, vec![20]), (1, 2, vec![10])],

@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_proxy_can_reversibly_encode_an_ipv4_address_as_ipv6(instance in "[a-z0-9]{4,8}", rest: [u8; 3], port: u16) {
+        fn the_proxy_converts_ipv4_addresses_to_ipv6_and_back(instance in "[a-z0-9]{4,8}", rest: [u8; 3], port: u16) {
             let addresses = ProxyAddresses::named(&instance);
             let target = SocketAddrV4::new([172, rest[0], rest[1], rest[2]].into(), port);
             prop_assert_eq!(addresses.target(addresses.encode(target).0.into()), Some(target));

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proxy_limits_each_port_to_half_of_its_remaining_connections() {
+    fn one_port_can_use_only_half_of_the_free_proxy_connections() {
         let (mut targets, mut open) = (Targets::default(), Vec::new());
         let admitted = [80, 81, 82].map(|port| {
             let (target, before) = (SocketAddrV4::new([10, 0, 0, 2].into(), port), open.len());

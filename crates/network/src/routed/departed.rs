@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn comparing_overlay_states_shows_why_each_remote_address_became_unreachable() {
+    fn an_overlay_network_determines_why_a_remote_address_became_unreachable() {
         let old = state(&[2, 3, 4], &[(5, 2), (6, 2), (7, 3), (8, 3), (9, 4)], &[]);
         assert_eq!(Departed::between(&old, &old), Departed::default());
         // Node 2 is gone, and one of its addresses has moved. Node 3 has lost an address. Node 4 is

@@ -389,7 +389,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn comparing_two_vip_lists_finds_every_changed_vip(old in any_backends(), new in any_backends()) {
+        fn a_comparison_finds_all_added_and_removed_virtual_ips(old in any_backends(), new in any_backends()) {
             let (old, new) = (vips(&old), vips(&new));
             let (gone, come) = changed_vips(&old, &new);
             prop_assert_eq!(gone, old.iter().filter(|vip| !new.contains(vip)).collect::<Vec<_>>());

@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_diff_of_two_nftables_maps_contains_exactly_the_changed_keys(old in elements(), new in elements()) {
+        fn comparing_two_nftables_maps_finds_exactly_the_changed_keys(old in elements(), new in elements()) {
             let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
             let expected: Vec<Difference<'_>> = keys
                 .into_iter()

@@ -93,7 +93,7 @@ mod tests {
         }
 
         #[test]
-        fn load_balancer_backends_round_trip_through_nftables_maps(slots in prop::collection::btree_map(any::<u8>(), prop::collection::vec(any::<u8>(), 0..5), 0..5)) {
+        fn service_backends_can_be_read_back_from_nftables_maps(slots in prop::collection::btree_map(any::<u8>(), prop::collection::vec(any::<u8>(), 0..5), 0..5)) {
             let slots: Slots = slots.into_iter().map(|(vip, backends)| (Ipv4Addr::new(10, 1, 0, vip), addrs(&backends))).collect();
             let content = elements(&slots);
             prop_assert_eq!(read(&content["svc"], &content["be"]), slots);

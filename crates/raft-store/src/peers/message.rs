@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn vote_requests_from_an_older_release_are_decoded_without_losing_information() {
+    fn a_vote_request_from_an_older_version_is_decoded_correctly() {
         let leader = Vote::new_committed(2, 1);
         for (flag, expected) in [(0, None), (1, Some(leader))] {
             let released = [1, 3, 2, 0, 0, flag];
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_cannot_report_a_conflict_before_the_first_log_entry() {
+    fn the_leader_rejects_a_conflict_reported_at_an_impossible_log_position() {
         assert_eq!(AppendAnswer::Conflict.into_result(None, None), None);
     }
 }

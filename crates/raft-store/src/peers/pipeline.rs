@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_leader_limits_how_many_unacknowledged_requests_it_sends_a_follower() {
+    async fn the_leader_sends_a_limited_number_of_requests_at_once() {
         let mut ends = ends();
         let requests = ends.requests.clone();
         let (mut output, mut said, answers) = ends.split();

@@ -122,7 +122,7 @@ fn deleting_a_snapshot_file_does_not_break_a_transfer_in_progress() {
 }
 
 #[test]
-fn an_incomplete_received_snapshot_leaves_no_files() {
+fn the_store_deletes_a_partly_received_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
         Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");

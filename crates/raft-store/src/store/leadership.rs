@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_timers_are_disabled_only_when_the_leader_is_the_sole_member() {
+    fn raft_needs_no_timers_when_the_leader_is_the_only_member() {
         let cases = [(true, true), (true, false), (false, true), (false, false)];
         let needs = cases.map(|(leads, is_only_member)| {
             let view = View {

@@ -79,7 +79,7 @@ async fn forcing_a_new_cluster_keeps_the_state_of_the_surviving_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_ignores_its_former_raft_peers_after_forcing_a_new_cluster() {
+async fn a_forced_new_cluster_ignores_members_of_the_old_cluster() {
     let quick = RaftTuning {
         propose_timeout: Duration::from_secs(2),
         ..tuning()

@@ -39,7 +39,7 @@ fn small(dir: &Path) -> StoreConfig {
 
 #[test]
 #[ignore = "never ends; the crash test starts and kills it"]
-fn helper_process_for_the_crash_test_writes_until_killed() {
+fn helper_writes_to_the_store_in_an_endless_loop() {
     let (Ok(dir), Ok(start)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_START)) else {
         return;
     };
@@ -118,7 +118,7 @@ fn acknowledged_raft_writes_are_kept_when_the_process_is_killed() {
 fn run_and_kill(dir: &Path, start: u64, delay: Duration) -> Vec<u64> {
     let mut child = Process::new(std::env::current_exe().expect("this program"))
         .args([
-            "tests::crash::helper_process_for_the_crash_test_writes_until_killed",
+            "tests::crash::helper_writes_to_the_store_in_an_endless_loop",
             "--exact",
             "--ignored",
             "--nocapture",

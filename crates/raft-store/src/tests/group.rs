@@ -243,7 +243,7 @@ async fn a_leader_cannot_acknowledge_writes_without_a_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_catches_up_by_snapshot() {
+async fn a_lagging_follower_catches_up_from_a_snapshot() {
     let tuning = RaftTuning {
         snapshot_after: 100,
         keep_entries: 10,
@@ -449,7 +449,7 @@ async fn three_members_keep_acknowledged_writes_under_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_five_member_raft_group_keeps_all_acknowledged_writes_despite_random_faults() {
+async fn five_raft_members_lose_no_committed_data_during_random_faults() {
     for seed in seeds() {
         chaos(5, seed, Duration::from_secs(6)).await;
     }

@@ -139,7 +139,7 @@ async fn a_new_leader_finishes_adding_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_removal_must_leave_a_reachable_quorum() {
+async fn removing_a_member_is_refused_if_quorum_would_be_lost() {
     let mut group = Group::new(3, quick()).await;
     let leader = group.leader().await;
     leader
@@ -196,7 +196,7 @@ async fn member_removal_must_leave_a_reachable_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_membership_change_starts_without_a_quorum() {
+async fn removing_a_raft_member_requires_a_quorum() {
     let mut group = Group::new(2, quick()).await;
     let leader = group.leader().await;
     let gone = another(&group, &[leader.id()]);

@@ -141,7 +141,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(sample: &[u8]) -> T {
 }
 
 #[test]
-fn objects_in_snapshots_from_earlier_releases_keep_their_binary_encoding() {
+fn the_encoding_of_objects_in_raft_snapshots_does_not_change() {
     type Sample = fn(u8) -> Vec<u8>;
     let kinds: [(&str, Sample, u8); 7] = [
         ("Cluster", cluster, 5),
@@ -161,7 +161,7 @@ fn objects_in_snapshots_from_earlier_releases_keep_their_binary_encoding() {
 }
 
 #[test]
-fn raft_commands_from_earlier_releases_round_trip_to_the_same_bytes() {
+fn the_encoding_of_existing_raft_commands_does_not_change() {
     let update_status = bytes![3, 2, 0, "rollback"];
     let changes = [
         ("CreateCluster", cluster(1)),
@@ -205,7 +205,7 @@ fn raft_commands_from_earlier_releases_round_trip_to_the_same_bytes() {
 }
 
 #[test]
-fn messages_between_agents_and_managers_keep_the_encoding_of_earlier_releases() {
+fn agents_and_managers_still_encode_messages_as_earlier_releases_did() {
     round_trip::<AgentMessage>(&bytes![1, 0, ID, description(1)]);
     for format in [1, 5] {
         let files = bytes![1, file(format)];

@@ -155,7 +155,7 @@ async fn an_oversized_raft_command_is_refused() {
 }
 
 #[tokio::test]
-async fn the_store_postpones_snapshots_while_its_log_is_comparatively_small() {
+async fn raft_snapshots_are_postponed_while_the_log_is_small() {
     let dir = tempfile::tempdir().expect("a directory");
     let tuning = RaftTuning {
         snapshot_after: 10,
@@ -322,7 +322,7 @@ async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
 }
 
 #[tokio::test]
-async fn using_a_newer_command_format_raises_the_cluster_feature_level() {
+async fn writing_a_newer_format_raises_the_minimum_version_of_the_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let propose = |change| {

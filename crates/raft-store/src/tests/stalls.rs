@@ -83,7 +83,7 @@ fn term(store: &Store) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_leader_is_replaced_and_resumes_as_a_follower() {
+async fn a_frozen_leader_resumes_as_a_follower() {
     let (group, frozen) = group_with_freezable().await;
     let leader = group.leader().await;
     leader
@@ -178,7 +178,7 @@ async fn a_partitioned_member_rejoins_without_an_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_follower_with_a_full_disk_does_not_stop_the_group() {
+async fn the_cluster_keeps_working_when_a_follower_has_a_full_disk() {
     let disk = Tmpfs::new(4096);
     let mut group = Group::new(2, tuning()).await;
     let dir = group.dir.path().join("3");

@@ -116,7 +116,7 @@ fn any_missing_segment_file_of_the_raft_log_is_detected() {
 }
 
 #[test]
-fn the_raft_log_detects_missing_segments_even_if_only_votes_remain() {
+fn a_raft_log_that_lost_all_its_entries_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     long_log(dir.path());
     let wal = open(dir.path());

@@ -190,7 +190,7 @@ proptest! {
 }
 
 #[test]
-fn compacting_the_raft_log_preserves_the_vote_and_the_last_purged_index() {
+fn compaction_preserves_the_metadata_of_the_raft_log() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     let vote = Ballot {
@@ -281,7 +281,7 @@ fn used(path: &Path) -> usize {
 }
 
 #[test]
-fn acknowledged_log_entries_survive_a_write_that_is_torn_at_any_byte() {
+fn an_interrupted_write_never_damages_earlier_log_entries() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, after) = three_batches(dir.path());
     let whole = fs::read(&path).expect("the segment can be read");
@@ -381,7 +381,7 @@ fn recovery_discards_a_partly_written_final_batch() {
 }
 
 #[test]
-fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
+fn any_flipped_bit_in_acknowledged_log_entries_is_detected() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, before, _) = three_batches(dir.path());
     let whole = fs::read(&path).expect("the segment can be read");
@@ -407,7 +407,7 @@ fn every_flipped_bit_in_acknowledged_data_is_reported_with_its_offset() {
 }
 
 #[test]
-fn the_raft_log_refuses_a_directory_containing_files_it_does_not_own() {
+fn the_raft_log_refuses_a_directory_with_unrelated_files() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(open(dir.path()));
     let other = Wal::open(WalConfig {
@@ -431,7 +431,7 @@ fn the_raft_log_refuses_a_directory_containing_files_it_does_not_own() {
 }
 
 #[test]
-fn a_disk_error_fails_all_pending_and_later_writes() {
+fn the_raft_log_stops_accepting_entries_after_a_disk_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let wal = open(dir.path());
     append(&wal, [item(1, 0, 10)]);

@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_messages_from_an_external_runtime_are_converted_to_docker_exit_codes() {
+    fn errors_from_an_external_runtime_produce_docker_exit_codes() {
         let log = "{\"level\":\"warning\",\"msg\":\"old kernel\"}\n\
             {\"level\":\"error\",\"msg\":\"exec: \\\"nope\\\": executable file not found in $PATH\"}\n\
             not JSON\n{\"level\":\"debug\",\"msg\":\"bye\"}\n";

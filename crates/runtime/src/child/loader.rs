@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_execve_gets_a_hint_that_explains_the_cause() {
+    fn the_runtime_explains_why_a_program_cannot_be_executed() {
         for (head, errno, expected) in [
             (&b"#!/bin/sh\r\necho\r\n"[..], libc::ENOENT, "CRLF"),
             (b"#! /bin/bash -e\r\n", libc::ENOENT, "\"/bin/bash\""),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_does_not_blame_the_dynamic_loader_for_malformed_executables() {
+    fn a_malformed_executable_gets_no_misleading_error_hint() {
         for length in 0..176 {
             assert_eq!(explain(&program(62)[..length], libc::ENOENT), None);
         }

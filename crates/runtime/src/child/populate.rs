@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn populating_a_volume_discards_the_partial_copy_from_an_interrupted_attempt() {
+    fn partially_copied_image_files_are_removed_from_a_volume() {
         let of_this_boot = format!("{STAGING}{}/a", boot_id());
         let of_another_boot = format!("{STAGING}other/a");
         for partial in [&of_this_boot, &of_another_boot] {

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_source_under_proc_can_refer_to_another_mount_namespace() {
+    fn a_procfs_path_can_refer_to_another_mount_namespace() {
         let of = |path: &str| {
             let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attach_cannot_replay_discarded_or_truncated_output() {
+    fn replaying_incomplete_container_output_causes_an_error() {
         let file = tempfile::tempfile().unwrap();
         let frame = [1, 0, 0, 0, 0, 0, 0, 2, b'h', b'i'];
         file.write_all_at(&frame, 100).unwrap();

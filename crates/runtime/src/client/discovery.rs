@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parser_for_proc_locks_returns_only_holders_of_posix_write_locks() {
+    fn the_lock_parser_finds_only_processes_holding_exclusive_posix_locks() {
         let text = "1: POSIX  ADVISORY  WRITE 708 00:15:2165 0 EOF\n\
                     1: -> POSIX  ADVISORY  WRITE 709 00:15:2165 0 EOF\n\
                     2: FLOCK  ADVISORY  WRITE 710 08:01:12 0 EOF\n\

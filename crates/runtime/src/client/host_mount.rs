@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mount_option_parser_separates_flags_from_filesystem_specific_options() {
+    fn the_parser_separates_mount_flags_from_filesystem_options() {
         let words =
             MountOptions::parse("addr=10.0.0.1,ro,vers=4.1,nosuid,rw,noatime,defaults,soft");
         assert_eq!(words.flags, MountFlags::NOSUID | MountFlags::NOATIME);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_under_a_symlink_are_listed_with_the_symlink_unresolved() {
+    fn listing_mounts_preserves_the_symlink_in_their_paths() {
         let text = b"1 0 8:0 / /mnt/v rw - ext4 a rw\n2 1 8:0 / /mnt/v/a/_data rw - ext4 a rw\n\
                      3 1 8:0 / /mnt/vx rw - ext4 a rw\n";
         let found = within(text, Path::new("/mnt/v"), Path::new("/link"));

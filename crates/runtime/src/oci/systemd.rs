@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_systemd_cgroups_path_expands_to_nested_slice_directories() {
+    fn a_systemd_slice_is_converted_to_nested_cgroup_directories() {
         let path = |path: &str| Scope::new(path, "box").expect("valid").path();
         assert_eq!(
             path("machine.slice:libpod:ab"),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_limits_sent_to_systemd_are_padded_as_dbus_requires() {
+    fn dbus_messages_to_systemd_have_the_correct_padding() {
         let mut body = Body::default();
         body.limits(&[("A", Value::Number(7)), ("B", Value::Mask(vec![5]))]);
         let expected: &[u8] = &[

@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_serialization_preserves_the_contents_of_a_container_file(data: Vec<u8>) {
+        fn arbitrary_file_contents_survive_json_serialization(data: Vec<u8>) {
             let sent = ContainerFile { data, ..file("/a") };
             let bytes = serde_json::to_vec(&sent).unwrap();
             prop_assert_eq!(serde_json::from_slice::<ContainerFile>(&bytes).unwrap(), sent);

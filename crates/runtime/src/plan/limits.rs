@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_resource_limits_are_refused_unless_left_at_their_defaults() {
+    fn setting_an_unsupported_resource_limit_causes_an_error() {
         let nothing = json!({
             "memory": {"kernelTCP": 0, "swappiness": u64::MAX},
             "blockIO": {"leafWeight": 0, "weightDevice": [{"major": 8, "weight": 0, "leafWeight": 0}]},

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_mount_option_overrides_an_earlier_nonrecursive_one() {
+    fn later_mount_options_override_only_nonrecursive_options() {
         use attribute::{ATIME_MASK, NOATIME, NOSUID, RDONLY};
         for (options, expected) in [
             (&["ro", "rw"][..], (0, 0, false, 0)),

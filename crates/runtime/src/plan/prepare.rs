@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn sysctls_and_hostname_cannot_be_set_in_a_host_namespace() {
+    fn a_container_needs_its_own_namespaces_to_set_sysctls_or_a_hostname() {
         let without = |typ| {
             move |request: &mut CreateRequest| {
                 let linux = request.spec.linux_mut().as_mut().expect("linux");

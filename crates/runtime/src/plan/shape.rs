@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn sandbox_compatibility_does_not_depend_on_container_commands_or_limits() {
+    fn a_prewarmed_container_accepts_any_command_and_resource_limits() {
         let shape = Shape::of(&plan()).expect("the default has a shape");
         assert_eq!(shape.mounts.len(), plan().mounts.len());
         let mut other = plan();

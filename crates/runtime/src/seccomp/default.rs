@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_x32_syscalls_get_enosys() {
+    fn unsupported_syscalls_fail_with_enosys() {
         let program = compile(&rules(DEFAULT, Programs::OLDER), Action::errno(1));
         for number in [5000, 0x4000_0000, u32::MAX] {
             let own = Programs::Own.audit_arch();

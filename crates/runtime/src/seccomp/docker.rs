@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_profiles_are_refused_with_the_cause() {
+    fn the_parser_explains_why_a_seccomp_profile_is_invalid() {
         let message = |json| rules(json, 0).expect_err(json).to_string();
         assert!(message("{").starts_with("decoding seccomp profile failed: "));
         assert!(message("{}").contains("defaultAction"));

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seccomp_treats_several_conditions_on_the_same_argument_as_alternatives() {
+    fn a_seccomp_rule_can_match_several_values_of_one_argument() {
         let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{
             "names": ["socket"], "action": "SCMP_ACT_ERRNO",
             "args": [{"value": 38, "op": "SCMP_CMP_EQ"}, {"value": 40, "op": "SCMP_CMP_EQ"}]}]}"#;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seccomp_parser_detects_whether_a_profile_always_allows_reading() {
+    fn the_parser_detects_whether_a_seccomp_profile_allows_the_read_syscall() {
         let allowing = |calls: &str| {
             let profile =
                 format!(r#"{{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{calls}]}}"#);

@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_output_is_not_lost_when_writing_the_spool_file_fails() {
+    fn container_output_survives_a_failure_to_buffer_it_on_disk() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_recovery_completes_log_writes_without_duplicates() {
+    fn each_line_is_logged_exactly_once_despite_a_crash() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let paths = Paths {
             exec_root: directory.path().join("e"),

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_a_container_refills_an_empty_sandbox_pool_at_once() {
+    fn starting_a_container_immediately_prewarms_another_container() {
         let now = Instant::now();
         let settled = now + SETTLE;
         let mut pool = Pool {

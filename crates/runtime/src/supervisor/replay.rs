@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buffered_container_output_keeps_its_offsets_when_older_output_is_discarded() {
+    fn discarding_old_output_does_not_move_newer_output_in_the_buffer() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("replay");
         assert!(Replay::adopt(&path).is_none());

@@ -59,11 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_keeps_running_after_its_code_pages_are_released_from_memory() {
+    fn a_process_keeps_running_after_its_code_is_paged_out() {
         let text = std::hint::black_box("still here").to_owned();
         let code = program_pages();
-        let here =
-            a_process_keeps_running_after_its_code_pages_are_released_from_memory as fn() as usize;
+        let here = a_process_keeps_running_after_its_code_is_paged_out as fn() as usize;
         let holds = |(start, length): &(*mut c_void, usize)| {
             (*start as usize..*start as usize + length).contains(&here)
         };

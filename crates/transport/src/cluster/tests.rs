@@ -132,7 +132,7 @@ async fn members_are_admitted_and_identified_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn nodes_connect_only_if_their_ca_rotation_phases_are_equal_or_adjacent() {
+async fn nodes_in_consecutive_phases_of_ca_rotation_can_connect() {
     // Both roots have the same subject.
     let (old, new) = (Swarm::new(1), Swarm::new(1));
     let phases = [
@@ -281,7 +281,7 @@ async fn a_worker_cannot_open_manager_only_connections() {
 }
 
 #[tokio::test]
-async fn a_connection_to_another_swarm_fails_with_an_error_explaining_the_mismatch() {
+async fn a_node_cannot_connect_to_a_manager_of_another_swarm() {
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;
 
@@ -340,7 +340,7 @@ async fn a_client_certificate_from_another_ca_is_refused() {
 }
 
 #[tokio::test]
-async fn a_clock_skew_error_compares_certificate_validity_with_the_current_time() {
+async fn an_error_about_clock_skew_shows_when_the_certificate_is_valid() {
     let swarm = Swarm::at(1, past(HOUR * 48));
     let life = Duration::from_hours(2);
     let expired = |n| swarm.credentials_at(n, Role::Manager, past(HOUR * 5), life);
@@ -435,7 +435,7 @@ async fn the_next_handshake_uses_the_renewed_certificates() {
 }
 
 #[tokio::test]
-async fn slow_handshakes_time_out_without_blocking_others() {
+async fn slow_tls_handshakes_do_not_block_other_clients() {
     let swarm = Swarm::new(1);
     let limit = Duration::from_secs(3);
     let manager = Manager::with_limit(swarm.credentials(1, Role::Manager), limit).await;

@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_credentials_during_a_save_never_mixes_old_and_new_files() {
+    fn credentials_stay_consistent_while_they_are_being_saved() {
         let dir = tempfile::tempdir().expect("a directory");
         let sets = [Swarm::new(1), Swarm::new(2)].map(|swarm| swarm.credentials(1, Role::Worker));
         sets[0].save(dir.path()).expect("saved");
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn saving_credentials_is_atomic_across_a_kill() {
+    fn credentials_stay_intact_if_the_process_is_killed_while_saving() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut found = 0;
         for _ in 0..12 {
@@ -456,7 +456,7 @@ mod tests {
                 .args([
                     "--exact",
                     "--ignored",
-                    "identity::store::tests::helper_process_for_the_crash_test_saves_credentials_until_killed",
+                    "identity::store::tests::helper_saves_credentials_in_an_endless_loop",
                 ])
                 .env(SAVE_IN, dir.path())
                 .stdout(Stdio::null())
@@ -484,7 +484,7 @@ mod tests {
 
     #[test]
     #[ignore = "never ends; the crash test starts and kills it"]
-    fn helper_process_for_the_crash_test_saves_credentials_until_killed() {
+    fn helper_saves_credentials_in_an_endless_loop() {
         let Some(dir) = std::env::var_os(SAVE_IN) else {
             return;
         };

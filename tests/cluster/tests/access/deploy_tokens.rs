@@ -229,7 +229,7 @@ fn create_blog(host: &Host) -> [String; 2] {
 }
 
 #[test]
-fn a_service_spec_must_stay_within_the_deploy_token_permissions() {
+fn a_deploy_token_cannot_create_services_that_exceed_its_permissions() {
     let host = manager();
     let [secret, config] = create_blog(&host);
     let cases = refusals(&secret, &config);
@@ -356,7 +356,7 @@ fn a_deploy_token_is_limited_to_the_objects_of_its_stack() {
 }
 
 #[test]
-fn a_deploy_token_cannot_write_a_forbidden_service_spec_into_the_deployment_history() {
+fn a_deploy_token_cannot_add_forbidden_settings_to_the_deployment_history() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
@@ -388,7 +388,7 @@ fn a_deploy_token_cannot_write_a_forbidden_service_spec_into_the_deployment_hist
 }
 
 #[test]
-fn redeploying_reverts_an_image_change_made_with_a_deploy_token() {
+fn redeploying_restores_an_image_that_a_token_holder_replaced() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -425,7 +425,7 @@ fn wait_rejected(host: &Host, service: &str, text: &str) {
 const CREATE: &str = "service create -d --restart-condition none --stop-grace-period 0s --label com.docker.stack.namespace=shop";
 
 #[test]
-fn a_deploy_token_cannot_mount_forbidden_volumes_or_exec_into_privileged_tasks() {
+fn a_deploy_token_cannot_gain_privileges_through_volumes_or_exec() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &["exec"]);
     let options = format!("-o type=none -o o=bind -o device={}", host.dir().display());
@@ -482,7 +482,7 @@ fn a_deploy_token_cannot_mount_forbidden_volumes_or_exec_into_privileged_tasks()
 }
 
 #[test]
-fn a_rollback_by_an_admin_keeps_the_original_deploy_tokens_restrictions() {
+fn token_restrictions_still_apply_after_an_administrator_rolls_back() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     shoal(
@@ -566,7 +566,7 @@ fn a_token_needs_registry_access_to_use_a_cached_private_image() {
 }
 
 #[test]
-fn a_deploy_token_cannot_use_the_deployment_lease_of_another_stack() {
+fn a_deploy_token_cannot_use_the_lock_of_another_stack() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
 

@@ -7,7 +7,7 @@ use cluster_tests::binary;
 use crate::build::host;
 
 #[test]
-fn dial_stdio_keeps_sending_output_to_the_docker_cli_after_stdin_is_closed() {
+fn the_docker_cli_still_receives_output_over_ssh_after_closing_stdin() {
     let host = host();
     // Stands in for SSH, and runs only the remote command.
     let ssh = host.path("ssh");

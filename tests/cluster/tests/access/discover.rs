@@ -27,7 +27,7 @@ pub(crate) fn wait_mounted(host: &Host, pid: u32) -> String {
 }
 
 #[test]
-fn the_service_discovery_socket_only_allows_reading_non_sensitive_data() {
+fn the_discovery_socket_exposes_no_sensitive_data() {
     let mut host = Host::local();
     let line = format!("{CREATE} --name none shoal/hello");
     refused(

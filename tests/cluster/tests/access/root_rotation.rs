@@ -64,7 +64,7 @@ fn ca_rotation_validates_a_custom_ca() {
 }
 
 #[test]
-fn a_swarm_created_with_the_local_flag_refuses_ca_rotation() {
+fn a_local_swarm_cannot_rotate_its_ca() {
     refused(&try_shoal(&Host::local(), "swarm ca --rotate"), "--local");
 }
 

@@ -47,7 +47,7 @@ fn try_out(host: &Host, prefix: &str, up: &str, signature: &str) {
 }
 
 #[test]
-fn compose_can_build_and_run_and_push_the_sample_application() {
+fn the_sample_application_works_when_built_with_compose() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let prefix = format!("{REGISTRY}/book");

@@ -224,7 +224,7 @@ fn compose_builds_several_platforms_with_a_cache_directory() {
 }
 
 #[test]
-fn building_without_cache_also_ignores_cache_entries_dated_in_the_future() {
+fn disabling_the_build_cache_also_skips_entries_with_future_dates() {
     let host = host();
     let file = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid >/id\n";
     let app = directory(&host, "app", &[("Dockerfile", file)]);

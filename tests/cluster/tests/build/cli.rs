@@ -42,7 +42,7 @@ fn a_build_exits_silently_when_its_output_pipe_closes() {
 }
 
 #[test]
-fn build_output_shows_parallel_stages_and_failure_details() {
+fn a_failed_parallel_build_shows_which_step_failed() {
     let host = host();
     // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
@@ -107,7 +107,7 @@ fn invalid_builds_are_refused_before_any_step_runs() {
 }
 
 #[test]
-fn image_pruning_counts_a_shared_layer_once_when_reporting_reclaimed_space() {
+fn a_shared_layer_is_counted_only_once_in_the_reclaimed_space() {
     let host = host();
     let file = "FROM busybox:1\nCOPY a /\nARG N\nLABEL n=$N\n";
     let files = [("Dockerfile", file), ("a", "12345")];
@@ -193,7 +193,7 @@ fn a_dockerfile_or_a_context_may_come_from_standard_input() {
 }
 
 #[test]
-fn dockerignore_applies_when_it_is_a_symlink_or_inside_a_tar_context() {
+fn dockerignore_works_with_symlinks_and_tar_contexts() {
     let host = host();
     let files = [
         ("app/Dockerfile", "FROM busybox:1\nCOPY . /app\n"),
@@ -215,7 +215,7 @@ fn dockerignore_applies_when_it_is_a_symlink_or_inside_a_tar_context() {
 }
 
 #[test]
-fn a_build_gets_credentials_for_a_registry_named_in_a_build_argument() {
+fn registry_credentials_also_apply_when_an_arg_selects_the_base_image() {
     let host = host();
     let _registry = Registry::start(&host, true);
     let base = format!("{REGISTRY}/base:1");

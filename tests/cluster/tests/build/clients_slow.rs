@@ -95,7 +95,7 @@ fn buildx_builds_several_platforms_with_external_caches() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn buildx_can_run_buildkit_in_a_container_using_its_docker_container_driver() {
+fn buildx_can_run_buildkit_in_a_container() {
     let host = host_with_image("systems");
     // The driver tries to pull its image, and then uses the local one.
     let image = "127.0.0.1:1/buildkit";
@@ -130,7 +130,7 @@ fn buildx_can_run_buildkit_in_a_container_using_its_docker_container_driver() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_latest_docker_clients_work_without_downgrading_to_api_1_51() {
+fn the_latest_docker_clients_work_without_an_api_downgrade() {
     let host = host();
     assert_ne!(newest(&host, "version -f {{.Client.APIVersion}}"), "1.51\n");
     let project = "services:\n  web:\n    image: busybox:1\n    command: sleep 600\n    init: true\n    volumes: [data:/data]\nvolumes:\n  data:\n";

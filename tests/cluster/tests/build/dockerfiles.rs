@@ -61,7 +61,7 @@ fn compare(part: usize) {
 
 #[test]
 #[ignore = "needs a dockerd, whose address is in DOCKER_HOST"]
-fn helper_regenerates_the_expected_build_results_using_dockerd() {
+fn helper_records_the_expected_results_by_building_with_dockerd() {
     let host = env::var("DOCKER_HOST").expect("DOCKER_HOST is the address of a dockerd");
     let dockerd = Engine::new("docker".into(), host);
     for case in cases() {

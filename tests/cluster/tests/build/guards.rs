@@ -59,7 +59,7 @@ fn build_steps_need_permission_to_access_the_host() {
 }
 
 #[test]
-fn a_build_clones_git_repositories_with_only_the_clients_ssh_credentials() {
+fn the_builder_uses_only_ssh_keys_from_the_client_for_git() {
     let mut host = Host::new().unwrap();
     let (_agent, socket, key) = agent(&host);
     let (log, repository) = (host.path("ssh.log"), host.path("node/repository"));

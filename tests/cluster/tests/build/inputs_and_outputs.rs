@@ -102,7 +102,7 @@ RUN --mount=from=tools,target=/mnt cat /mnt/a /passwd > /both
 ";
 
 #[test]
-fn named_contexts_resolve_to_directories_images_and_services() {
+fn a_named_context_can_be_a_directory_image_or_service() {
     let host = host();
     let files = [
         ("app/Dockerfile", CONTEXTS),

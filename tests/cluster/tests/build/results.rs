@@ -89,7 +89,7 @@ fn the_classic_builder_reuses_cached_steps() {
 }
 
 #[test]
-fn build_results_match_buildkit() {
+fn the_builder_produces_the_same_results_as_buildkit() {
     let host = host();
     let built = |flags: &str, text: &str| {
         shoal(

@@ -37,7 +37,7 @@ USER 0
 }
 
 #[test]
-fn a_build_with_parallel_stages_uploads_only_the_context_files_that_it_uses() {
+fn a_parallel_build_does_not_upload_unused_files() {
     let host = host();
     // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
@@ -121,7 +121,7 @@ fn source_date_epoch_sets_the_times_of_created_files() {
 }
 
 #[test]
-fn a_ci_build_pushes_its_image_and_reuses_it_as_a_cache() {
+fn a_build_can_use_a_pushed_image_as_its_cache() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let name = format!("{REGISTRY}/app:1");

@@ -66,7 +66,7 @@ fn fields_added_in_api_1_52_are_omitted_for_older_api_versions() {
 }
 
 #[test]
-fn api_1_55_can_clear_the_io_limits_of_a_container() {
+fn io_limits_can_be_removed_since_api_version_1_55() {
     let host = host();
     let device = "/dev/loop0";
     docker(

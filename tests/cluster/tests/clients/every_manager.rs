@@ -27,7 +27,7 @@ fn all_say(cluster: &Cluster, line: &str, wanted: &str) {
 }
 
 #[test]
-fn the_docker_cli_drives_the_swarm_through_every_manager() {
+fn the_docker_cli_can_control_the_swarm_from_any_manager() {
     let cluster = Cluster::formed(MANAGERS, NODES - MANAGERS);
     let nodes: BTreeSet<String> = (0..NODES).map(Cluster::hostname).collect();
     for i in 0..MANAGERS {

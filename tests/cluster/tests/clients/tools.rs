@@ -38,7 +38,7 @@ fn script(calls: &str) -> String {
 }
 
 #[test]
-fn tasks_that_mount_the_docker_socket_keep_api_access_after_a_daemon_restart() {
+fn tasks_can_still_use_the_docker_socket_after_the_daemon_restarts() {
     let mut host = Host::local();
     load_busybox(&host);
     docker(&host, "volume create notes");

@@ -103,7 +103,7 @@ fn symlinks_in_a_volume_subpath_cannot_escape_the_volume() {
 }
 
 #[test]
-fn restarting_a_container_created_with_the_rm_flag_keeps_its_files() {
+fn restarting_a_container_does_not_trigger_its_automatic_removal() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);

@@ -211,7 +211,7 @@ fn committing_a_container_creates_an_image_with_its_changes() {
 }
 
 #[test]
-fn container_resource_usage_is_shown() {
+fn the_stats_command_shows_the_resource_usage_of_a_container() {
     let host = Host::local();
     load_busybox(&host);
     run(

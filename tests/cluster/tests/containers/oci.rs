@@ -245,7 +245,7 @@ fn the_oci_runtime_cli_supports_the_whole_container_lifecycle() {
 }
 
 #[test]
-fn the_run_command_returns_the_output_and_exit_status_of_the_container() {
+fn the_oci_runtime_returns_the_container_output_and_exit_code() {
     let bundle = Bundle::new("cat; echo oh >&2; cat /proc/self/fd/3; kill -TERM $$");
     // PID 1 ignores a signal from itself, so use the host's PID namespace.
     bundle.change(|spec| {
@@ -277,7 +277,7 @@ fn the_run_command_returns_the_output_and_exit_status_of_the_container() {
 }
 
 #[test]
-fn the_run_command_passes_signals_to_the_container() {
+fn the_oci_runtime_forwards_signals_to_the_container() {
     let bundle =
         Bundle::new("trap 'echo got; exit 5' USR1; echo ready; while :; do sleep 0.01; done");
     let mut run = bundle
@@ -416,7 +416,7 @@ fn the_oci_runtime_sends_the_container_pty_to_the_console_socket() {
 }
 
 #[test]
-fn the_runtime_follows_the_oci_hook_lifecycle() {
+fn the_runtime_runs_oci_hooks_in_the_specified_order() {
     let bundle = Bundle::new("echo program >>/tmp/order");
     let order = bundle.path("rootfs/tmp/order");
     bundle.change(|spec| {
@@ -453,7 +453,7 @@ fn the_runtime_follows_the_oci_hook_lifecycle() {
 }
 
 #[test]
-fn root_in_a_user_namespace_runs_as_the_mapped_uid_on_the_host() {
+fn a_user_namespace_maps_root_to_the_configured_host_uid() {
     let bundle = Bundle::new(
         "id -u; touch /tmp/made; echo x >/dev/null; echo 1 >/proc/sys/net/ipv4/ip_forward; exec sleep 1000",
     );
@@ -672,7 +672,7 @@ fn the_runtime_accepts_unusual_oci_spec_values_that_runc_also_accepts() {
 }
 
 #[test]
-fn the_runtime_supports_a_read_only_dev_directory_and_long_mount_options() {
+fn the_oci_runtime_supports_unusual_mount_options() {
     let bundle = Bundle::new("head -c 3 /dev/zero | wc -c; touch /dev/x 2>&1; ls /merged/passwd");
     let long = |name: &str| {
         format!(

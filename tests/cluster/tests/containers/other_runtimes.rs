@@ -86,7 +86,7 @@ fn container_commands_work_with_an_external_runtime() {
 }
 
 #[test]
-fn a_failure_to_start_under_an_external_runtime_is_explained() {
+fn startup_errors_from_an_external_runtime_include_the_cause() {
     let host = host();
     let before = host.inventory();
     for (flags, command, code, reason) in [

@@ -136,7 +136,7 @@ fn cdi_devices_are_resolved_by_name() {
 }
 
 #[test]
-fn linking_containers_provides_hostnames_and_environment_variables() {
+fn a_container_gets_the_address_and_environment_of_a_linked_container() {
     let host = host();
     let start = "run --detach --pull never";
     docker(

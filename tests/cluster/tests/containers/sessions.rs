@@ -19,7 +19,7 @@ fn host() -> Host {
 const RUN: [&str; 5] = ["run", "--rm", "--pull", "never", "busybox"];
 
 #[test]
-fn the_run_and_exec_commands_return_the_programs_output_and_exit_code() {
+fn the_cli_returns_the_output_and_exit_code_of_a_program() {
     let host = host();
     let run = |words: &[&str]| host.try_shoal(&[&RUN[..], words].concat());
     let ended = run(&["sh", "-c", "echo out; echo err >&2; exit 3"]);
@@ -126,7 +126,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn a_terminal_stays_attached_until_exit_or_detach() {
+fn a_user_can_detach_from_a_container_and_attach_again() {
     let host = host();
     let mut terminal = Terminal::open(&host);
     terminal.types("PS1='host'\\>\\ ; stty rows 31 cols 97\n", "host> ");
@@ -182,7 +182,7 @@ fn the_run_command_pulls_a_missing_image() {
 }
 
 #[test]
-fn container_commands_find_a_task_by_service_name_and_replica_number() {
+fn a_task_can_be_addressed_by_service_name_and_replica_number() {
     let host = host();
     let create = ["service", "create", "--detach", "--name", "web", "busybox"];
     host.shoal(&[&create[..], &["sh", "-c", "echo ready; exec sleep 1000"]].concat());

@@ -223,7 +223,7 @@ fn removing_a_container_removes_its_exec_sessions() {
 }
 
 #[test]
-fn references_to_networks_and_linked_containers_are_resolved_as_in_docker() {
+fn starting_a_container_resolves_its_networks_and_links() {
     let host = host();
     docker(&host, "create --name early --network late busybox:1 true");
     let line = "create --name side --network container:db busybox:1 sleep 1000";

@@ -273,7 +273,7 @@ fn a_standalone_container_keeps_running_when_its_node_leaves_the_swarm() {
 }
 
 #[test]
-fn the_stop_and_kill_commands_can_send_realtime_signals_to_a_container() {
+fn a_container_can_be_stopped_with_a_realtime_signal() {
     let host = host();
     // 37 is SIGRTMIN+3, the stop signal of systemd.
     let script = "trap 'exit 9' 37; echo ready; while :; do sleep 0.05; done";
@@ -294,7 +294,7 @@ fn the_stop_and_kill_commands_can_send_realtime_signals_to_a_container() {
 }
 
 #[test]
-fn inspect_reports_accurate_paths_and_health_status() {
+fn inspecting_a_container_shows_its_actual_paths_and_health() {
     let host = host();
     let script = "echo said; echo written > /file; exec sleep 100";
     let run = ["run", "--detach", "--name", "up", "busybox:1"];

@@ -214,7 +214,7 @@ volumes: {data: {}}
 ";
 
 #[test]
-fn a_pre_start_hook_keeps_its_volume_when_the_service_changes_nodes() {
+fn a_prestart_hook_keeps_its_volume_after_moving_to_another_node() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let manager = cluster.host(0);

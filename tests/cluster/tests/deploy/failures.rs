@@ -37,7 +37,7 @@ fn spawn(project: &Project, socket: &str) -> Child {
 }
 
 #[test]
-fn the_status_command_reports_a_cancelled_deployment_until_it_is_rolled_back() {
+fn a_cancelled_deployment_is_reported_as_unfinished() {
     let first = format!("services:\n  web: {{{IDLE}, {FAST}}}\n");
     let project = Project::new(&first);
     let host = &project.0;
@@ -157,7 +157,7 @@ fn a_deployment_survives_broken_connections() {
 }
 
 #[test]
-fn a_service_deployed_with_a_token_stays_restricted_after_a_rollback() {
+fn a_rollback_preserves_the_restrictions_of_a_deploy_token() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");
@@ -257,7 +257,7 @@ fn changing_a_placement_constraint_creates_a_new_deployment() {
 }
 
 #[test]
-fn depends_on_without_a_condition_does_not_wait_for_the_health_check() {
+fn by_default_a_service_can_start_before_its_dependencies_are_healthy() {
     let project = Project::new(&format!(
         "services:
   db: {{{IDLE}, {FAST}, volumes: ['data:/d'], healthcheck: {{test: test -e /d/ready, interval: 200ms, retries: 150}}}}

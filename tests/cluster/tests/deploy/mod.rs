@@ -76,7 +76,7 @@ impl Project {
 }
 
 #[test]
-fn failed_and_completed_deployments_can_be_rolled_back() {
+fn a_rollback_restores_an_earlier_deployment() {
     let project = Project::new(COMPOSE);
     let runs = |version: u32| {
         let expected = format!("echo $1-{version} >>/out/log\n");
@@ -130,7 +130,7 @@ fn failed_and_completed_deployments_can_be_rolled_back() {
 }
 
 #[test]
-fn a_deployment_locks_its_stack_only_while_running() {
+fn a_stack_stays_locked_until_its_deployment_ends() {
     let step = "pre_start: [{command: sh -c 'echo step >>/out/log; until test -e /out/go; do sleep 0.05; done'}], build";
     let project = Project::new(&COMPOSE.replace("build", step));
     project.set_version(1, "");

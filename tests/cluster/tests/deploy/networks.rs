@@ -223,7 +223,7 @@ fn a_sidecar_rejoins_the_network_namespace_of_a_restarted_service() {
 }
 
 #[test]
-fn a_deploy_token_needs_permission_to_give_containers_access_to_the_host() {
+fn a_deploy_token_needs_permission_to_use_host_resources() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let deploy = |keys: &str| {

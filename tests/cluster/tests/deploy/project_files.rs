@@ -147,7 +147,7 @@ fn a_deploy_token_can_use_only_its_own_project_files() {
 }
 
 #[test]
-fn an_anonymous_volume_survives_an_update_a_crash_and_a_node_drain() {
+fn an_anonymous_volume_is_kept_when_its_task_is_replaced() {
     let mut cluster = Cluster::formed(1, 2);
     let host = cluster.host(0);
     load_busybox(host);

@@ -58,7 +58,7 @@ fn with_files(host: &Host) {
 }
 
 #[test]
-fn the_stack_config_command_prints_the_same_output_as_in_docker() {
+fn shoal_and_docker_print_the_same_stack_config() {
     let host = Host::new().unwrap();
     with_files(&host);
     for files in [

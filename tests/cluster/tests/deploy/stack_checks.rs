@@ -9,7 +9,7 @@ use cluster_tests::{
 };
 
 #[test]
-fn stack_deploy_refuses_invalid_files_with_or_without_the_plan_flag() {
+fn an_invalid_stack_file_is_refused_even_in_a_dry_run() {
     let host = Host::local();
     let file = host.path("s.yml");
     let deploy = format!("stack deploy --resolve-image never -c {file} s");

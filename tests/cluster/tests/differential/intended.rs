@@ -108,7 +108,7 @@ impl Intended {
 }
 
 #[test]
-fn a_difference_from_docker_is_accepted_only_if_it_matches_the_allowlist() {
+fn the_allowlist_accepts_only_known_differences_from_docker() {
     let lines = [
         "### A",
         "case run -t *",

@@ -139,7 +139,7 @@ fn record_expected_output_from_dockerd() {
 }
 
 #[test]
-fn every_differential_test_case_has_its_own_recorded_dockerd_result() {
+fn every_test_case_has_a_reference_result_from_dockerd() {
     let cases = cases::all();
     assert!(cases.len() >= 400, "only {} cases", cases.len());
     let traffic = cases.iter().filter(|case| case.table == "traffic.txt");
@@ -155,7 +155,7 @@ fn every_differential_test_case_has_its_own_recorded_dockerd_result() {
 }
 
 #[test]
-fn every_docker_run_flag_is_tested_or_explicitly_excluded() {
+fn every_flag_of_docker_run_has_a_test_or_an_exemption() {
     let steps = cases::all().into_iter().flat_map(|case| case.steps);
     let words = steps
         .filter(|step| cases::creates_container(step))

@@ -41,7 +41,7 @@ fn run_on_all(cluster: &Cluster, name: &str) {
 }
 
 #[test]
-fn a_cluster_recovers_from_clocks_that_were_ahead() {
+fn a_cluster_keeps_working_after_its_clocks_are_set_back() {
     let mut cluster = with_clocks(1, 1);
     restart_at(&mut cluster, 80);
     for host in cluster.hosts() {

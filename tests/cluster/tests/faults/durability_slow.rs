@@ -17,7 +17,7 @@ fn run(program: &str, args: &[&str]) -> String {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_create_and_cp_commands_flush_files_to_disk_before_returning() {
+fn files_copied_into_a_container_survive_a_power_failure() {
     let host = Host::new().unwrap();
     let (device, snapshot) = (host.path("disk.img"), host.path("snapshot.img"));
     fs::File::create(&device)

@@ -89,7 +89,7 @@ impl Drop for Few {
 }
 
 #[test]
-fn tasks_that_hit_the_pid_limit_start_once_the_limit_is_raised() {
+fn raising_the_pid_limit_allows_blocked_tasks_to_start() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();

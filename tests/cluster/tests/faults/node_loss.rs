@@ -117,7 +117,7 @@ fn only_in_flight_requests_fail_when_a_node_is_lost() {
 }
 
 #[test]
-fn new_connections_avoid_an_unreachable_node_even_before_it_is_marked_as_down() {
+fn new_connections_promptly_avoid_an_unreachable_node() {
     let cluster = Cluster::new(3);
     // With this period, the managers never mark the node down during the test.
     cluster.init(0, &["--dispatcher-heartbeat", "10m"]);

@@ -52,7 +52,7 @@ fn run(program: &str, args: &[&str]) {
 }
 
 #[test]
-fn merging_the_copies_of_a_volume_from_two_nodes_keeps_every_file() {
+fn merging_two_copies_of_a_volume_keeps_every_file() {
     let cluster = two_nodes();
     let manager = cluster.host(0);
     let script =
@@ -163,7 +163,7 @@ fn restoring_a_manager_backup_reverts_later_service_updates() {
 }
 
 #[test]
-fn a_worker_keeps_its_volumes_after_losing_power_and_after_leaving_the_swarm() {
+fn a_worker_keeps_its_volumes_after_leaving_the_swarm() {
     let mut cluster = two_nodes();
     let options = format!("--replicas 2 --constraint node.role==worker {MOUNT}");
     create_web(
@@ -218,7 +218,7 @@ fn a_worker_keeps_its_volumes_after_losing_power_and_after_leaving_the_swarm() {
 }
 
 #[test]
-fn an_undeletable_file_does_not_keep_the_daemon_from_starting() {
+fn the_daemon_starts_despite_an_undeletable_file() {
     let mut host = Host::local();
     shoal(&host, "volume create data");
     let file = data(&host, "data").join("rows");
@@ -236,7 +236,7 @@ fn an_undeletable_file_does_not_keep_the_daemon_from_starting() {
 }
 
 #[test]
-fn volume_export_reports_which_path_is_too_long() {
+fn exporting_a_volume_fails_if_a_path_is_too_long() {
     let host = Host::local();
     shoal(&host, "volume create deep");
     let data = shoal(&host, "volume inspect --format {{.Mountpoint}} deep");

@@ -10,7 +10,7 @@ use cluster_tests::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_cli_can_exec_through_a_fallback_host_during_an_outage() {
+fn the_cli_uses_a_fallback_host_during_an_outage() {
     let servers = Servers::new(2);
     let attempt = |line: &str| servers.try_shoal(&line.split(' ').collect::<Vec<_>>());
     let run = |line: &str| attempt(line).success(line);

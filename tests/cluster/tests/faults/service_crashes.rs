@@ -36,7 +36,7 @@ fn create_hello(host: &Host, replicas: &str) {
 }
 
 #[test]
-fn tasks_keep_serving_and_logging_every_request_when_the_daemon_is_killed() {
+fn killing_the_daemon_loses_no_requests_or_logs() {
     let mut host = Host::local();
     create_hello(&host, "3");
     let pids = host.wait_running("hello", 3);
@@ -137,7 +137,7 @@ fn containers_survive_a_killed_supervisor() {
 }
 
 #[test]
-fn all_replicas_of_a_new_service_start_despite_repeated_daemon_crashes() {
+fn a_service_starts_all_replicas_even_if_the_daemon_keeps_crashing() {
     let mut host = Host::local();
     let before = host.inventory();
     host.shoal(&[

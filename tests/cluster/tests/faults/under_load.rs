@@ -87,7 +87,7 @@ fn finish(loads: Vec<Load>) -> u64 {
 }
 
 #[test]
-fn no_requests_or_log_lines_are_lost_during_crashes_and_an_upgrade() {
+fn crashes_and_upgrades_lose_no_requests_or_logs() {
     let mut host = host_with_services();
     let pids = host.wait_running("web", 4);
     let loads = loads(&host);

@@ -172,7 +172,7 @@ mod lost_node_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn services_can_scale_and_roll_back_without_the_node_that_built_their_images() {
+    fn an_image_remains_available_without_the_node_that_built_it() {
         let mut cluster = Cluster::formed(3, 1);
         // The builder is not the leader, so its requests are forwarded.
         let leader = cluster.leader(0);

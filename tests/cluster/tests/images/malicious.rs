@@ -30,7 +30,7 @@ fn archive(host: &Host, entries: &[String]) -> String {
 }
 
 #[test]
-fn an_import_fails_with_a_specific_error_if_a_path_escapes_the_layer() {
+fn importing_an_image_fails_if_a_path_escapes_the_layer() {
     let host = Host::local();
     let outside = host.dir().join("outside");
     fs::create_dir(&outside).unwrap();

@@ -210,7 +210,7 @@ fn a_service_pulls_with_the_credentials_of_its_creator() {
 }
 
 #[test]
-fn pulling_works_with_the_all_tags_flag_and_with_zstd_layers() {
+fn the_cli_can_pull_all_tags_of_a_repository() {
     let host = Host::local();
     let registry = Registry::start(&host, true);
     registry.push("app", "1");

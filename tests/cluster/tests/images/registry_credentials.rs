@@ -28,7 +28,7 @@ fn wait_for_copy(host: &Host, digest: &str) {
 }
 
 #[test]
-fn a_service_needs_valid_registry_credentials_even_if_its_private_image_is_cached() {
+fn a_service_needs_credentials_to_use_a_cached_private_image() {
     let mut cluster = Cluster::with_hosts(2, |_, host| {
         Ok(host.with_args(&["--api-addr", "127.0.0.1:2376"]))
     });

@@ -130,7 +130,7 @@ fn a_cluster_downloads_a_private_image_once() {
 }
 
 #[test]
-fn a_worker_pulls_an_image_directly_if_pulling_through_a_manager_fails() {
+fn a_worker_pulls_an_image_itself_if_the_manager_cannot() {
     let cluster = Cluster::formed(1, 1);
     // The registry listens on the worker's loopback interface.
     let registry = Registry::start(cluster.host(1), false);

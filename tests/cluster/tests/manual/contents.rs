@@ -21,7 +21,7 @@ fn readme_has_at_most_900_words() {
 }
 
 #[test]
-fn readme_starts_with_the_commands_that_run_and_test_shoal() {
+fn the_readme_introduction_shows_how_to_run_and_test_shoal() {
     let manual = Manual::read().unwrap();
 
     let (introduction, _) = manual.page("README.md").split_once("\n## ").unwrap();

@@ -52,7 +52,7 @@ fn the_example_in_the_routing_guide_serves_a_local_domain_over_https() {
 }
 
 #[test]
-fn the_documented_commands_for_installing_and_renewing_a_custom_certificate_work() {
+fn users_can_install_and_renew_their_own_certificates_as_documented() {
     let [install, renew] = examples("docs/certificates.md");
     let issue = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 \
         -subj /CN=shop.example.com -addext subjectAltName=DNS:shop.example.com \

@@ -30,7 +30,7 @@ fn the_static_site_example_serves_its_page_over_https() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_django_example_handles_a_form_submission_in_its_background_worker() {
+fn the_django_example_processes_a_form_in_the_background() {
     let host = deploy("django", &[PYTHON, POSTGRES]);
     let url = "https://notes.localhost/";
 
@@ -71,7 +71,7 @@ fn the_chat_example_delivers_a_message_between_two_websocket_clients() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_example_of_a_scheduled_job_writes_a_restorable_database_dump() {
+fn the_example_job_writes_a_valid_database_dump() {
     let host = deploy("scheduled-job", &[POSTGRES]);
     let in_dumps = |script: &str| {
         let volume = "--volume=nightly_dumps:/dumps";

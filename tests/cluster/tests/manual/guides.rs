@@ -97,7 +97,7 @@ fn the_deploy_token_in_the_confinement_guide_is_restricted_as_documented() {
 }
 
 #[test]
-fn ci_example_deploys_with_only_an_address_and_a_token() {
+fn the_ci_example_needs_only_an_address_and_a_token() {
     let [create, deploy] = examples("docs/ci.md");
     let mut client = TokenClient::new(&create);
     let file = "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 1s}}}}\n";
@@ -109,7 +109,7 @@ fn ci_example_deploys_with_only_an_address_and_a_token() {
 }
 
 #[test]
-fn the_examples_in_the_alerts_guide_reach_a_webhook_receiver() {
+fn the_documented_commands_send_alerts_to_a_webhook() {
     let [alert, heartbeat] = examples("docs/alerts.md");
     let mut host = Host::local();
     let receiver = Webhook::start(host.network()).unwrap();

@@ -156,7 +156,7 @@ impl Laptop {
 }
 
 #[test]
-fn following_the_tutorial_on_fresh_servers_deploys_a_working_https_application() {
+fn following_the_tutorial_produces_a_working_https_application() {
     let ready = "https://shop.example.com  3/3 ready, certificate valid\n";
     let mut laptop = Laptop::new();
     laptop.follow("install Shoal", &["node3: joined as a manager", "Leader"]);

@@ -76,7 +76,7 @@ fn table(host: &Host) -> String {
 }
 
 #[test]
-fn doctor_reports_missing_firewall_rules_and_routes_until_they_are_restored() {
+fn the_doctor_command_detects_missing_firewall_rules_and_routes() {
     let host = host_with_services();
     let table = table(&host);
     let delete: Vec<&str> = ["delete", "table"]
@@ -201,7 +201,7 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn the_daemon_automatically_repairs_a_network_interface_that_another_program_brought_down() {
+    fn the_daemon_automatically_restores_a_disabled_network_interface() {
         let host = host_with_services();
         run(in_overlay(&host, "ingress", "ip").args(["link", "set", "uplink", "down"]));
         assert!(host.get(HELLO).is_err());

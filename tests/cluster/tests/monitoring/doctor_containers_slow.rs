@@ -32,7 +32,7 @@ fn leftovers(host: &Host) -> usize {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn doctor_detects_each_host_fault() {
+fn the_doctor_command_detects_blocked_container_traffic() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
     let text = shoal(manager, "doctor --containers");
@@ -64,7 +64,7 @@ fn doctor_detects_each_host_fault() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn containers_left_behind_by_a_killed_doctor_command_are_removed() {
+fn diagnostic_containers_are_removed_even_if_the_client_is_killed() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_clock());
     cluster.form(1);
     let host = cluster.host_mut(0);

@@ -156,7 +156,7 @@ fn the_shoal_and_docker_clis_can_filter_and_follow_logs() {
 }
 
 #[test]
-fn the_service_logs_command_reads_across_rotated_log_files() {
+fn the_logs_of_a_service_include_rotated_files() {
     let flags = ["--log-opt=max-size=8k", "--log-opt=max-file=3"];
     let host = Host::new().unwrap().with_args(&flags).into_local();
     let tar = busybox_tar(host.dir()).unwrap();

@@ -124,7 +124,7 @@ fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
 }
 
 #[test]
-fn request_counters_for_http_routes_survive_a_daemon_restart() {
+fn the_router_keeps_its_request_counters_when_the_daemon_restarts() {
     let flags = ["--metrics-addr", "localhost:9323"];
     let mut host = Host::new().unwrap().with_args(&flags).into_local();
     assert_eq!(get(&host, "/health").unwrap(), "OK\n");

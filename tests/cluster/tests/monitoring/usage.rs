@@ -155,7 +155,7 @@ fn a_manager_shows_the_resource_usage_of_tasks_on_all_nodes() {
 }
 
 #[test]
-fn autoscaling_on_cpu_load_leaves_the_service_spec_unchanged() {
+fn autoscaling_does_not_change_the_service_spec() {
     let host = local();
     load_busybox(&host);
     let load = host.path("load");

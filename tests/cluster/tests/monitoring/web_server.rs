@@ -176,7 +176,7 @@ fn the_web_ui_enforces_the_permissions_of_an_access_token() {
 }
 
 #[test]
-fn the_web_command_prints_a_single_use_sign_in_link() {
+fn the_login_link_for_the_web_ui_works_only_once() {
     let mut host = Host::new().unwrap().into_local();
     let mut command = host.in_network(binary());
     command.args(["--host", &host.socket(), "web", "--port", "8099"]);

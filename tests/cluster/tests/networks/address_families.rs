@@ -47,7 +47,7 @@ pub(crate) fn addresses6(task: &TaskLine) -> BTreeSet<Ipv6Addr> {
 }
 
 #[test]
-fn the_bind_address_determines_which_ip_versions_a_published_port_serves() {
+fn a_port_can_be_published_on_ipv4_or_ipv6_or_both() {
     let mut cluster = Cluster::new(1);
     let (host, client) = (cluster.host(0), cluster.client());
     load_busybox(host);
@@ -180,7 +180,7 @@ fn ipv6_connections_to_a_published_port_survive_a_daemon_upgrade() {
 }
 
 #[test]
-fn the_routing_mesh_serves_ipv6_clients_with_or_without_an_ipv6_overlay_network() {
+fn the_routing_mesh_serves_ipv6_clients_on_any_overlay_network() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     let host = cluster.host(0);

@@ -149,7 +149,7 @@ fn the_dns_resolver_process_exits_when_its_runtime_directory_is_removed() {
 }
 
 #[test]
-fn packets_and_dns_queries_from_containers_cannot_bypass_a_vpn_kill_switch() {
+fn containers_cannot_bypass_the_firewall_of_their_vpn_gateway() {
     let host = host();
     shoal(&host, "network create --subnet 10.74.0.0/24 lan");
     let provider = start(

@@ -21,7 +21,7 @@ fn answering(cluster: &Cluster, i: usize, requests: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_node_balances_traffic_across_only_the_running_replicas() {
+fn every_node_sends_traffic_only_to_running_replicas() {
     let mut cluster = Cluster::formed(3, 2);
     cluster.import("busybox", busybox_tar);
     cluster

@@ -16,7 +16,7 @@ fn answers(host: &Host, port: u16) {
 }
 
 #[test]
-fn internal_networks_are_not_used_for_published_ports_or_the_default_gateway() {
+fn a_container_needs_a_non_internal_network_to_publish_ports() {
     let host = host();
     docker(&host, "network create --internal back");
     docker(&host, "network create --subnet 10.71.0.0/24 front");

@@ -8,7 +8,7 @@ pub(crate) fn installed_files(server: &Server) -> String {
 }
 
 #[test]
-fn adding_nodes_does_not_install_anything_if_any_server_is_unusable() {
+fn shoal_is_installed_only_if_all_new_servers_are_usable() {
     let servers = Servers::new(2);
     servers.server(1).sh("echo 'Defaults !fqdn' >/etc/sudoers");
     let refusal = |args: &[&str]| {
@@ -82,7 +82,7 @@ fn a_new_swarm_accepts_vxlan_only_from_its_nodes() {
 }
 
 #[test]
-fn node_add_shows_the_servers_message_when_the_ssh_login_fails() {
+fn adding_a_node_shows_why_the_ssh_login_failed() {
     let servers = Servers::new(1);
     servers
         .server(0)

@@ -26,7 +26,7 @@ fn daemon_pids(servers: &Servers) -> Vec<String> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_suggested_firewall_rules_open_blocked_ports() {
+fn following_the_firewall_advice_unblocks_the_swarm_ports() {
     let servers = Servers::new(2);
     let (both, first) = (["root@node1", "root@node2"], servers.server(0));
     first.sh("nft 'add table inet filter; add chain inet filter input { type filter hook input priority 0; }; \
@@ -53,7 +53,7 @@ fn the_suggested_firewall_rules_open_blocked_ports() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn running_the_node_add_command_again_does_not_restart_tasks() {
+fn adding_the_same_nodes_again_does_not_restart_tasks() {
     let servers = Servers::new(3);
     let all = ["root@node1", "root@node2", "root@node3"];
     assert_eq!(add(&servers, &all).matches("as a manager").count(), 3);
@@ -129,7 +129,7 @@ fn running_the_node_add_command_again_does_not_restart_tasks() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn servers_are_added_only_to_the_swarm_of_the_current_cli_context() {
+fn new_servers_join_only_the_currently_selected_swarm() {
     let servers = Servers::new(3);
     add(&servers, &["--name", "staging", "root@node3"]);
     add(&servers, &["--name", "production", "root@node1"]);
@@ -152,7 +152,7 @@ fn servers_are_added_only_to_the_swarm_of_the_current_cli_context() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn adding_nodes_falls_back_to_public_addresses_if_the_private_ones_are_unreachable() {
+fn new_nodes_use_public_addresses_if_the_private_network_is_unreachable() {
     let servers = Servers::new(2);
     for (server, last) in servers.servers().iter().zip(1..) {
         server.sh(&format!(
@@ -169,7 +169,7 @@ fn adding_nodes_falls_back_to_public_addresses_if_the_private_ones_are_unreachab
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_node_add_command_refuses_an_incompatible_server() {
+fn an_incompatible_server_cannot_be_added_to_a_swarm() {
     let servers = Servers::new(1);
     let server = servers.server(0);
     server.sh("ip link add other type vxlan id 1 dstport 4789; ip link set other up");
@@ -219,7 +219,7 @@ fn servers_behind_nat_form_a_swarm_at_their_public_addresses() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn adding_nodes_warns_about_duplicate_hostnames_and_missing_ca_certificates() {
+fn the_cli_warns_when_new_nodes_are_misconfigured() {
     let servers = Servers::new(2);
     for server in servers.servers() {
         server.sh("hostname localhost");

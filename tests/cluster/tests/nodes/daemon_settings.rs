@@ -275,7 +275,7 @@ fn unprivileged_users_cannot_read_files_in_the_data_root_or_exec_root() {
 }
 
 #[test]
-fn containers_keep_running_when_the_daemon_changes_its_uplink_address_pool() {
+fn containers_keep_running_when_the_internal_address_pool_is_changed() {
     let mut host = configured_host();
     // Use the default pool of earlier releases, whose packets Tailscale's firewall rule drops.
     configure(&host, &json!({"uplink-pool": "100.77.0.0/16"}));
@@ -368,7 +368,7 @@ mod one_host_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn two_nodes_that_advertise_loopback_addresses_can_share_an_overlay_network() {
+    fn an_overlay_network_connects_two_nodes_with_loopback_addresses() {
         let mut host = Host::new().unwrap();
         host.start();
         load_busybox(&host);

@@ -55,7 +55,7 @@ fn empty_exec_root(host: &Host) {
 }
 
 #[test]
-fn purging_refuses_directories_that_belong_to_another_daemon() {
+fn the_directories_of_another_daemon_cannot_be_purged() {
     let mut host = Host::local();
     let pids = serve(&host);
     let shoal = executable(&host);
@@ -104,7 +104,7 @@ fn purging_refuses_directories_that_belong_to_another_daemon() {
 }
 
 #[test]
-fn the_daemon_replaces_containers_after_its_exec_root_is_wiped() {
+fn containers_are_replaced_after_the_runtime_directory_is_wiped() {
     let mut host = Host::local();
     let first = serve(&host);
     let shoal = executable(&host);
@@ -163,7 +163,7 @@ fn silent_name_server(network: &Network) -> UdpSocket {
 }
 
 #[test]
-fn a_hung_dns_lookup_does_not_delay_daemon_shutdown_or_the_purge_command() {
+fn a_hanging_dns_lookup_does_not_delay_daemon_shutdown() {
     let mut host = Host::new().unwrap();
     let name_server = silent_name_server(host.network());
     // The daemon sees a resolv.conf of its own.

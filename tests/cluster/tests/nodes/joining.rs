@@ -276,7 +276,7 @@ fn a_refused_swarm_join_reports_the_cause() {
 }
 
 #[test]
-fn a_removed_node_is_refused_until_it_joins_again() {
+fn a_removed_node_can_rejoin_only_as_a_new_node() {
     let mut cluster = Cluster::formed(1, 1);
     let create = [
         "service",
@@ -346,7 +346,7 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_leader_that_was_demoted_while_down_restarts_as_a_worker() {
+    fn an_offline_leader_can_be_demoted_to_a_worker() {
         let mut cluster = Cluster::formed(3, 0);
         let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
         let create = ["service", "create", "--detach"];

@@ -37,7 +37,7 @@ fn publish(servers: &Servers) -> String {
 }
 
 #[test]
-fn the_installer_takes_a_release_from_a_url_or_its_own_directory() {
+fn the_installer_accepts_both_remote_and_local_releases() {
     let servers = Servers::new(1);
     let (server, url) = (servers.server(0), publish(&servers));
 

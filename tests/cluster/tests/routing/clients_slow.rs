@@ -18,7 +18,7 @@ fn printed(command: &mut Command) -> String {
 }
 
 #[test]
-fn the_router_answers_every_h2load_request_over_http1_and_http2() {
+fn the_router_answers_every_request_in_a_load_test() {
     let host = Host::local();
     shoal(
         &host,
@@ -90,7 +90,7 @@ fn the_router_forwards_grpc_calls() {
 }
 
 #[test]
-fn chromium_can_use_a_routed_application_over_https() {
+fn chromium_can_reach_an_application_through_the_https_router() {
     let host = Host::local();
     load_busybox(&host);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/browser_app.sh");

@@ -16,7 +16,7 @@ const CREATE: &str = "service create -d --stop-grace-period 0s";
 const WEB: &[&str] = &["http://web.test/"];
 
 #[test]
-fn a_task_is_not_stopped_until_its_clients_finish_their_downloads() {
+fn a_task_keeps_running_until_its_clients_finish_downloading() {
     // This size exceeds all socket buffers, so the task cannot finish its response until the client
     // reads.
     const BYTES: u64 = 64 << 20;

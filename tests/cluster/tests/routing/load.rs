@@ -180,7 +180,7 @@ fn upgrade(mut stream: TcpStream) -> TcpStream {
 }
 
 #[test]
-fn the_router_keeps_serving_requests_during_service_updates_and_daemon_restarts() {
+fn the_router_stays_available_while_services_and_daemons_are_restarted() {
     let mut site = Site::start(1, 1);
     let _stalled = site.stall(5000);
     site.update(0);
@@ -190,7 +190,7 @@ fn the_router_keeps_serving_requests_during_service_updates_and_daemon_restarts(
 }
 
 #[test]
-fn service_ps_explains_that_a_task_does_not_listen_on_the_routed_port() {
+fn a_task_shows_an_error_if_its_route_has_the_wrong_port() {
     let mut host = cluster_tests::Host::local();
     cluster_tests::line::load_busybox(&host);
     let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";

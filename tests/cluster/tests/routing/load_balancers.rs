@@ -69,7 +69,7 @@ fn the_router_applies_its_configured_listener_settings() {
 }
 
 #[test]
-fn deploy_fails_if_another_cluster_answers_at_the_url_of_a_service() {
+fn a_deployment_fails_if_its_url_points_to_another_cluster() {
     let cluster = Cluster::new(2);
     let url = format!("http://{}", cluster.addr(0));
     for i in 0..2 {
@@ -106,7 +106,7 @@ fn deploy_fails_if_another_cluster_answers_at_the_url_of_a_service() {
 }
 
 #[test]
-fn a_deploy_token_can_retry_certificate_orders_only_for_its_own_stack() {
+fn a_deploy_token_cannot_request_certificates_for_another_stack() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     for (stack, status) in [("shop", " 204"), ("blog", " 400")] {

@@ -67,7 +67,7 @@ fn the_router_enforces_route_options() {
 }
 
 #[test]
-fn a_route_never_falls_back_to_a_similarly_named_authentication_service() {
+fn a_route_does_not_confuse_authentication_services_with_similar_names() {
     let host = Host::local();
     for (stack, name, route) in [
         ("sso", "sso_login", "a.test:80"),

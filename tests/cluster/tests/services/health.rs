@@ -181,7 +181,7 @@ fn an_unhealthy_service_update_is_rolled_back_without_losing_requests() {
 }
 
 #[test]
-fn an_image_health_check_applies_unless_it_is_disabled() {
+fn a_service_inherits_the_healthcheck_of_its_image_by_default() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     let tar = tar.to_str().unwrap();

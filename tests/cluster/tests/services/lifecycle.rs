@@ -77,7 +77,7 @@ fn a_service_replaces_a_killed_replica() {
 }
 
 #[test]
-fn a_removed_service_leaves_nothing_behind_even_after_scaling_and_updates() {
+fn removing_an_updated_service_leaves_nothing_behind() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -452,7 +452,7 @@ fn a_service_with_host_networking_shares_the_ports_and_hostname_of_its_host() {
 }
 
 #[test]
-fn an_allocated_host_port_avoids_ports_in_use() {
+fn a_task_can_publish_only_on_a_free_host_port() {
     let host = Host::local();
     let create = |name: &str, port: &str| {
         let flags = ["--restart-condition", "none", "--publish", port];

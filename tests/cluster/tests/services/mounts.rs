@@ -339,7 +339,7 @@ fn mounted(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn a_volume_with_mount_options_is_mounted_only_while_a_container_uses_it() {
+fn a_volume_is_mounted_only_while_a_container_uses_it() {
     let mut host = host();
     let before = host.inventory();
     let shared = host.dir().join("shared");

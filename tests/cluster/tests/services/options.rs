@@ -35,7 +35,7 @@ fn log_of(host: &Host, service: &str, end: &str) -> String {
 }
 
 #[test]
-fn service_flags_apply_to_containers() {
+fn the_options_of_a_service_are_applied_to_its_containers() {
     let host = host();
     let option = format!("{MTU}=1400");
     let made = host.try_shoal(&[

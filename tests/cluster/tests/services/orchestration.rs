@@ -377,7 +377,7 @@ fn a_rolling_update_replaces_tasks_with_the_configured_parallelism_and_order() {
 }
 
 #[test]
-fn a_failed_update_follows_its_failure_action() {
+fn a_failed_update_triggers_the_configured_failure_action() {
     let host = host_with_busybox();
     // From the second version on, the task in slot 1 fails.
     let script =

@@ -46,7 +46,7 @@ pub(crate) fn with_busybox() -> Host {
 }
 
 #[test]
-fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
+fn deploying_a_stack_reports_whether_its_tasks_succeeded() {
     let host = with_busybox();
     let file = host.path("stack.yml");
     let write = |command: &str, condition: &str| {
@@ -76,7 +76,7 @@ fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
 }
 
 #[test]
-fn pressing_ctrl_c_ends_the_wait_for_a_service_to_become_healthy() {
+fn ctrl_c_stops_the_cli_from_waiting_for_a_service() {
     let host = with_busybox();
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");
@@ -144,7 +144,7 @@ fn a_task_reports_that_the_registry_is_throttling_its_image_pull() {
 }
 
 #[test]
-fn the_stack_config_command_warns_about_settings_that_cannot_be_deployed() {
+fn checking_a_stack_file_reveals_invalid_settings() {
     let host = Host::local();
     let file = "services:\n  a:\n    image: a\n    networks: [frnt]\n  b:\n    image: b\n    deploy:\n      \
         restart_policy: {condition: always}\nnetworks: {front: {}}\n";
@@ -180,7 +180,7 @@ mod services_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn the_exit_code_of_a_service_command_shows_whether_the_rollout_succeeded() {
+    fn the_exit_code_shows_whether_a_rollout_succeeded() {
         let host = with_busybox();
         let create = "service create --no-resolve-image";
         let once = "--restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s";

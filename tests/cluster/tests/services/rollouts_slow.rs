@@ -20,7 +20,7 @@ fn creating_a_service_times_out_if_no_node_can_run_its_task() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn creating_a_global_service_reports_failure_if_the_node_lacks_resources() {
+fn creating_a_global_service_fails_if_the_node_lacks_resources() {
     let host = with_busybox();
     let line =
         "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";

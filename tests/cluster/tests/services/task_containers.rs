@@ -134,7 +134,7 @@ fn container_commands_work_on_service_tasks() {
 }
 
 #[test]
-fn a_task_volume_is_kept_while_another_container_uses_it() {
+fn the_volume_of_a_removed_task_is_kept_while_in_use() {
     let host = Host::local();
     load_busybox(&host);
     let options =

@@ -75,7 +75,7 @@ pub(crate) fn assert_fails(export: Child) {
 }
 
 #[test]
-fn containers_paused_for_a_volume_export_resume_if_it_is_killed() {
+fn killing_a_volume_export_resumes_the_paused_containers() {
     let mut host = host_with_writers();
     let mut export = stalled_export(&host);
     let second = format!("volume export --pause --output {} data", host.path("tar"));

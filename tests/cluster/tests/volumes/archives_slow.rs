@@ -8,7 +8,7 @@ use crate::volumes::archives::{
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_aborted_or_stalled_volume_export_unpauses_containers() {
+fn containers_are_unpaused_when_exporting_their_volume_fails() {
     let mut host = host_with_writers();
     let export = stalled_export(&host);
     let has_failed = || host.log().contains("the client stopped reading");

@@ -282,7 +282,7 @@ fn a_volume_import_is_atomic() {
 }
 
 #[test]
-fn volume_commands_work_from_a_manager() {
+fn a_manager_can_administer_volumes_on_other_nodes() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let create = |options: &str| {

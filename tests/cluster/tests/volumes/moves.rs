@@ -87,7 +87,7 @@ fn moving_a_volume_to_another_node_and_back_loses_no_data() {
 }
 
 #[test]
-fn a_volume_move_fetches_the_container_image_before_stopping_the_task() {
+fn a_volume_is_not_moved_until_the_destination_has_the_image() {
     let cluster = Cluster::formed(1, 2);
     create_service(&cluster);
     let (manager, target) = (cluster.host(0), cluster.host(2));
@@ -120,7 +120,7 @@ fn a_volume_move_fetches_the_container_image_before_stopping_the_task() {
 }
 
 #[test]
-fn a_volume_move_is_refused_if_the_target_node_cannot_store_it() {
+fn a_volume_can_move_only_to_a_node_with_enough_space() {
     let cluster = Cluster::with_hosts(2, |i, host| {
         if i == 0 {
             host.with_disk(192)

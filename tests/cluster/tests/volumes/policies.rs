@@ -5,7 +5,7 @@ use std::path::Path;
 use cluster_tests::{Cluster, wait_for};
 
 #[test]
-fn the_volume_policy_decides_whether_a_task_leaves_an_unreachable_node() {
+fn the_volume_policy_decides_whether_a_task_is_rescheduled() {
     let cluster = Cluster::formed(1, 1);
     let shoal = |line: &str| cluster.host(0).shoal(&line.split(' ').collect::<Vec<_>>());
     let node_of = |service| cluster.wait_running(0, service, 1).remove(0).node;

@@ -144,7 +144,7 @@ fn user_namespace_remapping_works_on_xfs_and_btrfs() {
 }
 
 #[test]
-fn vfs_shares_the_data_of_an_image_through_reflinks() {
+fn the_vfs_driver_uses_reflinks_to_save_disk_space() {
     let host = start_on("xfs", "noexec", &["--storage-driver=vfs"]);
     load_busybox(&host);
     script(

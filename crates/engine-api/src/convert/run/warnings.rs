@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn clamping_a_cpu_limit_to_the_allowed_range_produces_a_warning() {
+    fn a_cpu_limit_outside_the_allowed_range_causes_a_warning() {
         let check = |cpu_shares, nano_cpus| {
             let host = wire::HostConfig {
                 cpu_shares,

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn denied_requests_cannot_push_successful_requests_out_of_the_audit_log() {
+    async fn the_audit_log_keeps_successful_requests_during_a_flood_of_denials() {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(AuditLog::new(directory.path().to_owned()));
         let small = LogFile {

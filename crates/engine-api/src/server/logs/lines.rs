@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_split_log_line_is_reassembled_despite_interleaved_stderr_output() {
+    async fn interleaved_stderr_does_not_split_a_long_stdout_line() {
         let piece = "x".repeat(PIECE);
         let error = LogRecord {
             stream: OutputStream::Stderr,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn merging_task_logs_orders_lines_by_time_even_if_one_stream_fails() {
+    async fn merged_logs_remain_chronological_when_one_stream_fails() {
         let broken = SwarmError::Unavailable("node is down".into());
         let a = of(
             "a",

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_relayed_log_stream_arrives_complete_or_reports_an_error() {
+    async fn a_truncated_log_stream_causes_an_error() {
         let records = [OutputStream::Stdout, OutputStream::Stderr].map(|stream| LogRecord {
             at: Timestamp(7),
             stream,

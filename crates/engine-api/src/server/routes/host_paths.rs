@@ -203,7 +203,7 @@ mod tests {
     };
 
     #[test]
-    fn a_host_directory_counts_as_containing_files_if_a_subdirectory_does() {
+    fn scanning_a_host_directory_finds_files_in_its_subdirectories() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         fs::create_dir(root.join("lost+found")).unwrap();
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn a_host_directory_counts_as_nonempty_if_too_large_to_scan() {
+    fn a_huge_directory_tree_is_assumed_to_contain_files() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
         assert_eq!(content_of(directory.path()), Some(Files));
     }
 
     #[test]
-    fn nodes_with_files_at_a_host_path_outrank_nodes_with_empty_directories() {
+    fn a_bind_mount_prefers_nodes_where_its_source_contains_files() {
         for (nodes, expected) in [
             ([Nothing, Directories, Files], [false, false, true]),
             ([Nothing, Directories, Nothing], [false, true, false]),

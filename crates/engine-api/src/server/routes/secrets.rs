@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changing_config_content_requires_the_owning_stack_or_the_replace_option() {
+    fn by_default_a_config_can_be_replaced_only_by_its_stack() {
         let spec = |stack: &str, data: &str| wire::SecretSpec {
             name: "c".to_owned(),
             labels: (!stack.is_empty())

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn api_routes_with_a_container_id_are_declared_as_container_scoped() {
+    fn every_endpoint_with_a_container_id_is_marked_as_a_container_endpoint() {
         for route in routes() {
             let scope = (
                 matches!(route.scope, Container),

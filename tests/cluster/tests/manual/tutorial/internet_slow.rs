@@ -108,7 +108,7 @@ fn the_tutorial_application_works_behind_an_https_only_cdn() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn redeploying_obtains_a_tls_certificate_once_the_firewall_stops_blocking_the_ca() {
+fn redeploying_obtains_a_certificate_after_the_firewall_is_opened() {
     let mut laptop = prepare();
     // Block only the CA on the laptop. The leader's reachability check passes throughout, so
     // opening the firewall does not by itself trigger a new certificate order.

@@ -308,7 +308,7 @@ fn images_beside_an_older_release(old: usize, managers: usize) {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn images_are_not_pinned_or_replicated_while_a_worker_runs_an_older_release() {
+fn image_replication_is_disabled_while_a_worker_runs_an_older_version() {
     images_beside_an_older_release(1, 1);
 }
 
@@ -462,7 +462,7 @@ mod old_leader_slow {
 
     #[test]
     #[ignore = "needs SHOAL_RELEASES"]
-    fn service_images_are_pinned_by_id_only_after_the_leader_is_upgraded() {
+    fn only_an_upgraded_leader_pins_images_by_id() {
         images_beside_an_older_release(0, 2);
     }
 }

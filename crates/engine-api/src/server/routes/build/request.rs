@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn build_parameter_parsing_follows_docker_rules() {
+    fn the_api_parses_the_parameters_of_a_build_request() {
         let query = Query::parse(
             "buildargs=%7B%22a%22%3A%221%22%2C%22b%22%3Anull%7D&t=x&t=y%2Fz%3A2&networkmode=none&extrahosts=db%3A1.2.3.4&memory=33554432&ulimits=%5B%7B%22Name%22%3A%22nofile%22%2C%22Hard%22%3A2%2C%22Soft%22%3A1%7D%5D&nocache=1&cachefrom=%5B%5D&rm=1",
         );

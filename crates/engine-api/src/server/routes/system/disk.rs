@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_low_disk_space_warning_appears_only_on_a_nearly_full_disk() {
+    fn only_a_nearly_full_disk_causes_a_warning() {
         assert_eq!(low_space_warning("/d", 6 * GIB, 100 * GIB), None);
         assert_eq!(low_space_warning("/d", 40 * GIB, 1000 * GIB), None);
         let said = low_space_warning("/d", GIB + GIB / 2, 100 * GIB).unwrap();

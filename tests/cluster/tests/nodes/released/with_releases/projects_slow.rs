@@ -99,7 +99,7 @@ fn an_unchanged_project_keeps_its_tasks_after_an_upgrade() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_deploy_token_cannot_gain_privileged_mode_through_a_shoal_upgrade() {
+fn upgrading_shoal_does_not_make_an_unprivileged_service_privileged() {
     const LABEL: &str = "shoal.container.privileged";
 
     let programs = tempfile::tempdir().unwrap();

@@ -196,6 +196,8 @@ extensions! {
         /// The labels of a mount request [protection](crate::spec::Protect), which older nodes
         /// would ignore.
         105 => protects_volumes: bool, level STORAGE;
+        /// A deploy token stored the spec, so its mounts cannot weaken a volume's protection.
+        119 => keeps_protection: bool, level STORAGE;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
@@ -258,6 +260,8 @@ extensions! {
         83 => awaits_restore: bool, level STORAGE;
         /// The replicas of a protected volume.
         95 => replication: Option<Box<crate::object::Replication>>, level STORAGE;
+        /// The version of the newest spec that `protect` accounts for. No older spec can weaken it.
+        120 => protect_version: u64, level STORAGE;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

@@ -33,6 +33,7 @@ impl Confinement<'_> {
             built == Some(image) || !self.allows(&Allow::Image(repository_of(image).to_owned()))
         });
         spec.extensions.confined = Some(mark);
+        spec.extensions.keeps_protection = spec.extensions.protects_volumes;
     }
 }
 

@@ -44,6 +44,7 @@ impl Confinement<'_> {
             _group_node,
             _group_with,
             _protects_volumes,
+            _keeps_protection,
         ) = extensions.all();
         let stored = state.service_named(name);
         if stored.is_some_and(|stored| self.owns(&stored.spec.labels)) {
@@ -54,7 +55,7 @@ impl Confinement<'_> {
         self.task(state, task)?;
         self.gpus(state, Some(name), task)?;
         for mount in &task.container.mounts {
-            self.protection(state, mount)?;
+            self.protection(state, name, mount)?;
         }
         for port in ports {
             let (first, last) = (port.published, port.published);

@@ -30,6 +30,7 @@ mod restore;
 pub(crate) mod restore_points;
 mod restore_request;
 pub(crate) mod split;
+pub(crate) mod strength;
 mod transfers;
 
 pub(crate) use self::{

@@ -1,6 +1,6 @@
 //! Derives a volume's protection from its mounts, and decides when a directory becomes an image.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
@@ -15,6 +15,7 @@ use super::{
     mounts,
     operations::{begin, edited, waiting_reason},
     outage, restore, split,
+    strength::strongest,
 };
 
 /// The delay after a failed conversion. Each attempt copies the volume, and may stop its tasks.
@@ -24,34 +25,45 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
     let extensions = &volume.extensions;
     let recorded = extensions.protect.as_deref().copied();
-    let requested = requested(state, volume);
+    let request = Request::of(state, volume);
+    let wants_image = request.is_some_and(|request| request.protect.is_image());
+    let is_settled = !wants_image && extensions.operation.is_none();
 
     // Protection outlasts its labels, unless they were rolled back after a failed conversion.
     let outcome = extensions.outcome.as_deref();
-    let was_abandoned = requested.is_none_or(|protect| !protect.is_image())
-        && extensions.operation.is_none()
+    let was_abandoned = is_settled
         && outcome.is_some_and(|outcome| outcome.is_conversion && outcome.error.is_some());
-    if was_abandoned {
-        let remaining = requested.or_else(|| retention_only(state, recorded?.keep));
-        return Some(edited(volume, |volume| {
-            volume.extensions.protect = remaining.map(Box::new);
-            volume.extensions.outcome = None;
-        }));
-    }
-
     // Without its labels, a volume that a user has removed returns as a directory.
-    let reduced = recorded
-        .filter(|old| old.is_image() && extensions.operation.is_none())
-        .filter(|_| directory_home(state, volume).is_some())
-        .map(|old| Protect {
+    let lacks_image = |old: Protect| {
+        old.is_image() && (was_abandoned || (is_settled && directory_home(state, volume).is_some()))
+    };
+    let kept = match recorded {
+        Some(old) if was_abandoned && request.is_none() => retention_only(state, old.keep),
+        Some(old) if lacks_image(old) => Some(Protect {
             keep: old.keep,
-            ..Protect::directory()
-        });
-    let requested = requested
-        .or(reduced)
-        .filter(|requested| Some(*requested) != recorded)?;
-    let change = edited(volume, |v| v.extensions.protect = Some(Box::new(requested)));
-    state.supports(FeatureLevel::STORAGE).then_some(change)
+            ..request.map_or_else(Protect::directory, |request| request.protect)
+        }),
+        other => other,
+    };
+
+    let protect = match (request, kept) {
+        (Some(request), Some(kept)) if !request.may_weaken => {
+            Some(strongest(state, request.protect, kept))
+        }
+        (Some(request), _) => Some(request.protect),
+        (None, _) => kept,
+    };
+    let version = request.map_or(0, |request| request.version);
+    let has_changed = was_abandoned || protect != recorded || version > extensions.protect_version;
+    (has_changed && state.supports(FeatureLevel::STORAGE)).then(|| {
+        edited(volume, |volume| {
+            volume.extensions.protect = protect.map(Box::new);
+            volume.extensions.protect_version = version.max(extensions.protect_version);
+            if was_abandoned {
+                volume.extensions.outcome = None;
+            }
+        })
+    })
 }
 
 /// Returns the protection that preserves the backups of `own`, unless the cluster's retention does.
@@ -79,7 +91,7 @@ fn cluster_retention(state: &State) -> Retention {
     keep.unwrap_or_default()
 }
 
-fn extended(own: Retention, common: Retention) -> Retention {
+pub(super) fn extended(own: Retention, common: Retention) -> Retention {
     Retention {
         all: own.all,
         hourly: own.hourly.max(common.hourly),
@@ -89,19 +101,48 @@ fn extended(own: Retention, common: Retention) -> Retention {
     }
 }
 
-/// Returns the protection in the newest spec that has any for the volume.
-fn requested(state: &State, volume: &Volume) -> Option<Protect> {
-    let requests = volume.body.users.iter().filter_map(|(name, slot)| {
-        let service = state.service_named(name)?;
-        if !mounts::requests_protection(&service.spec.task) {
-            return None;
+/// What a volume's services request together.
+#[derive(Clone, Copy)]
+struct Request {
+    /// The strongest value of each option.
+    protect: Protect,
+    /// The version of the newest spec.
+    version: u64,
+    /// An administrator has just stored one of the specs. Removals and rollbacks do not count,
+    /// because a deploy token can cause them.
+    may_weaken: bool,
+}
+
+impl Request {
+    fn of(state: &State, volume: &Volume) -> Option<Self> {
+        let requests = volume.body.users.iter().filter_map(|(name, slot)| {
+            let service = state.service_named(name)?;
+            if !mounts::requests_protection(&service.spec.task) {
+                return None;
+            }
+
+            let protect = mounts::protected(&next_task(service, *slot)).remove(&volume.name)?;
+            Some((service, protect))
+        });
+        let mut requests: Vec<_> = requests.collect();
+        requests.sort_by_key(|(service, _)| Reverse(service.spec_version));
+        let version = requests.first()?.0.spec_version.0;
+
+        // A job that has run keeps its spec when the deployment is rolled back.
+        if requests.iter().any(|(s, _)| !s.spec.mode.is_job()) {
+            requests.retain(|(service, _)| !service.spec.mode.is_job());
         }
 
-        let protect = mounts::protected(&next_task(service, *slot)).remove(&volume.name)?;
-        // A job that has run keeps its spec when the deployment is rolled back.
-        Some(((!service.spec.mode.is_job(), service.spec_version), protect))
-    });
-    Some(requests.max_by_key(|(rank, _)| *rank)?.1)
+        // A recovered record has no version, and its services are not new.
+        let (newest, known) = (requests.first()?.0, volume.extensions.protect_version);
+        let is_new = known != 0 && newest.spec_version.0 > known;
+        let all = requests.iter().map(|(_, protect)| *protect);
+        Some(Self {
+            protect: all.reduce(|own, other| strongest(state, own, other))?,
+            version,
+            may_weaken: is_new && !newest.spec.extensions.keeps_protection,
+        })
+    }
 }
 
 /// The next step for a directory that a task needs as an image.

@@ -13,6 +13,7 @@ use super::{
     group::{copy_on, next_task, volume_services},
     mounts,
     replicas::escapes_fence,
+    strength::{strongest, weaker_option},
 };
 use crate::schedule::Request;
 
@@ -51,7 +52,14 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
             continue;
         }
 
-        lines.push(format!("Protect volume {name}"));
+        if recorded.is_some_and(|old| weaker_option(state, protect, old).is_some()) {
+            lines.push(format!("Weaken the protection of volume {name}"));
+            lines.push(
+                "  only once an administrator has updated all services that request it".to_owned(),
+            );
+        } else {
+            lines.push(format!("Protect volume {name}"));
+        }
         let details = effects(state, &name, &protect, &planned).into_iter();
         lines.extend(details.chain(gaps).map(|line| format!("  {line}")));
         costs.extend(protect.is_image().then_some(IMAGE_COST));
@@ -80,7 +88,8 @@ fn planned<'a>(state: &'a State, services: &[String]) -> BTreeMap<String, Planne
             for name in mounts::names(&task) {
                 let requested = requests.get(&name).copied();
                 let planned = volumes.entry(name).or_default();
-                planned.protect = planned.protect.or(requested);
+                let both = planned.protect.into_iter().chain(requested);
+                planned.protect = both.reduce(|own, other| strongest(state, own, other));
                 planned.users.push((&**service, task.clone()));
             }
         }

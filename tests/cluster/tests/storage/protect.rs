@@ -131,9 +131,9 @@ fn a_deploy_token_cannot_weaken_backups() {
     };
 
     for (volume, message) in [
-        ("x-protect: {keep: 1 hourly}", "cannot keep fewer backups"),
-        ("x-protect: {backup: off}", "cannot stop the daily backups"),
-        ("x-protect: {backup: '@yearly'}", "cannot stop the daily"),
+        ("x-protect: {keep: 1 hourly}", "option \"keep\""),
+        ("x-protect: {backup: off}", "option \"backup\""),
+        ("x-protect: {backup: '@yearly'}", "option \"backup\""),
         ("x-protect: true, external: true", "of the external volume"),
     ] {
         refused(&holder.shoal(&deploy(volume)), message);

@@ -32,6 +32,12 @@ fn set_protection(spec: &mut ServiceSpec, is_protected: bool) {
     }
 }
 
+fn set_keep(spec: &mut ServiceSpec, keep: &str) {
+    if let MountKind::Volume { labels, .. } = &mut spec.task.container.mounts[0].kind {
+        labels.insert("shoal.protect.keep".to_owned(), keep.to_owned());
+    }
+}
+
 fn protection(world: &World) -> Option<Protect> {
     world
         .state
@@ -207,16 +213,34 @@ fn a_failed_conversion_fails_the_update() {
 #[test]
 fn an_abandoned_conversion_keeps_a_longer_retention() {
     let mut world = database();
-    world.update("db", |spec| {
-        if let MountKind::Volume { labels, .. } = &mut spec.task.container.mounts[0].kind {
-            labels.insert("shoal.protect.keep".to_owned(), "all".to_owned());
-        }
-    });
+    world.update("db", |spec| set_keep(spec, "all"));
     answer(&mut world, Err("disk full"));
 
     world.update("db", |spec| set_protection(spec, false));
     assert_eq!(world.running("db"), [1]);
     assert!(protection(&world).is_some_and(|protect| protect.keep.all && !protect.is_image()));
+}
+
+#[test]
+fn only_an_administrators_new_spec_weakens_protection() {
+    let mut world = World::current();
+    for (name, keep) in [("db", "9 daily"), ("web", "2 daily")] {
+        let mut spec = spec(name, 1, Follow, &["data"]);
+        set_keep(&mut spec, keep);
+        world.create(spec);
+        finish(&mut world);
+    }
+    let days = |world: &World| protection(world).unwrap().keep.daily;
+    assert_eq!(days(&world), 9);
+
+    world.update("db", |spec| set_protection(spec, false));
+    world.change_leader();
+    assert_eq!(days(&world), 9);
+
+    for (is_token, expected) in [(true, 9), (false, 2)] {
+        world.update("web", |spec| spec.extensions.keeps_protection = is_token);
+        assert_eq!(days(&world), expected);
+    }
 }
 
 #[test]

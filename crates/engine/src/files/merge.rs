@@ -1,6 +1,6 @@
 //! Adds the files of another node's copy to a volume, which containers may be using.
 //!
-//! The archive is unpacked and flushed outside the volume. Each missing file or directory is then
+//! The archive is unpacked and flushed in a staging directory. Each missing entry is then
 //! moved in by a rename that replaces nothing, so a container sees it whole and loses no write.
 
 use std::{
@@ -83,27 +83,26 @@ impl Engine {
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> Result<MergeReport, EngineError> {
         let (volume, volumes) = (self.mergeable(name).await?, self.volumes().clone());
-        if volume.is_image {
-            return Err(EngineError::Invalid(format!(
-                "cannot merge into volume {name}: it is protected; export the other copy, and add its files with \"shoal cp\""
-            )));
-        }
-
         let mut archive = HashingReader(
             Blocking::new(archive, Watchdog::default()),
             Hasher::default(),
         );
 
         blocking(move || {
-            let merged = volumes.with_staging(|staging| {
+            let work = |staging: &Path| {
                 unpack_volume(staging, &mut archive)?;
                 if !is_dry_run {
                     volumes
                         .mark_changed(&volume.name)
                         .map_err(EngineError::failed)?;
                 }
-                merge_trees(staging, &volume.mountpoint, is_dry_run).map_err(EngineError::failed)
-            });
+                merge_trees(staging, &volume.files(), is_dry_run).map_err(EngineError::failed)
+            };
+            let merged = if volume.is_image && !is_dry_run {
+                volumes.with_staging_inside(&volume, work)
+            } else {
+                volumes.with_staging(work)
+            };
 
             let report = merged.map_err(EngineError::failed)??;
             Ok(MergeReport {

@@ -1,11 +1,17 @@
 //! The changes of a merge: the home's copy gets files, and the other copies get new names.
 
-use std::{fs, path::Path};
+use std::{fs, os::fd::AsRawFd, path::Path};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
 
-use super::{MAKING, MERGING, NAME_LIMIT, Record, VolumeError, Volumes, make_dir};
+use super::{
+    MAKING, MERGING, NAME_LIMIT, Record, Volume, VolumeError, Volumes, make_dir, remove_tree,
+};
 use crate::json_file::{self, failed, sync_parent};
+
+/// The staging directory in an image. The name is fixed, so that a merge deletes the leftovers of
+/// an interrupted one.
+const STAGING: &str = ".shoal-merge";
 
 impl Volumes {
     /// Calls `work` with a temporary directory on the file system of the volumes.
@@ -18,6 +24,35 @@ impl Volumes {
 
         let result = work(&staging);
         self.discard(&staging);
+        Ok(result)
+    }
+
+    /// Like [`Self::with_staging`], for an image. btrfs cannot rename a file between subvolumes.
+    pub(crate) fn with_staging_inside<T>(
+        &self,
+        volume: &Volume,
+        work: impl FnOnce(&Path) -> T,
+    ) -> Result<T, VolumeError> {
+        let _guard = self.operations.lock(&volume.name);
+        self.mount(&volume.name)?;
+        let outer = volume.files().join(STAGING);
+        remove_tree(&outer)?;
+
+        // A container could replace either directory with a symbolic link. The inner one gets the
+        // archive's mode, so the outer one keeps other users out.
+        let create = || {
+            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            rustix::fs::mkdir(&outer, Mode::RWXU)?;
+            let parent = rustix::fs::open(&outer, flags, Mode::empty())?;
+            // The files must not inherit the volume's default ACL, if it has one.
+            let _ = rustix::fs::fremovexattr(&parent, "system.posix_acl_default");
+            rustix::fs::mkdirat(&parent, "files", Mode::RWXU)?;
+            rustix::fs::openat(&parent, "files", flags, Mode::empty())
+        };
+        let inner = create().map_err(|errno| failed("create", &outer)(errno.into()))?;
+
+        let result = work(Path::new(&format!("/proc/self/fd/{}", inner.as_raw_fd())));
+        remove_tree(&outer)?;
         Ok(result)
     }
 

@@ -204,6 +204,23 @@ pub(crate) fn restored_labels(state: &State, name: &str) -> BTreeMap<String, Str
 
     // The stack's label lets its deploy token mount the volume, so a mount alone cannot set it.
     all.remove(STACK_LABEL);
-    all.extend(volume_owner(state, name).map(|stack| (STACK_LABEL.to_owned(), stack)));
+    let owner = volume_owner(state, name).or_else(|| future_owner(state, name));
+    all.extend(owner.map(|stack| (STACK_LABEL.to_owned(), stack)));
     all
+}
+
+/// Returns `staging` if `shop_data` of the stack `shop` is restored as the new volume
+/// `staging_data`. That stack may not have been deployed yet.
+fn future_owner(state: &State, name: &str) -> Option<String> {
+    let operation = state.volume(name)?.extensions.operation.as_deref()?;
+    let (OperationSource::Backup { volume, .. } | OperationSource::Snapshot { volume, .. }) =
+        &operation.source
+    else {
+        return None;
+    };
+
+    let key = volume.strip_prefix(volume_owner(state, volume)?.as_str())?;
+    let stack = name.strip_suffix(key)?;
+    let is_new = state.volume_copies(name).next().is_none();
+    (is_new && key.starts_with('_')).then(|| stack.to_owned())
 }

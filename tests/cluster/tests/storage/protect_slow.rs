@@ -1,12 +1,15 @@
 //! `shoal status` guides a user through the loss of a protected volume's home.
 
+use std::fs;
+
 use cluster_tests::{
-    Cluster, Host,
-    line::{contains_all, load_busybox, shoal, try_shoal},
+    Cluster, Host, Prometheus,
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
 
 use super::protect::{QUICK, project};
+use crate::access::deploy_tokens::Holder;
 
 /// Waits until the problems have exactly these `kinds`, and returns their messages.
 #[track_caller]
@@ -52,4 +55,80 @@ fn the_status_command_reports_each_stage_of_a_volume_failover() {
     let (_, command) = saved.split_once("To delete it: shoal ").unwrap();
     shoal(host, command.lines().next().unwrap());
     wait_problems(host, &[]);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_protected_volume_works_with_merges_dashboards_and_tokens() {
+    let flags = ["--metrics-addr", ":9323", "--api-addr", "127.0.0.1:2376"];
+    let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&flags)));
+    cluster.form(1);
+    cluster.hosts().iter().for_each(load_busybox);
+    let (host, other) = (cluster.host(0), cluster.host(1));
+    shoal(host, "node update --availability pause node2");
+    shoal(host, &project(host, QUICK, "x-protect: {every: 1s}"));
+    shoal(host, "exec shop_db touch /data/rows");
+
+    // The link stands for the leftovers of an interrupted merge, and must not be followed.
+    shoal(host, "exec shop_db busybox ln -s rows /data/.shoal-merge");
+    shoal(
+        other,
+        "run --rm --volume shop_data:/data busybox:1 mkdir -p /data/photos/new",
+    );
+    let preview = || shoal(host, "volume merge --dry-run shop_data");
+    wait_for("the other copy", preview, |text| text.contains("node2"));
+    shoal(host, "volume merge shop_data");
+    assert_eq!(shoal(host, "exec shop_db ls -A /data"), "photos\nrows\n");
+    shoal(host, "node update --availability active node2");
+
+    let (target, file) = (other.path("target"), other.path("recovery"));
+    fs::create_dir(&target).unwrap();
+    shoal(
+        host,
+        &format!("backup init {target} --recovery-file {file}"),
+    );
+    shoal(host, "backup run shop_data");
+    check_dashboard(host);
+    check_staging(host);
+}
+
+fn check_dashboard(host: &Host) {
+    let config = include_str!("../../../../deploy/monitoring/prometheus.yml");
+    let prometheus = Prometheus::start(host, config).unwrap();
+    let dashboard = include_str!("../../../../deploy/monitoring/grafana-dashboard.json");
+    let (_, row) = dashboard.split_once(r#""title": "Volumes""#).unwrap();
+
+    let queries = row.split(r#""expr": ""#).skip(1);
+    let answers: Vec<_> = queries
+        .map(|rest| prometheus.wait_values(rest.split('"').next().unwrap()))
+        .collect();
+    assert_eq!(answers.len(), 4);
+}
+
+/// A token deploys a restored copy, and can undo a change but not weaken the protection.
+fn check_staging(host: &Host) {
+    shoal(
+        host,
+        "volume restore shop_data --from latest --as staging_data",
+    );
+    let token = shoal(
+        host,
+        "token create --role deploy --stack staging --allow image=busybox ci",
+    );
+    let holder = Holder {
+        host,
+        token: token.trim().to_owned(),
+    };
+    let deploy = |options: &str| {
+        let command = project(host, QUICK, &format!("x-protect: {{{options}}}"));
+        holder.shoal(&format!("{command} --project-name staging"))
+    };
+
+    deploy("").success("the first deployment");
+    assert_eq!(shoal(host, "exec staging_db ls /data"), "photos\nrows\n");
+    refused(&deploy("copies: 1"), "option \"copies\"");
+
+    deploy("keep: all").success("a longer retention");
+    deploy("").success("the previous spec");
+    refused(&deploy("copies: 3"), "option \"keep\"");
 }

@@ -6,6 +6,7 @@ mod project_data;
 mod projects_slow;
 mod route_options;
 mod router_settings;
+mod storage_slow;
 
 use std::{
     collections::BTreeSet,

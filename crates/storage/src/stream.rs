@@ -9,15 +9,16 @@ use std::{
 };
 
 use nix::{
-    errno::Errno,
     sched::{CloneFlags, unshare},
     sys::{prctl, signal::Signal},
 };
-use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::{
+    fs::{MemfdFlags, memfd_create},
+    thread::CapabilitySet,
+};
 
-/// The capabilities that restore files and find a snapshot's parent: `CHOWN`, `DAC_OVERRIDE`,
-/// `FOWNER`, `FSETID`, `SYS_CHROOT`, `SYS_ADMIN`, `MKNOD` and `SETFCAP` (linux/capability.h).
-const CAPABILITIES: [libc::c_ulong; 8] = [0, 1, 3, 4, 18, 21, 27, 31];
+use crate::capabilities::{RESTORE_FILES, keep_only};
+
 /// The number of bytes that are read of the program's messages.
 const MESSAGE_LIMIT: u64 = 16 << 10;
 
@@ -143,23 +144,12 @@ pub fn scrub(top: &Path) -> io::Result<()> {
     process.finish()
 }
 
-/// Takes away the network and all other capabilities, because a stream comes from another node.
+/// Takes away the network and most capabilities, because a stream comes from another node.
 #[expect(unsafe_code, reason = "std has no safe way to prepare a child process")]
 fn confine(command: &mut Command) {
     let prepare = || -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)?;
-
-        for capability in (0..64).filter(|number| !CAPABILITIES.contains(number)) {
-            // SAFETY: the call takes only numbers.
-            let dropped = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
-            match Errno::result(dropped) {
-                // The kernel has fewer than 64 capabilities.
-                Ok(_) | Err(Errno::EINVAL) => {}
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-
-        prctl::set_no_new_privs()?;
+        keep_only(RESTORE_FILES | CapabilitySet::SYS_CHROOT)?;
         Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
     };
 

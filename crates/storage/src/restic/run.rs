@@ -12,6 +12,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use rustix::thread::CapabilitySet;
 use serde::Deserialize;
 use shoal_types::{
     object::Sensitive,
@@ -29,6 +30,7 @@ use super::{
     sandbox::Process,
     target,
 };
+use crate::capabilities::RESTORE_FILES;
 
 /// The time without progress after which restic is stopped, before and after it has transferred
 /// `WORKING_BYTES`. restic itself retries some requests for 15 minutes, and never times others out.
@@ -70,6 +72,17 @@ impl Call {
             args: args.iter().copied().map(str::to_owned).collect(),
             writes: true,
             ..Self::default()
+        }
+    }
+
+    fn capabilities(&self) -> CapabilitySet {
+        // A directory target may belong to another user.
+        let access = CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER;
+        match self.data {
+            None => access,
+            Some(_) if self.is("restore") => RESTORE_FILES,
+            // Without this capability, the kernel hides the extended attributes `trusted.*`.
+            Some(_) => access | CapabilitySet::SYS_ADMIN,
         }
     }
 
@@ -210,7 +223,7 @@ impl Restic {
         let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
         sandbox.env.push(("GOMAXPROCS", cpus.to_string()));
 
-        let spawned = sandbox.spawn("/restic", self.scratch.join("root"));
+        let spawned = sandbox.spawn("/restic", self.scratch.join("root"), call.capabilities());
         let spawned = time::timeout(START_TIMEOUT, spawned).await;
         let spawned = spawned.map_err(|_elapsed| self.stalled(START_TIMEOUT))?;
         spawned.map_err(|error| local("start restic", &error))

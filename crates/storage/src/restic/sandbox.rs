@@ -18,12 +18,15 @@ use nix::{
     sys::{prctl, signal::Signal},
     unistd,
 };
+use rustix::thread::CapabilitySet;
 use shoal_types::wire::backup::{Failure, FailureKind};
 use tokio::{
     process::{Child, ChildStdin, Command},
     runtime::Handle,
     sync::oneshot,
 };
+
+use crate::capabilities::keep_only;
 
 /// The host's libraries, root certificates and settings for name resolution.
 const SYSTEM: [&str; 15] = [
@@ -79,7 +82,12 @@ impl Process {
 
 impl Sandbox {
     /// Runs `program`. `root` is an empty directory, which stays empty for the host.
-    pub(super) async fn spawn(self, program: &'static str, root: PathBuf) -> io::Result<Process> {
+    pub(super) async fn spawn(
+        self,
+        program: &'static str,
+        root: PathBuf,
+        capabilities: CapabilitySet,
+    ) -> io::Result<Process> {
         let (report, started) = oneshot::channel();
         let (release, is_done) = oneshot::channel::<()>();
         let (on_exit, released) = oneshot::channel::<()>();
@@ -94,7 +102,7 @@ impl Sandbox {
 
             let context = runtime.enter();
             // If the caller is gone, the child is dropped and thereby killed.
-            let _ = report.send(self.start(program));
+            let _ = report.send(self.start(program, capabilities));
             drop(context);
 
             let _ = is_done.blocking_recv();
@@ -159,7 +167,7 @@ impl Sandbox {
     }
 
     #[allow(unsafe_code, reason = "only the child can set its parent-death signal")]
-    fn start(&self, program: &str) -> io::Result<Child> {
+    fn start(&self, program: &str, capabilities: CapabilitySet) -> io::Result<Child> {
         let mut command = Command::new(program);
         command
             .args(&self.args)
@@ -174,6 +182,7 @@ impl Sandbox {
         let prepare = move || -> io::Result<()> {
             // Without a terminal, nothing can prompt for a password.
             unistd::setsid()?;
+            keep_only(capabilities)?;
             prctl::set_pdeathsig(Signal::SIGKILL)?;
             if unistd::getppid() == parent {
                 Ok(())

@@ -247,6 +247,9 @@ fn containers_paused_for_a_backup_resume_after_a_daemon_crash() {
     wait_for("restic's cgroup", cgroups, |text| {
         text.contains("shoal-background")
     });
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    // The bits are `DAC_OVERRIDE`, `FOWNER` and `SYS_ADMIN`.
+    contains_all(&status, &["CapPrm:\t000000000020000a", "NoNewPrivs:\t1"]);
     host.kill_daemon();
     wait_for("restic to end", || is_alive(pid), |is_alive| !is_alive);
     assert_eq!(sh(host.dir(), "ls target/volumes/data/snapshots"), "");

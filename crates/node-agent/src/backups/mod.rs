@@ -6,7 +6,7 @@ mod restore;
 
 use std::{io, sync::Arc, time::Duration};
 
-use shoal_engine::{Engine, Machine};
+use shoal_engine::{Engine, Machine, image::Proxies};
 use shoal_storage::restic::Restic;
 use shoal_transport::stream::Stream;
 use shoal_types::{
@@ -80,6 +80,15 @@ async fn send(stream: &mut Stream, kind: VolumeFrame, payload: &[u8]) -> io::Res
 /// Prepares restic for a repository, with a low priority and a memory limit.
 pub(crate) async fn open(engine: &Engine, repository: &Repository) -> Result<Restic, Failure> {
     let mut restic = Restic::open(repository, &engine.volumes().scratch_parent()).await?;
+
+    // The daemon exports its proxy options. restic 0.14 knows only one name of the SOCKS scheme.
+    let proxies = Proxies::from_env();
+    let url = |proxy: &str| proxy.replacen("socks5h://", "socks5://", 1);
+    restic.proxies = vec![
+        ("HTTP_PROXY", url(&proxies.http)),
+        ("HTTPS_PROXY", url(&proxies.https)),
+        ("NO_PROXY", proxies.no_proxy),
+    ];
 
     let runtime = engine.runtime().clone();
     let memory = MIN_MEMORY.max(Machine::read().memory_total / 4);

@@ -36,6 +36,8 @@ const OLDEST_RELEASE: (u32, u32) = (0, 14);
 pub struct Restic {
     /// The directories of the cgroups that restic joins.
     pub cgroups: Vec<PathBuf>,
+    /// The proxy variables for restic's environment. They may contain passwords.
+    pub proxies: Vec<(&'static str, String)>,
     /// Receives the byte counts of backups and restores.
     pub progress: watch::Sender<Progress>,
     repository: Repository,
@@ -73,6 +75,7 @@ impl Restic {
         created.map_err(|error| local("create restic's cache", &error))?;
         let restic = Self {
             cgroups: Vec::new(),
+            proxies: Vec::new(),
             progress: watch::Sender::new(Progress::default()),
             repository,
             program,

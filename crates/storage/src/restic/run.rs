@@ -219,6 +219,7 @@ impl Restic {
         sandbox
             .env
             .extend(settings.map(|(name, value)| (name, value.to_owned())));
+        sandbox.env.extend_from_slice(&self.proxies);
         // restic's memory grows with the number of CPUs that it uses.
         let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
         sandbox.env.push(("GOMAXPROCS", cpus.to_string()));

@@ -319,3 +319,22 @@ fn connecting_to_an_unresponsive_backup_server_times_out() {
     refused(&output, "timed out after 60 seconds without progress");
     wait_for_cleanup(&host);
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn restic_uses_the_proxy_of_the_daemon() {
+    let proxy = ["--http-proxy", "http://me:hunter2@127.0.0.1:2222"];
+    let host = Host::new().unwrap().with_args(&proxy).into_local();
+    // The server ignores the host in a request's URL, so it also acts as the proxy.
+    let script = "mkdir target; exec \"$CACHE/backups/bin/rclone\" serve restic --config '' \
+                  --addr 127.0.0.1:2222 target";
+    let server = Server::start(&host, script);
+
+    shoal(&host, &init_line(&host, "rest:http://backups.test"));
+    assert!(host.dir().join("target/cluster/config").exists());
+
+    drop(server);
+    let error = try_shoal(&host, "backup ls _cluster").refusal("backup ls");
+    contains_all(&error, &["cannot reach", "proxy"]);
+    assert!(!(error + &host.log()).contains("hunter2"));
+}

@@ -114,12 +114,17 @@ impl<'a> Worker<'a> {
 
             let repository = repository::named(settings, name);
             let _lock = self.control.hub.backups.lock(name).await;
-            let creation = repository::creation(settings, repository.clone());
-            if !record.is_created
-                && let Err(failure) = self.perform(self.leader, creation).await
-            {
-                results.insert(name.clone(), Err(failure));
-            } else if name == CLUSTER_BACKUP {
+            if !record.is_created {
+                let creation = repository::creation(settings, repository.clone());
+                if let Err(failure) = self.perform(self.leader, creation).await {
+                    results.insert(name.clone(), Err(failure));
+                    continue;
+                }
+                let created = |_: &str, record: &mut BackupState| record.is_created = true;
+                self.update(std::slice::from_ref(name), &created).await?;
+            }
+
+            if name == CLUSTER_BACKUP {
                 let saved =
                     recovery::back_up(&self.control.hub, &state, self.leader, repository, &run.id);
                 results.insert(name.clone(), saved.await.map_err(Failure::other));

@@ -107,6 +107,12 @@ pub(super) fn read_by_restores(state: &State) -> BTreeSet<&str> {
     sources.collect()
 }
 
+/// Returns whether a committed run may be creating its repository.
+pub(super) fn is_creating(state: &State) -> bool {
+    let mut records = state.list::<kind::BackupRecord>();
+    records.any(|record| record.body.run.is_some() && !record.body.is_created)
+}
+
 fn queue_of(subject: &Subject<'_>) -> Queue {
     subject.volume.and_then(|volume| volume.body.home)
 }

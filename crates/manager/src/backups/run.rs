@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_secs(1);
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// The shortest interval at which all specs are compared with the last backup.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+/// The time that the previous leader's node gets to finish creating a repository.
+const CREATION_GRACE: Duration = Duration::from_secs(20);
 
 /// Runs whenever this manager is the leader, until `stop`.
 pub(crate) async fn run(control: Control, node: NodeId, stop: CancellationToken) {
@@ -42,6 +44,11 @@ pub(crate) async fn run(control: Control, node: NodeId, stop: CancellationToken)
 
 /// Returns when the store stops.
 async fn lead(control: &Control, leader: NodeId) {
+    // Two concurrent `restic init` would give the repository two incompatible keys.
+    if plan::is_creating(&control.local_state()) {
+        sleep(CREATION_GRACE).await;
+    }
+
     let mut states = control.watch();
     loop {
         control.hub.backups.progress.lock().clear();

@@ -12,8 +12,18 @@ use super::target::DIRECTORY;
 /// The maximum number of characters that are quoted from restic's output.
 const QUOTE_LIMIT: usize = 300;
 
+pub(super) const STRAY_KEY: &str = "repository already contains keys";
+/// `init` writes the key before the config, and no command can remove a key without its config.
+const INCOMPLETE: [&str; 4] = [
+    STRAY_KEY,
+    "repository already contains snapshots",
+    "config or key ",
+    "config cannot be loaded: ciphertext",
+];
+
 /// Lowercase phrases, strongest evidence first. Each has a space, so no volume's name matches it.
-const PHRASES: [(FailureKind, &[&str]); 7] = [
+const PHRASES: [(FailureKind, &[&str]); 8] = [
+    (FailureKind::Damaged, &INCOMPLETE),
     (FailureKind::WrongKey, &["wrong password or no key"]),
     (FailureKind::Locked, &["is already locked"]),
     (
@@ -127,6 +137,10 @@ pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
             "the node's disk is full".to_owned()
         }
         FailureKind::Full => format!("the backup target {target} is full"),
+        FailureKind::Damaged if INCOMPLETE.iter().any(|phrase| line.contains(phrase)) => format!(
+            "repository {path} in {target} is damaged, or its creation was interrupted (rename \
+             that directory at the target, and run \"shoal backup init\" again)"
+        ),
         FailureKind::Damaged => format!("repository {path} in {target} is damaged"),
         FailureKind::Program | FailureKind::Other => format!("restic failed on repository {path}"),
     };

@@ -115,6 +115,13 @@ impl Restic {
             }
         }
 
+        // restic 0.14 creates a repository beside the key of an interrupted `init`. Whether the
+        // result opens then depends on the order in which the target lists the two keys.
+        let keys = self.run(&Call::reading(&["list", "keys"])).await?.text;
+        if keys.lines().filter(|id| id.len() == 64).count() > 1 {
+            return Err(failure::explain(&self.repository, failure::STRAY_KEY));
+        }
+
         let mut add = Call::writing(&["key", "add", "--new-password-file=/second-password"]);
         add.second_password = password.clone();
         self.run_locking(&add).await.map(drop)

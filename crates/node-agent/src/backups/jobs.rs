@@ -92,11 +92,13 @@ impl Jobs {
         Job { progress, result }
     }
 
-    /// Forgets a finished job, so that a retry of its request runs again.
-    pub(super) fn remove(&self, job: &Job) {
-        self.0
-            .lock()
-            .retain(|entry| !entry.progress.same_channel(&job.progress));
+    /// Forgets a finished job, so that a retry of its request runs again. A backup's result
+    /// remains, because the leader may fail before it commits it. A retry has another run ID.
+    pub(super) fn reported(&self, job: &Job) {
+        self.0.lock().retain(|entry| {
+            matches!(entry.request.action, Action::Backup { .. })
+                || !entry.progress.same_channel(&job.progress)
+        });
     }
 }
 
@@ -151,8 +153,26 @@ mod tests {
         assert!(second.is_closed());
         assert_eq!(job.result().await, Err(Failure::other("first")));
 
-        JOBS.remove(&job);
+        JOBS.reported(&job);
         assert!(!attach(&JOBS, "1").1.is_closed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reported_backup_is_not_taken_again() {
+        static JOBS: Jobs = Jobs::new();
+        let request = Request {
+            run: "1".to_owned(),
+            action: Action::Backup {
+                cluster: shoal_types::ClusterId::from_random([1; 17]),
+                volumes: Vec::new(),
+            },
+        };
+
+        for result in [Ok(Outcome::default()), Err(Failure::other("repeated"))] {
+            let mut job = JOBS.attach(&request, |_| Box::pin(std::future::ready(result)));
+            assert_eq!(job.result().await, Ok(Outcome::default()));
+            JOBS.reported(&job);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -53,7 +53,7 @@ pub(crate) async fn serve(
         let event = serde_json::to_vec(&Event::Progress(job.progress()))?;
         send(&mut stream, VolumeFrame::Data, &event).await?;
     };
-    JOBS.remove(&job);
+    JOBS.reported(&job);
 
     let (end, message) = match &result {
         Ok(_) => (VolumeFrame::Done, String::new()),

@@ -87,7 +87,7 @@ pub(super) fn next_jobs(view: &View<'_>) -> BTreeMap<Queue, Job> {
         }
 
         let names = match (work, queue) {
-            (Work::Backup, Some(home)) => saved_together(state, home, subject, &subjects),
+            (Work::Backup, Some(home)) => saved_together(view, home, subject, &subjects),
             _ => vec![subject.name.to_owned()],
         };
         jobs.insert(queue, Job { work, names });
@@ -140,7 +140,7 @@ fn unfinished_runs(view: &View<'_>) -> BTreeMap<Queue, Job> {
 
 /// Returns the next work on a repository, with the time at which it is due.
 fn next_work(view: &View<'_>, subject: &Subject<'_>, is_read: bool) -> Option<(Timestamp, Work)> {
-    if subject.is_held() {
+    if subject.is_held(view.now) {
         return None;
     }
 
@@ -184,12 +184,12 @@ fn next_work(view: &View<'_>, subject: &Subject<'_>, is_read: bool) -> Option<(T
 
 /// Returns `first` and the volumes that must be saved at the same instant, in order.
 fn saved_together(
-    state: &State,
+    view: &View<'_>,
     home: NodeId,
     first: &Subject<'_>,
     subjects: &[Subject<'_>],
 ) -> Vec<String> {
-    let tasks = state.tasks_on(home);
+    let tasks = view.state.tasks_on(home);
     let tasks = tasks.filter(|task| !task.status.state.is_terminal());
     let mut mounted: Vec<BTreeSet<String>> = tasks.map(|t| used_volumes(t).collect()).collect();
     let mut group = BTreeSet::from([first.name.to_owned()]);
@@ -205,7 +205,7 @@ fn saved_together(
     subjects
         .iter()
         .filter(|other| group.contains(other.name) && queue_of(other) == Some(home))
-        .filter(|other| !other.is_held() && joins(other))
+        .filter(|other| !other.is_held(view.now) && joins(other))
         .map(|other| other.name.to_owned())
         .collect()
 }

@@ -16,6 +16,8 @@ use crate::volumes::groups::is_data;
 const SETTLE: Duration = Duration::from_mins(1);
 /// The delay after a failure doubles from [`SETTLE`] to this limit.
 const MAX_RETRY: Duration = Duration::from_hours(1);
+/// How long a requested backup waits for one phase of a move, restore or conversion.
+const MAX_HOLD: Duration = Duration::from_mins(1);
 /// The clocks of two leaders may differ by this much.
 pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
 
@@ -109,10 +111,14 @@ impl Subject<'_> {
         protect.is_some_and(Protect::is_image)
     }
 
-    /// Returns whether a move, restore or conversion is about to replace the data.
-    pub(super) fn is_held(&self) -> bool {
-        self.volume
-            .is_some_and(|volume| volume.body.is_frozen() || volume.extensions.operation.is_some())
+    /// Returns whether jobs wait, because a move, restore or conversion is about to replace the data.
+    /// That may never happen, so a requested backup eventually saves the current data.
+    pub(super) fn is_held(&self, now: Timestamp) -> bool {
+        self.volume.is_some_and(|volume| {
+            let is_changing = volume.body.is_frozen() || volume.extensions.operation.is_some();
+            let is_slow = now.since(past(volume.meta.updated_at, now)) >= MAX_HOLD;
+            is_changing && !(is_slow && self.record.is_requested)
+        })
     }
 
     /// Backups with a lower epoch are of an earlier volume with the same name.

@@ -6,7 +6,8 @@ use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     ClusterId, Id, Timestamp, Version,
     object::{
-        BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, Sensitive, Volume, VolumeState,
+        BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, OperationPhase, OperationSource,
+        Sensitive, Volume, VolumeOperation, VolumeState,
     },
     spec::{BackupTimes, Protect},
     wire::backup::{Backup, Failure, FailureKind, Target},
@@ -70,6 +71,15 @@ impl World {
     fn edit(&mut self, edit: impl FnOnce(&mut BackupState)) {
         let change = records::edited(&self.state, "data", edit);
         self.apply(change.into_iter().collect());
+    }
+
+    fn edit_volume(&mut self, edit: impl FnOnce(&mut Volume)) {
+        let mut volume = Volume::clone(self.state.volume("data").unwrap());
+        edit(&mut volume);
+        self.apply(vec![Change::update_named(
+            volume.meta.version,
+            volume.into(),
+        )]);
     }
 
     fn next_work(&self) -> Option<Work> {
@@ -309,4 +319,28 @@ fn a_volume_password_is_the_hmac_of_its_path() {
         "36d8ce62ff85d407b198e68f9b74387528b7843ddcfe084453b54ed8da0f3eab"
     );
     assert_ne!(password(CLUSTER_BACKUP), "0".repeat(64));
+}
+
+#[test]
+fn a_stuck_operation_delays_a_requested_backup_only_briefly() {
+    let mut world = World::new(None, "7 daily");
+    world.edit_volume(|volume| {
+        volume.body.last_epoch = EPOCH + 1;
+        volume.extensions.operation = Some(Box::new(VolumeOperation {
+            epoch: EPOCH + 1,
+            previous_epoch: EPOCH,
+            node: node_id(1),
+            source: OperationSource::Conversion,
+            is_image: true,
+            phase: OperationPhase::Stopping,
+        }));
+    });
+    world.edit(|record| record.is_requested = true);
+    assert_eq!(world.next_work(), None);
+
+    world.now = START.after(Duration::from_mins(1));
+    assert_eq!(world.next_work(), Some(Work::Backup));
+
+    world.edit(|record| record.is_requested = false);
+    assert_eq!(world.next_work(), None);
 }

@@ -82,7 +82,7 @@ fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatu
     let (record, last) = (&subject.record, subject.last());
     let expected = match last {
         Some(last) => subject.next_after(past(last.started_at, now)),
-        None => Some(past(subject.since, now)),
+        None => Some(past(subject.changed_at, now)),
     };
     let is_late = record.failure.is_some() || expected.is_none_or(|at| now > at.after(GRACE));
     let health = match (last, is_late) {

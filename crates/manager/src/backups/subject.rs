@@ -10,7 +10,7 @@ use shoal_types::{
     template,
 };
 
-use crate::volumes::groups::is_data;
+use crate::volumes::{groups::is_data, restore_points::origin};
 
 /// The delay between a new target, volume or spec and its backup. Changes often come in a series.
 const SETTLE: Duration = Duration::from_mins(1);
@@ -33,7 +33,7 @@ pub(super) struct Subject<'a> {
     /// When backups first applied to it.
     pub(super) since: Timestamp,
     /// When it last got a new home or new settings.
-    changed_at: Timestamp,
+    pub(super) changed_at: Timestamp,
     jitter: u64,
 }
 
@@ -123,7 +123,7 @@ impl Subject<'_> {
 
     /// Backups with a lower epoch are of an earlier volume with the same name.
     pub(super) fn first_epoch(&self) -> u64 {
-        self.volume.map_or(0, |volume| volume.body.first_epoch)
+        self.volume.map_or(0, origin)
     }
 
     pub(super) fn last(&self) -> Option<&LastBackup> {

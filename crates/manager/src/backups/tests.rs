@@ -7,7 +7,7 @@ use shoal_types::{
     ClusterId, Id, Timestamp, Version,
     object::{
         BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, OperationPhase, OperationSource,
-        Sensitive, Volume, VolumeOperation, VolumeState,
+        Replication, Sensitive, Volume, VolumeOperation, VolumeState,
     },
     spec::{BackupTimes, Protect},
     wire::backup::{Backup, Failure, FailureKind, Target},
@@ -343,4 +343,35 @@ fn a_stuck_operation_delays_a_requested_backup_only_briefly() {
 
     world.edit(|record| record.is_requested = false);
     assert_eq!(world.next_work(), None);
+}
+
+#[test]
+fn backups_outlast_a_failover_but_not_a_new_claim() {
+    for (recorded_epoch, health, expired) in [
+        (
+            EPOCH + 1,
+            BackupHealth::Current,
+            Some(vec!["old".to_owned()]),
+        ),
+        (EPOCH, BackupHealth::Pending, None),
+    ] {
+        let mut world = World::new(None, "1 daily");
+        world.pass(DAY, None);
+        let body = VolumeState::new(Some(node_id(1)), EPOCH + 1, BTreeMap::new(), world.now);
+        world.edit_volume(|volume| {
+            volume.body = VolumeState {
+                has_data: true,
+                ..body
+            };
+            volume.extensions.replication = Some(Box::new(Replication {
+                epoch: recorded_epoch,
+                origin: EPOCH,
+                ..Replication::default()
+            }));
+        });
+
+        assert_eq!(world.status().health, health);
+        let backups = [world.backup("old", 1), world.backup("last", 2)];
+        assert_eq!(world.expired(&backups, 24), expired);
+    }
 }

@@ -90,6 +90,15 @@ pub(crate) fn newest(
     points.chain(snapshots).max_by_key(RestorePoint::time)
 }
 
+/// Returns the epoch of the claim from which the volume's data descends, even through failovers.
+pub(crate) fn origin(volume: &Volume) -> u64 {
+    let first = volume.body.first_epoch;
+    let record = volume.extensions.replication.as_deref();
+    record
+        .filter(|record| record.epoch >= first)
+        .map_or(first, |record| record.origin)
+}
+
 /// Returns the nodes that may have snapshots of the volume, starting with its home.
 pub(crate) fn snapshot_nodes(state: &State, name: &str) -> Vec<NodeId> {
     let home = state.volume(name).and_then(|volume| volume.body.home);

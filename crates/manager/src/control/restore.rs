@@ -188,7 +188,8 @@ impl Control {
             )));
         }
         let mut own = snapshots.found.clone();
-        own.retain(|(node, _)| Some(*node) == home);
+        let claimed_at = state.volume(name).map(|v| restore_points::claimed_at(v));
+        own.retain(|(node, snapshot)| Some(*node) == home && Some(snapshot.created) >= claimed_at);
         restore_points::newest(&own, &backups, cluster, Some(at)).ok_or_else(|| {
             lacking(
                 &snapshots,

@@ -1,6 +1,6 @@
 //! Decides which snapshot or backup a restore reads, and which volumes a snapshot covers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -97,6 +97,13 @@ pub(crate) fn origin(volume: &Volume) -> u64 {
     record
         .filter(|record| record.epoch >= first)
         .map_or(first, |record| record.origin)
+}
+
+/// Returns when the volume was claimed. Its home may have older snapshots of unrelated data.
+pub(crate) fn claimed_at(volume: &Volume) -> Timestamp {
+    // A claim's epoch is its time in milliseconds, or more if a clock was ahead.
+    let time = Timestamp::EPOCH.after(Duration::from_millis(origin(volume)));
+    time.min(volume.body.since)
 }
 
 /// Returns the nodes that may have snapshots of the volume, starting with its home.

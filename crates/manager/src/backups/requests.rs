@@ -97,34 +97,46 @@ impl Backups {
             }
 
             let _lock = self.0.hub.backups.lock(name).await;
-            let backups = self.list(name).await?;
-            let mut selected = BTreeSet::new();
-            for id in ids.unwrap_or_else(|| backups.iter().map(|b| b.id.clone()).collect()) {
-                selected.insert(select(name, &backups, &id)?.id.clone());
-            }
-
-            // The record changes first, so that it never names a backup that is gone.
-            let is_emptied = selected.len() == backups.len();
-            let changes = |state: &State| -> Result<Vec<Change>, ControlError> {
-                Ok(removal(state, name, &selected, is_emptied)
-                    .into_iter()
-                    .collect())
-            };
-            records::commit(&self.0.store, &changes).await?;
-
             let node = working_node(&state, name, leader);
             let repository = repository::named(&worker.config.body, name);
-            let selected: Vec<String> = selected.into_iter().collect();
-            for ids in selected.chunks(FORGET_BATCH) {
-                let (repository, ids) = (repository.clone(), ids.to_vec());
-                let result = worker
-                    .perform(node, Action::Forget { repository, ids })
-                    .await;
-                result.map_err(failed("remove the backups", name))?;
+            let (mut backups, mut removed) = (self.list(name).await?, Vec::new());
+            loop {
+                let mut selected = BTreeSet::new();
+                let listed: Vec<String> = backups.iter().map(|b| b.id.clone()).collect();
+                for id in ids.as_ref().unwrap_or(&listed) {
+                    selected.insert(select(name, &backups, id)?.id.clone());
+                }
+
+                // The record changes first, so that it never names a backup that is gone.
+                let is_emptied = selected.len() == backups.len();
+                let changes = |state: &State| -> Result<Vec<Change>, ControlError> {
+                    Ok(removal(state, name, &selected, is_emptied)
+                        .into_iter()
+                        .collect())
+                };
+                records::commit(&self.0.store, &changes).await?;
+
+                let selected: Vec<String> = selected.into_iter().collect();
+                for ids in selected.chunks(FORGET_BATCH) {
+                    let (repository, ids) = (repository.clone(), ids.to_vec());
+                    let result = worker
+                        .perform(node, Action::Forget { repository, ids })
+                        .await;
+                    result.map_err(failed("remove the backups", name))?;
+                }
+                removed.extend(selected);
+
+                // A list has only the newest backups, so older ones may remain.
+                let Some(oldest) = backups.first().map(|b| b.time).filter(|_| ids.is_none()) else {
+                    break;
+                };
+                backups = self.list(name).await?;
+                backups.retain(|backup| backup.time < oldest);
             }
+
             let pruned = worker.perform(node, Action::Prune { repository }).await;
             pruned.map_err(failed("delete the data of the removed backups", name))?;
-            Ok(selected)
+            Ok(removed)
         })
     }
 

@@ -9,7 +9,10 @@ use cluster_tests::{
 };
 use serde_json::Value;
 
-use super::backups::{host_with_data, init_line};
+use super::{
+    backups::{host_with_data, init_line},
+    restic::sh,
+};
 
 const TIMEOUT: Duration = Duration::from_mins(4);
 
@@ -144,30 +147,34 @@ fn a_new_leader_completes_a_running_backup() {
     create(host, options, "sleep 3600 & wait");
     shoal(
         host,
-        "exec db.1 dd if=/dev/urandom of=/data/rows bs=1M count=200",
+        "exec db.1 dd if=/dev/urandom of=/data/rows bs=1M count=2",
     );
     fs::create_dir(host.path("target")).unwrap();
     shoal(host, &init_line(host, "key"));
 
-    let leader = cluster.leader(0);
-    let host = cluster.host((leader + 1) % 3);
+    let via = (cluster.leader(0) + 1) % 3;
+    let host = cluster.host(via);
     let mut command = host.in_network(cluster_tests::binary());
     command.args(["--host", &host.socket(), "backup", "run", "data"]);
     let run = thread::spawn(move || command.output().unwrap());
-    let is_uploading = |found: &Value| found["Progress"]["Phase"] == "uploading";
-    wait_up_to(
-        TIMEOUT,
-        "the upload",
-        || repository(host, "data"),
-        is_uploading,
-    );
+
+    // A stopped restic makes the upload outlast the election, without load on the managers.
+    let daemon = cluster.host(3).daemon_pid();
+    let find = format!("pgrep -P {daemon} -f '^/restic backup' || true");
+    let upload = || sh(host.dir(), &find);
+    let pid = wait_up_to(TIMEOUT, "the upload", upload, |pid| !pid.is_empty());
+    sh(host.dir(), &format!("kill -STOP {pid}"));
+
+    let leader = cluster.leader(via);
     cluster.host_mut(leader).kill_daemon();
+    cluster.wait_new_leader((leader + 1) % 3, leader);
+    cluster.host_mut(leader).start();
+    let host = cluster.host(via);
+    sh(host.dir(), &format!("kill -CONT {pid}"));
 
     let output = run.join().unwrap();
     assert!(output.status.success(), "{output:?}");
-    cluster.host_mut(leader).start();
-    let host = cluster.host((leader + 1) % 3);
-    assert_eq!(shoal(host, "backup ls data --format {{.Size}}"), "200MiB\n");
+    assert_eq!(shoal(host, "backup ls data --format {{.Size}}"), "2MiB\n");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod images;
 mod images_slow;
 mod installer;
 mod journal;
+mod maintenance_slow;
 mod oracle_slow;
 mod protect;
 mod protect_slow;

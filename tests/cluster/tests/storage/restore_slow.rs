@@ -64,3 +64,21 @@ fn a_volume_keeps_its_data_if_restoring_a_backup_fails_or_is_cancelled() {
     );
     wait_log(&cluster, 0, "data", "start stop start");
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_requested_backup_completes_during_a_stuck_restore() {
+    let cluster = Cluster::formed(1, 0);
+    create_service(&cluster);
+    back_up(&cluster);
+    let hold = file(&cluster, 0, "data", "hold");
+    fs::write(&hold, "").unwrap();
+    shoal(&cluster, "volume restore data --from latest --detach");
+    wait_log(&cluster, 0, "data", "start stop");
+
+    let saved = shoal(&cluster, "backup run data");
+    assert!(saved.contains("saved 11B"), "{saved}");
+
+    fs::remove_file(hold).unwrap();
+    wait_log(&cluster, 0, "data", "start start");
+}

@@ -5,7 +5,7 @@ use std::fs;
 use cluster_tests::{Servers, line::contains_all};
 
 /// A package manager that needs an update of its lists, and then has only restic.
-const APT_GET: &str = r#"#!/bin/sh
+pub(super) const APT_GET: &str = r#"#!/bin/sh
 case "$*" in
 *update) touch /tmp/updated ;;
 *"install restic") [ -e /tmp/updated ] && cp /bin/true /usr/local/bin/restic ;;

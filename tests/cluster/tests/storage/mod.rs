@@ -10,6 +10,7 @@ mod fencing_slow;
 mod images;
 mod images_slow;
 mod installer;
+mod installer_slow;
 mod journal;
 mod maintenance_slow;
 mod oracle_slow;

@@ -68,6 +68,9 @@ pub(crate) struct ServerArgs {
     /// Network interface for traffic between nodes (default: a private network, if the servers share one)
     #[arg(long, value_name = "string")]
     interface: Option<String>,
+    /// Do not install restic and btrfs-progs, which backups and protected volumes need
+    #[arg(long)]
+    no_packages: bool,
     /// Address at which other nodes reach a server behind 1:1 NAT (format: "<host>=<ip>")
     #[arg(long, value_name = "list")]
     public_addr: Vec<String>,
@@ -128,7 +131,7 @@ async fn install(
             Selection::for_recovery(session, name, &addresses, request.drill)?
         }
     };
-    let servers = connect(addresses).await?;
+    let servers = connect(addresses, !args.no_packages).await?;
     let mut programs: Vec<Program> = Vec::new();
     let mut program_of = Vec::new();
     for server in &servers {
@@ -170,10 +173,10 @@ fn parse(servers: &[String]) -> Result<Vec<SshAddress>> {
 }
 
 /// Logs in to one server after the other, so that their prompts do not mix. Reports the problems of all servers.
-async fn connect(addresses: Vec<SshAddress>) -> Result<Vec<Server>> {
+async fn connect(addresses: Vec<SshAddress>, with_packages: bool) -> Result<Vec<Server>> {
     let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
     for address in addresses {
-        match Server::connect(address).boxed_local().await {
+        match Server::connect(address, with_packages).boxed_local().await {
             Ok(server) => {
                 let is_same = |other: &&Server| other.survey.identity == server.survey.identity;
                 if let Some(other) = servers.iter().find(is_same) {

@@ -43,6 +43,8 @@ pub(super) struct Server {
     ssh: Arc<Ssh>,
     /// The prefix that runs a command as root.
     sudo: &'static str,
+    /// Whether the installer may use the package manager.
+    with_packages: bool,
     pub(super) survey: Survey,
     /// Uses the uploaded program as the relay, because an older release has none. It works after [`Self::upload`].
     pub(super) api: Client,
@@ -52,7 +54,7 @@ pub(super) struct Server {
 
 impl Server {
     /// Logs in and surveys the server. `ssh` may prompt for a password or a host key.
-    pub(super) async fn connect(address: SshAddress) -> Result<Self> {
+    pub(super) async fn connect(address: SshAddress, with_packages: bool) -> Result<Self> {
         let ssh = Arc::new(Ssh::new(address));
         let login = ssh.run("id -u", b"").await?;
         let Ok(user) = String::from_utf8_lossy(&login.stdout).trim().parse::<u32>() else {
@@ -74,6 +76,7 @@ impl Server {
             api: Client::new(endpoint(vec![ssh.clone()], &relay)),
             ssh,
             sudo,
+            with_packages,
             survey: Survey::default(),
             warned: RefCell::default(),
         };
@@ -217,7 +220,13 @@ impl Server {
                 script += "if [ ! -e /etc/shoal/daemon.json ]; then\n\
                     mkdir -p /etc/shoal; echo '{\"vxlan-nodes-only\": true}' >/etc/shoal/daemon.json; restart=--restart\nfi\n";
             }
-            script += &format!("bash {UPLOAD}/install.sh --any-init $restart >/dev/null\n");
+            let option = if self.with_packages {
+                ""
+            } else {
+                "--no-packages"
+            };
+            script +=
+                &format!("bash {UPLOAD}/install.sh --any-init {option} $restart >/dev/null\n");
         }
         script += "[ \"${SUDO_USER:-root}\" = root ] || usermod -aG shoal \"$SUDO_USER\"\n\
             PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin\n\
@@ -227,7 +236,8 @@ impl Server {
         let findings = self.script("install Shoal", &script).await?;
 
         for (package, feature) in [("restic", "backups"), ("btrfs-progs", "x-protect")] {
-            if findings.contains(package) {
+            let is_reported = self.warned.borrow().iter().any(|own| own.contains(package));
+            if findings.contains(package) && !is_reported {
                 self.warn(&format!(
                     "the package {package} is missing. Install it before you use {feature}"
                 ));

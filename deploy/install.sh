@@ -179,7 +179,8 @@ install_package() {
         # needrestart would restart other services of this machine.
         local apt=(env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -y -qq --no-install-recommends
             -o DPkg::Lock::Timeout=60 -o Acquire::Retries=0 -o Acquire::http::Timeout=15)
-        "${apt[@]}" --no-remove install "$1" || { "${apt[@]}" update && "${apt[@]}" --no-remove install "$1"; }
+        # One broken source makes the update fail, although it has read the others.
+        "${apt[@]}" --no-remove install "$1" || { "${apt[@]}" update; "${apt[@]}" --no-remove install "$1"; }
     elif command -v dnf >/dev/null; then
         dnf -y -q install "$1"
     elif command -v zypper >/dev/null; then
@@ -191,14 +192,17 @@ install_package() {
 # provide PROGRAM PACKAGE FEATURE: a failure is only a warning, because everything else works without it.
 provide() {
     [ "$packages" = yes ] && ! PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin command -v "$1" >/dev/null || return 0
-    if install_package "$2" </dev/null >/dev/null 2>&1; then
+    if install_package "$2" </dev/null >"$pages/packages.log" 2>&1; then
         say "installed the package $2"
     else
-        echo "warning: failed to install the package $2: install it before you use $3" >&2
+        echo "warning: failed to install the package $2 ($(tail -n 1 "$pages/packages.log")): install it before you use $3" >&2
     fi
 }
 provide restic restic backups
 provide mkfs.btrfs btrfs-progs x-protect
+if [[ $(PATH=/usr/local/bin:$PATH restic version 2>/dev/null) =~ ^restic\ (0\.([0-9]|1[0-3]))\. ]]; then
+    echo "warning: restic ${BASH_REMATCH[1]} is too old for backups: install 0.14 or later from https://restic.net in /usr/local/bin" >&2
+fi
 
 # Members of this group can use the API socket, which is equivalent to root access.
 getent group shoal >/dev/null || { groupadd --system shoal && say "created the group shoal"; }

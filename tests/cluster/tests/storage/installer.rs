@@ -4,12 +4,13 @@ use std::fs;
 
 use cluster_tests::{Servers, line::contains_all};
 
-/// A package manager that needs an update of its lists, and then has only restic.
+/// A package manager that needs an update of its lists, and then has only restic. One of its
+/// sources is broken.
 pub(super) const APT_GET: &str = r#"#!/bin/sh
 case "$*" in
-*update) touch /tmp/updated ;;
+*update) touch /tmp/updated; exit 100 ;;
 *"install restic") [ -e /tmp/updated ] && cp /bin/true /usr/local/bin/restic ;;
-*) exit 100 ;;
+*) echo "E: not found" >&2; exit 100 ;;
 esac
 "#;
 
@@ -40,8 +41,11 @@ fn the_installer_only_warns_when_an_optional_package_cannot_be_installed() {
         &server.sh(install),
         &[
             "installed the package restic",
-            "warning: failed to install the package btrfs-progs",
+            "warning: failed to install the package btrfs-progs (E: not found)",
         ],
     );
     assert!(!server.sh(install).contains("restic"));
+
+    server.write("/usr/local/bin/restic", "#!/bin/sh\necho restic 0.12.1\n");
+    contains_all(&server.sh(install), &["warning: restic 0.12 is too old"]);
 }

@@ -13,6 +13,8 @@ object! {
         recovery_file: Sensitive = "RecoveryFile";
         /// Backups after this time are ignored.
         at: Option<Time> = "At" omitempty;
+        /// Only tests the swarm, the target and the key. The lists of the plan stay empty.
+        check_only: bool = "CheckOnly" omitempty;
         /// Disables backups, alerts, schedules, certificate orders and the tasks' outbound traffic.
         drill: bool = "Drill" omitempty;
     }

@@ -72,6 +72,7 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
     let request = &RecoveryRequest {
         recovery_file: Sensitive(text),
         at: args.at,
+        check_only: false,
         drill: args.drill,
     };
     let then = |api| recover(api, args, request).boxed_local();

@@ -34,6 +34,8 @@ pub struct RecoveryRequest {
     /// Backups after this time are ignored.
     pub at: Option<Timestamp>,
     pub is_drill: bool,
+    /// Only the backup of the cluster is read.
+    pub is_check: bool,
     /// Only the plan is computed.
     pub is_dry_run: bool,
 }
@@ -118,6 +120,17 @@ impl Run<'_> {
         };
         let content = archive::read(hub, self.node, repository.clone(), backup.id.clone()).await;
         let content = content.map_err(unreadable)?;
+        if self.request.is_check {
+            return Ok(RecoveryPlan {
+                backup,
+                release: content.release,
+                services: Vec::new(),
+                nodes: BTreeMap::new(),
+                volumes: Vec::new(),
+                warnings: Vec::new(),
+            });
+        }
+
         let listings = self.list_volumes(&content).await?;
         if !self.request.is_dry_run && (state.recovery().is_none() || state.is_importing()) {
             let loaded = archive::load_images(

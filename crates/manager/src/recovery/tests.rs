@@ -116,6 +116,7 @@ fn request(is_drill: bool) -> RecoveryRequest {
         file,
         at: None,
         is_drill,
+        is_check: false,
         is_dry_run: false,
     }
 }

@@ -11,6 +11,7 @@ mod nat;
 mod network;
 mod plan;
 mod program;
+mod purpose;
 mod release;
 mod server;
 mod survey;
@@ -21,20 +22,15 @@ use std::{
     path::PathBuf,
 };
 
-use futures_util::{
-    FutureExt,
-    future::{LocalBoxFuture, join_all},
-};
-use shoal_api_types::{
-    client::Client,
-    wire::{Node, NodeRole, RecoveryRequest, SwarmInfo},
-};
+use futures_util::{FutureExt, future::join_all};
+use shoal_api_types::wire::{Node, NodeRole, RecoveryRequest, SwarmInfo};
 
 use self::{
     context::Selection,
     network::{Host, Network, VXLAN_PORT},
     plan::{Role, Standing},
     program::Program,
+    purpose::{Continuation, Purpose},
     server::{Server, all},
     swarm::{LOCKED, Swarm},
 };
@@ -83,16 +79,6 @@ pub(crate) struct ServerArgs {
     // Parsed later, because the parser's errors repeat the argument, which may contain a password.
     #[arg(required = true, value_name = "USER@HOST")]
     servers: Vec<String>,
-}
-
-/// The rest of a recovery. Its client works only until the future completes.
-type Continuation<'a> = &'a (dyn Fn(Client) -> LocalBoxFuture<'a, Result> + 'a);
-
-/// What the servers are added for.
-#[derive(Clone, Copy)]
-enum Purpose<'a> {
-    Add { with_containers: bool },
-    Recover(&'a RecoveryRequest, Continuation<'a>),
 }
 
 pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
@@ -298,9 +284,8 @@ async fn add(
     let uploads = uploads.map(|(server, program)| prepare(server, program).boxed_local());
     let states = all(uploads.collect()).await?;
     let existing = find_swarm(session, &selection, servers, &states).await?;
-    if let (Purpose::Recover(request, _), Some(swarm)) = (purpose, &existing) {
-        // This refuses a swarm that is in use, before its servers are changed.
-        swarm.api.recover(request, true).await?;
+    if let Some(swarm) = &existing {
+        purpose.check(&swarm.api).await?;
     }
     let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
     let nodes = nodes.unwrap_or_default();
@@ -331,13 +316,24 @@ async fn add(
     if let Some(swarm) = &existing {
         upgrade(swarm, servers, programs, &members).await?;
     }
-    let new = hosts.iter().filter(|host| !host.is_member);
-    let installs = new.map(|host| host.server.install(true).boxed_local());
-    all(installs.collect()).await?;
+    let new: Vec<&Server> = hosts
+        .iter()
+        .filter(|host| !host.is_member)
+        .map(|host| host.server)
+        .collect();
+    // A recovery tests its file on the first server, before it changes the others.
+    let is_untested = is_new_swarm && matches!(purpose, Purpose::Recover(..));
+    let (first, others) = new.split_at(if is_untested { 1 } else { new.len() });
+    install_new(first).await?;
     let swarm = match existing {
         Some(swarm) => swarm,
         None => Swarm::create(&hosts[0], addresses::overlay_pool(&usable)).await?,
     };
+    if is_untested {
+        purpose.check(&swarm.api).await?;
+        install_new(others).await?;
+    }
+
     let remotes = swarm.network().managers;
     for (index, host) in hosts.iter_mut().enumerate() {
         if host.is_member {
@@ -370,19 +366,14 @@ async fn add(
     if listed_members > 0 {
         network.verify(&hosts).await?;
     }
-    match purpose {
-        Purpose::Add { with_containers } => {
-            finish::run(&swarm.api, servers, with_containers)
-                .boxed_local()
-                .await
-        }
-        Purpose::Recover(_, then) => {
-            finish::run(&swarm.api, servers, false)
-                .boxed_local()
-                .await?;
-            then(swarm.api.clone()).await
-        }
-    }
+    purpose.finish(&swarm.api, servers).boxed_local().await
+}
+
+async fn install_new(servers: &[&Server]) -> Result {
+    let installs = servers
+        .iter()
+        .map(|server| server.install(true).boxed_local());
+    all(installs.collect()).await.map(drop)
 }
 
 /// Runs the installer on one member at a time, and stops at the first that does not become healthy.

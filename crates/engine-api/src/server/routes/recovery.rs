@@ -45,6 +45,7 @@ pub(crate) async fn recover(
         file: file.map_err(|error| ApiError::bad_request(error).with_field("RecoveryFile"))?,
         at: request.at.and_then(|at| at.0),
         is_drill: request.drill,
+        is_check: request.check_only,
         is_dry_run: query.flag("dryRun"),
     };
 

@@ -101,7 +101,7 @@ async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> 
         print_plan(&plan, args.drill)?;
     }
     let timeout = Duration::from_secs(args.timeout.into());
-    let problems = wait::until_settled(&api, &plan, timeout)
+    let problems = wait::until_settled(&api, &plan, args.drill, timeout)
         .await
         .map_err(unfinished)?;
 

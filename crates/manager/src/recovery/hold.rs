@@ -2,9 +2,29 @@
 
 use shoal_raft_store::State;
 use shoal_types::{
-    object::{Task, Volume},
-    spec::{MountKind, TaskSpec},
+    TaskId,
+    object::{Service, Task, Volume},
+    spec::{MountKind, ServiceMode, TaskSpec},
 };
+
+use crate::schedule::Request;
+
+/// Returns whether a recovery is incomplete without the tasks of this service of `lost`.
+pub(super) fn should_start(lost: &State, service: &Service, is_drill: bool) -> bool {
+    let ran_nowhere = matches!(service.spec.mode, ServiceMode::Global) && !has_node(lost, service);
+    let is_held = is_drill && outside_access(lost, &service.spec.task).is_some();
+    !ran_nowhere && !is_held
+}
+
+/// Returns whether a node meets the service's requirements.
+pub(super) fn has_node(state: &State, service: &Service) -> bool {
+    let request = Request::of(&Task::new(
+        TaskId::MIN,
+        service.id,
+        service.spec.task.clone(),
+    ));
+    state.nodes().any(|node| request.suits(node))
+}
 
 /// Returns why `task` must not be assigned.
 pub(crate) fn held_task(state: &State, task: &Task) -> Option<String> {

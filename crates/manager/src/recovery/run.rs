@@ -16,7 +16,7 @@ use shoal_types::{
 use super::{
     archive,
     content::Content,
-    hold::outside_access,
+    hold::should_start,
     import::{self, Import},
     volumes::{self, Listings, RecoveredVolume},
     warnings,
@@ -254,7 +254,7 @@ impl Run<'_> {
         let volumes = volumes::plan(&draft.state, lost, listings, now);
         let started = lost
             .services()
-            .filter(|old| !recovery.is_drill || outside_access(lost, &old.spec.task).is_none());
+            .filter(|old| should_start(lost, old, recovery.is_drill));
         let nodes = lost.nodes().filter_map(|old| {
             Some((
                 old.description.hostname.clone(),

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 
 use shoal_raft_store::State;
 use shoal_types::{
-    TaskId,
-    object::{Service, Task, UpdateState, kind},
+    object::{Service, UpdateState, kind},
     spec::stack_of,
     wire::backup::Backup,
 };
 
-use super::{content::host_paths, hold::outside_access, volumes::RecoveredVolume};
-use crate::{schedule::Request, usage::ClusterUsage};
+use super::{
+    content::host_paths,
+    hold::{has_node, outside_access},
+    volumes::RecoveredVolume,
+};
+use crate::usage::ClusterUsage;
 
 /// `state` includes the imported objects.
 pub(super) fn list(
@@ -82,8 +85,7 @@ pub(super) fn list(
 
 fn of_service(lost: &State, state: &State, service: &Service) -> Vec<String> {
     let (spec, mut problems) = (&service.spec, Vec::new());
-    let request = Request::of(&Task::new(TaskId::MIN, service.id, spec.task.clone()));
-    if !state.nodes().any(|node| request.suits(node)) {
+    if !has_node(state, service) {
         let constraints = spec.task.placement.constraints.join(", ");
         problems.push(format!(
             "matches no node: check its platforms, devices and constraints [{constraints}]"

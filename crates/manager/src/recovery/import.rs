@@ -9,8 +9,8 @@ use shoal_raft_store::{Change, State, StoredObject};
 use shoal_types::{
     NetworkId, NodeId, Timestamp, Version,
     object::{
-        AnyNamed, Cluster, Named, NamedKind, Network, Node, Recovery, RecoveryFile, RunOutcome,
-        Service, Task, Trust, kind,
+        AnyNamed, Cluster, Named, NamedKind, Network, Node, NodeState, Recovery, RecoveryFile,
+        RunOutcome, Service, Task, Trust, kind,
     },
     spec::ServiceSpec,
 };
@@ -37,24 +37,33 @@ pub(super) fn is_empty(state: &State) -> bool {
 /// Gives each lost node a successor: the node with its hostname, or else the least used one,
 /// preferably with its role.
 pub(super) fn map_nodes(lost: &State, state: &State) -> BTreeMap<NodeId, NodeId> {
-    let namesake = |old: &Node| {
-        let mut nodes = state.nodes();
-        nodes.find(|new| new.description.hostname == old.description.hostname)
+    let is_namesake = |a: &Node, b: &Node| a.description.hostname == b.description.hostname;
+    // An interrupted join leaves a node that never connects, because the server gets another ID.
+    let is_absent = |node: &Node| {
+        let is_replaced = state
+            .nodes()
+            .any(|other| is_namesake(node, other) && other.meta.created_at > node.meta.created_at);
+        node.status.state == NodeState::Down
+            || (node.status.state != NodeState::Ready && is_replaced)
     };
     let mut old_nodes: Vec<_> = lost.nodes().collect();
-    old_nodes.sort_by_key(|old| (namesake(old).is_none(), old.description.hostname.clone()));
+    old_nodes.sort_by_cached_key(|old| {
+        let has_namesake = state.nodes().any(|new| is_namesake(old, new));
+        (!has_namesake, old.description.hostname.clone())
+    });
 
     let (mut mapping, mut uses) = (BTreeMap::new(), BTreeMap::<NodeId, usize>::new());
     for old in old_nodes {
-        let least_used = state.nodes().min_by_key(|new| {
-            let has_other_role = new.spec.role != old.spec.role;
+        let best = state.nodes().min_by_key(|new| {
             (
+                is_absent(new),
+                !is_namesake(old, new),
                 uses.get(&new.id).copied(),
-                has_other_role,
+                new.spec.role != old.spec.role,
                 new.description.hostname.clone(),
             )
         });
-        if let Some(new) = namesake(old).or(least_used) {
+        if let Some(new) = best {
             *uses.entry(new.id).or_default() += 1;
             mapping.insert(old.id, new.id);
         }

@@ -3,8 +3,8 @@ use shoal_types::{
     ClusterId, Desired, Id, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
-        Cluster, File, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust, UnlockKey, Volume,
-        VolumeState, kind,
+        Cluster, File, NodeState, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust,
+        UnlockKey, Volume, VolumeState, kind,
     },
     spec::{NetworkAttachmentSpec, ServiceMode},
     wire::backup::{Backup, Target},
@@ -332,4 +332,31 @@ fn backups_of_an_unrelated_cluster_cause_a_warning() {
     let warns = |lost: &State, at: usize| super::warnings::of_rival(lost, &all[at], &all).is_some();
     assert!(!warns(&lost_cluster(), 0) && warns(&lost_cluster(), 1));
     assert!(!warns(&recovered(false), 1) && warns(&recovered(false), 3));
+}
+
+#[test]
+fn equally_named_nodes_get_distinct_and_connected_successors() {
+    let swarm = |nodes: &[(u32, NodeState)]| {
+        let mut state = State::default();
+        for &(number, status) in nodes {
+            let mut node = Box::new(node(number));
+            (node.description.hostname, node.status.state) = ("debian".to_owned(), status);
+            let command = Command {
+                at: Timestamp(number.into()),
+                changes: vec![Change::CreateNode(node)],
+            };
+            state.apply(Version(number.into()), &command).unwrap();
+        }
+        state
+    };
+    let lost = swarm(&[(1, NodeState::Ready), (2, NodeState::Ready)]);
+    let new = swarm(&[
+        (3, NodeState::Down),
+        (4, NodeState::Unknown),
+        (5, NodeState::Ready),
+        (6, NodeState::Ready),
+    ]);
+
+    let successors: Vec<_> = import::map_nodes(&lost, &new).into_values().collect();
+    assert_eq!(successors, [node_id(5), node_id(6)]);
 }

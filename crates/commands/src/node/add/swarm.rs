@@ -91,10 +91,12 @@ impl Swarm {
         self.details.spec.encryption_config.encrypt_traffic == Some(true)
     }
 
+    /// An interrupted join can leave a node that has the role, but never becomes a manager.
     pub(super) fn managers(&self) -> usize {
         let nodes = self.nodes.iter();
         nodes
             .filter(|node| node.spec.role == NodeRole::Manager)
+            .filter(|node| node.manager_status.is_some() || node.status.state == NodeState::Ready)
             .count()
     }
 

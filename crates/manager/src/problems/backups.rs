@@ -1,6 +1,6 @@
 //! The problems of backups, and of the programs that storage needs.
 
-use shoal_types::object::NodeState;
+use shoal_types::object::{CLUSTER_BACKUP, NodeState};
 
 use super::{
     findings::{Findings, node_name, quoted},
@@ -11,6 +11,11 @@ use crate::{BackupHealth, BackupStatus, backup_statuses};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     check_programs(findings);
+    if findings.state.is_importing() {
+        let message = "has not been recovered completely, so no task or backup starts";
+        let command = "shoal recover RECOVERY_FILE USER@HOST".to_owned();
+        findings.add_volume(ProblemKind::BackupMissing, CLUSTER_BACKUP, message, command);
+    }
     for status in backup_statuses(findings.state, findings.now) {
         check_repository(findings, &status);
     }

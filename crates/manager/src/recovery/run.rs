@@ -93,7 +93,13 @@ impl Control {
                 node,
                 request,
             };
-            run.execute().await
+            match run.execute().await {
+                // An election breaks the streams to the agent. The new leader gets the request again.
+                Err(_) if !self.store.leadership().borrow().is_leader() => {
+                    Err(ControlError::NoLeader { leader: None })
+                }
+                result => result,
+            }
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Executes a recovery on the leader. Every step is derived from the state, so a repeated request
 //! continues an interrupted one.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::BoxFuture;
 use shoal_raft_store::{Change, State};
@@ -27,6 +27,9 @@ use crate::{
     draft::Draft,
     propose,
 };
+
+/// How long after its last restore a drill can be continued.
+const DRILL_LIFETIME: Duration = Duration::from_hours(12);
 
 #[derive(Debug, Clone)]
 pub struct RecoveryRequest {
@@ -55,7 +58,7 @@ pub struct RecoveryPlan {
 
 impl RecoveryRequest {
     /// Fails unless the cluster is empty, or is the result of an equal request.
-    pub(super) fn check(&self, state: &State) -> Result<(), ControlError> {
+    pub(super) fn check(&self, state: &State, now: Timestamp) -> Result<(), ControlError> {
         state.admit(FeatureLevel::STORAGE)?;
         let problem = match state.recovery() {
             None if import::is_empty(state) => return Ok(()),
@@ -67,6 +70,9 @@ impl RecoveryRequest {
             Some(known) if known.at != self.at => {
                 "the servers were recovered with another value of --at"
             }
+            Some(known) if known.is_drill && is_old(state, now) => {
+                "the servers run an earlier drill, which says nothing about today's backups"
+            }
             Some(_) => return Ok(()),
         };
         Err(ControlError::precondition(format!(
@@ -77,6 +83,16 @@ impl RecoveryRequest {
     fn repository(&self, path: String) -> Repository {
         backups::repository_at(&self.file.target, &self.file.key, path)
     }
+}
+
+/// Returns whether the recovery has had nothing to restore for [`DRILL_LIFETIME`].
+fn is_old(state: &State, now: Timestamp) -> bool {
+    let is_unfinished =
+        state.is_importing() || state.volumes().any(|own| own.extensions.awaits_restore);
+    let imported = state.services().map(|service| service.meta.created_at);
+    let restored = state.volumes().map(|volume| volume.body.since);
+    let last = imported.chain(restored).max();
+    !is_unfinished && last.is_some_and(|last| now.since(last) > DRILL_LIFETIME)
 }
 
 impl Control {
@@ -114,7 +130,7 @@ impl Run<'_> {
     async fn execute(&self) -> Result<RecoveryPlan, ControlError> {
         let (hub, store) = (&self.control.hub, &self.control.store);
         let state = self.control.state().await?;
-        self.request.check(&state)?;
+        self.request.check(&state, clock::now())?;
 
         let repository = self.request.repository("cluster".to_owned());
         let (backup, all) = self.find_backup(&state, repository.clone()).await?;
@@ -152,6 +168,10 @@ impl Run<'_> {
         let (mut plan, changes) = self.plan(&store.state(), backup, &content, &listings)?;
         plan.warnings
             .extend(warnings::of_rival(&content.state, &plan.backup, &all));
+        if state.recovery().is_some() {
+            let text = "this continues an earlier run. To restore newer backups, use empty servers";
+            plan.warnings.push(text.to_owned());
+        }
         if self.request.is_dry_run {
             return Ok(plan);
         }
@@ -230,7 +250,7 @@ impl Run<'_> {
         listings: &Listings,
     ) -> Result<(RecoveryPlan, Vec<Change>), ControlError> {
         // The cluster may have changed while the backup was read.
-        self.request.check(state)?;
+        self.request.check(state, clock::now())?;
         let (lost, now) = (&content.state, clock::now());
         let recovery = state.recovery().cloned().unwrap_or_else(|| Recovery {
             backup: backup.id.clone(),

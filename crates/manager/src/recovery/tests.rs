@@ -237,7 +237,7 @@ fn only_empty_or_equally_recovered_swarms_are_accepted() {
         (recovered(true), [false, true]),
     ] {
         assert_eq!(
-            [false, true].map(|is_drill| request(is_drill).check(&state).is_ok()),
+            [false, true].map(|is_drill| request(is_drill).check(&state, NOW).is_ok()),
             expected
         );
     }
@@ -359,4 +359,18 @@ fn equally_named_nodes_get_distinct_and_connected_successors() {
 
     let successors: Vec<_> = import::map_nodes(&lost, &new).into_values().collect();
     assert_eq!(successors, [node_id(5), node_id(6)]);
+}
+
+#[test]
+fn a_finished_drill_cannot_succeed_again_a_day_later() {
+    let tomorrow = NOW.after(std::time::Duration::from_hours(24));
+    let mut state = recovered(true);
+    assert!(request(true).check(&state, tomorrow).is_ok());
+
+    let mut volume = Volume::clone(state.volume("data").unwrap());
+    volume.extensions.awaits_restore = false;
+    let restored = Change::update_named(volume.meta.version, volume.into());
+    apply(&mut state, vec![restored]);
+    assert!(request(true).check(&state, NOW).is_ok());
+    assert!(request(true).check(&state, tomorrow).is_err());
 }

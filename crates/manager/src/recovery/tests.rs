@@ -1,6 +1,6 @@
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    ClusterId, Desired, Id, TaskState, Timestamp, Version,
+    ClusterId, Desired, Id, Slot, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
         Cluster, File, NodeState, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust,
@@ -373,4 +373,52 @@ fn a_finished_drill_cannot_succeed_again_a_day_later() {
     apply(&mut state, vec![restored]);
     assert!(request(true).check(&state, NOW).is_ok());
     assert!(request(true).check(&state, tomorrow).is_err());
+}
+
+#[test]
+fn backups_that_do_not_fit_together_cause_a_warning() {
+    let mut lost = new_cluster();
+    for (id, name) in [(1, "data"), (2, "wal")] {
+        let body = VolumeState::new(
+            Some(node_id(5)),
+            7,
+            [("db".to_owned(), Slot(1))].into(),
+            NOW,
+        );
+        let volume = Volume::new(Id::from_random([id; 17]), name, body);
+        apply(&mut lost, vec![Change::create_named(volume)]);
+    }
+    let warning = |wal: Backup| {
+        let planned = [("data", backup(5, 7, 10)), ("wal", wal)].map(|(name, backup)| {
+            volumes::RecoveredVolume {
+                name: name.to_owned(),
+                source: Ok((backup, node_id(5))),
+            }
+        });
+        super::warnings::of_mismatches(&lost, &planned).pop_first()
+    };
+
+    assert_eq!(warning(backup(5, 8, 10)), None);
+    assert!(
+        warning(backup(5, 7, 9))
+            .unwrap()
+            .contains("different times")
+    );
+    assert!(
+        warning(backup(5, 6, 10))
+            .unwrap()
+            .contains("wal was replaced")
+    );
+}
+
+#[test]
+fn an_unfinished_import_is_listed_as_a_problem() {
+    let mut state = new_cluster();
+    let first = remaining(&state, false).remove(0);
+    apply(&mut state, vec![first]);
+
+    let usage = crate::usage::ClusterUsage::default();
+    let (problems, _) = crate::problems::Tracker::new(&state).update(&state, &usage, NOW);
+    let text = format!("{:?}", problems.list);
+    assert!(text.contains("shoal recover"), "{text}");
 }

@@ -1,6 +1,6 @@
 //! Lists what a recovery cannot bring back, and what may keep services from running.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -14,7 +14,7 @@ use super::{
     hold::{has_node, outside_access},
     volumes::RecoveredVolume,
 };
-use crate::usage::ClusterUsage;
+use crate::{usage::ClusterUsage, volumes::restore_points::origin};
 
 /// `state` includes the imported objects.
 pub(super) fn list(
@@ -50,6 +50,7 @@ pub(super) fn list(
     }
 
     warnings.extend(volumes.iter().filter_map(|volume| of_volume(lost, volume)));
+    warnings.extend(of_mismatches(lost, volumes));
     for node in state.nodes() {
         let sources = volumes
             .iter()
@@ -125,6 +126,30 @@ fn of_volume(lost: &State, volume: &RecoveredVolume) -> Option<String> {
     (times.max()? > backup.time).then(|| {
         format!("the backup of volume {} precedes the last deployment, whose migrations may have to run again", volume.name)
     })
+}
+
+/// Lists the backups that may not fit their volume, or the other volumes of their task.
+pub(super) fn of_mismatches(lost: &State, volumes: &[RecoveredVolume]) -> BTreeSet<String> {
+    let (mut warnings, mut times) = (BTreeSet::new(), BTreeMap::new());
+    for RecoveredVolume { name, source } in volumes {
+        let (Ok((backup, _)), Some(old)) = (source, lost.volume(name)) else {
+            continue;
+        };
+
+        let outcome = old.extensions.outcome.as_deref();
+        let restore = outcome.filter(|own| own.error.is_none() && !own.is_conversion);
+        if backup.epoch < origin(old) || restore.is_some_and(|own| backup.epoch < own.epoch) {
+            warnings.insert(format!(
+                "volume {name} was replaced after its backup, as by a restore. The recovery undoes that"
+            ));
+        }
+        for (service, slot) in &old.body.users {
+            if *times.entry((service, slot)).or_insert(backup.time) != backup.time {
+                warnings.insert(format!("the volumes of service {service} have backups from different times. If their data must match, use --at"));
+            }
+        }
+    }
+    warnings
 }
 
 /// Returns a warning if another cluster has used the target, unless `lost` has replaced it.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
@@ -28,6 +28,8 @@ use crate::{
     propose,
 };
 
+/// The number of repositories that a node lists at once.
+const CONCURRENT_LISTS: usize = 2;
 /// How long after its last restore a drill can be continued.
 const DRILL_LIFETIME: Duration = Duration::from_hours(12);
 
@@ -225,18 +227,28 @@ impl Run<'_> {
     /// One damaged repository does not prevent the recovery of everything else.
     async fn list_volumes(&self, content: &Content) -> Result<Listings, ControlError> {
         let mut listings = Listings::new();
-        for name in volumes::names(content) {
-            let repository = self.request.repository(format!("volumes/{name}"));
-            let listing = match backups::list(&self.control.hub, self.node, repository).await {
-                Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
-                Err(error) if error.kind == FailureKind::Unreachable => {
-                    return Err(ControlError::precondition(format!(
-                        "failed to list the backups of volume {name}: {error}"
-                    )));
-                }
-                listed => listed.map_err(|error| format!("failed to list its backups: {error}")),
-            };
-            listings.insert(name, listing);
+        for names in Vec::from_iter(volumes::names(content)).chunks(CONCURRENT_LISTS) {
+            let mut calls = Vec::new();
+            for name in names {
+                let repository = self.request.repository(format!("volumes/{name}"));
+                calls.push(backups::list(&self.control.hub, self.node, repository));
+            }
+
+            let results = join_all(calls).await;
+            for (name, listed) in names.iter().zip(results) {
+                let listing = match listed {
+                    Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
+                    Err(error) if error.kind == FailureKind::Unreachable => {
+                        return Err(ControlError::precondition(format!(
+                            "failed to list the backups of volume {name}: {error}"
+                        )));
+                    }
+                    listed => {
+                        listed.map_err(|error| format!("failed to list its backups: {error}"))
+                    }
+                };
+                listings.insert(name.clone(), listing);
+            }
         }
         Ok(listings)
     }

@@ -1,6 +1,6 @@
 //! Loses every server of the tutorial, and recovers its application from S3 without the CA.
 
-use std::fs;
+use std::{fs, time::Instant};
 
 use cluster_tests::{S3, Servers, line::contains_all};
 
@@ -44,7 +44,9 @@ fn one_command_restores_the_tutorial_application_from_a_backup_onto_empty_server
     }
 
     let sh = |script: &str| servers.try_sh(script).success(script);
+    let started = Instant::now();
     let printed = sh("shoal recover --yes shop.recovery root@node1 root@node2 root@node3");
+    println!("shoal recover took {:.1?}", started.elapsed());
     contains_all(
         &printed,
         &[

@@ -16,6 +16,7 @@ mod maintenance_slow;
 mod oracle_slow;
 mod protect;
 mod protect_slow;
+mod recover_faults_slow;
 mod recover_slow;
 mod restic;
 mod restic_slow;

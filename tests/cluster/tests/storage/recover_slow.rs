@@ -3,12 +3,12 @@
 use std::fs;
 
 use cluster_tests::{
-    S3, Servers, busybox_tar,
+    Pebble, S3, Servers, Webhook, busybox_tar,
     line::{contains_all, refused},
     wait_for,
 };
 
-const PROJECT: &str = r#"
+pub(super) const PROJECT: &str = r#"
 name: app
 services:
   web:
@@ -31,37 +31,47 @@ secrets:
   key: {file: key}
 "#;
 
-struct Site {
+pub(super) struct Site {
     s3: S3,
-    servers: Servers,
+    pub(super) servers: Servers,
 }
 
 impl Site {
     fn new() -> Self {
-        let servers = Servers::new(2);
+        let site = Self::deploy(2, "root@node1", PROJECT);
+        site.back_up();
+        site
+    }
+
+    /// Starts `count` servers, and deploys the project to those in `production`.
+    pub(super) fn deploy(count: usize, production: &str, project: &str) -> Self {
+        let servers = Servers::new(count);
         let s3 = S3::start(servers.laptop(), Servers::laptop_address());
         let site = Self { s3, servers };
 
         let busybox = busybox_tar(site.servers.home()).unwrap();
-        let credentials = S3::CREDENTIALS
-            .map(|(key, value)| format!("{key}={value}"))
-            .join(" ");
         site.sh("mkdir -p app/site; echo page >app/site/page; echo hunter2-hunter2 >app/key");
-        fs::write(site.servers.home().join("app/compose.yaml"), PROJECT).unwrap();
-        site.sh("shoal node add --no-check root@node1");
+        fs::write(site.servers.home().join("app/compose.yaml"), project).unwrap();
+        site.sh(&format!("shoal node add --no-check {production}"));
         site.sh(&format!(
             "shoal import {} busybox:musl; cd app; shoal deploy --yes",
             busybox.display()
         ));
-        site.sh(&format!(
-            "{credentials} shoal backup init {} --recovery-file rec; shoal backup run",
-            site.s3.target()
-        ));
         site
     }
 
+    pub(super) fn back_up(&self) {
+        let credentials = S3::CREDENTIALS
+            .map(|(key, value)| format!("{key}={value}"))
+            .join(" ");
+        self.sh(&format!(
+            "{credentials} shoal backup init {} --recovery-file rec; shoal backup run",
+            self.s3.target()
+        ));
+    }
+
     #[track_caller]
-    fn sh(&self, script: &str) -> String {
+    pub(super) fn sh(&self, script: &str) -> String {
         self.servers.try_sh(script).success(script)
     }
 
@@ -227,4 +237,57 @@ fn cluster_recovery_also_restores_a_volume_that_was_created_after_the_cluster_ba
 
     site.sh("shoal recover -y rec root@node2; shoal service scale late=1");
     assert_eq!(site.sh("shoal exec late ls /v"), "row\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn only_a_real_recovery_resumes_alerts_schedules_and_orders() {
+    let project = "{name: app, services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 100ms}}}}}";
+    let site = Site::deploy(2, "root@node1", project);
+    let (laptop, address) = (site.servers.laptop(), Servers::laptop_address());
+    let (pebble, webhook) = (
+        Pebble::start(laptop, address),
+        Webhook::start(laptop).unwrap(),
+    );
+    let (flags, port) = (pebble.flags().join(" "), webhook.port());
+    site.sh(&format!(
+        "shoal router update {flags}
+        shoal alert add pulse --heartbeat --interval 1s http://{address}:{port}/pulse
+        shoal service create -d --name site --route new.example.com:80 shoal/hello
+        shoal service create -d --name tick --mode replicated-job --schedule '@every 2s' busybox:musl sleep 1
+        shoal service create -d --name agent --mode global --constraint node.hostname==node1 shoal/hello
+        shoal service create -d --name unused --mode global --constraint node.labels.gpu==yes shoal/hello"
+    ));
+    site.back_up();
+    site.servers.server(0).wipe();
+
+    // The name resolves only now, so the backup has no certificate.
+    pebble.point("new.example.com", &[site.servers.server(1).address()]);
+    let effects = || {
+        (
+            webhook.requests("/pulse").len(),
+            pebble.orders_and_certificates(),
+        )
+    };
+    let before = effects();
+    let drill = site
+        .servers
+        .try_sh("shoal recover --drill -y --timeout 10 rec root@node2");
+    refused(&drill, "a drill orders none");
+    refused(&drill, "service agent matches no node");
+    assert_eq!(effects(), before);
+    assert_eq!(site.sh("shoal --context node2 service ps -q tick"), "");
+    site.servers.server(1).wipe();
+
+    pebble.point("new.example.com", &[site.servers.server(0).address()]);
+    contains_all(
+        &site.sh("shoal recover -y --timeout 60 rec root@node1"),
+        &["certificate valid"],
+    );
+    wait_for("a heartbeat", effects, |now| now.0 > before.0);
+    wait_for(
+        "a run",
+        || site.sh("shoal service ps -q tick"),
+        |ids| !ids.is_empty(),
+    );
 }

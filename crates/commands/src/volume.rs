@@ -6,6 +6,7 @@ mod failover;
 mod merge;
 mod restore;
 mod snapshot;
+pub(crate) mod support;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
@@ -132,7 +133,9 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             output::line(api.create_volume(&request).await?.name)
         }
         VolumeCommand::Export(args) => archive::export(session, &args).await,
-        VolumeCommand::Failover(args) => Box::pin(failover::run(session, &args)).await,
+        VolumeCommand::Failover(args) => {
+            support::explained(api, Box::pin(failover::run(session, &args)).await).await
+        }
         VolumeCommand::Import(args) => archive::import(session, &args).await,
         VolumeCommand::Inspect { format, volumes } => {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await
@@ -143,8 +146,12 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
         } => cluster::ls(session, &args).await,
         VolumeCommand::Ls { args, .. } => ls(session, &args).await,
         VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
-        VolumeCommand::Restore(args) => Box::pin(restore::run(api, &args)).await,
-        VolumeCommand::Snapshot(command) => Box::pin(snapshot::run(session, command)).await,
+        VolumeCommand::Restore(args) => {
+            support::explained(api, Box::pin(restore::run(api, &args)).await).await
+        }
+        VolumeCommand::Snapshot(command) => {
+            support::explained(api, Box::pin(snapshot::run(session, command)).await).await
+        }
         VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
         VolumeCommand::Home { volume, node } => {
             let node = node_id(api, &node).await?;

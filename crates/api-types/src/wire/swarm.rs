@@ -153,6 +153,8 @@ object! {
         supports_projects: bool = "SupportsProjects" omitempty;
         /// Whether every node supports `shoal doctor --containers`.
         supports_checks: bool = "SupportsChecks" omitempty;
+        /// Whether every node supports protected volumes.
+        supports_storage: bool = "SupportsStorage" omitempty;
         groups: Vec<DeployedGroup> = "Groups" omitempty;
         /// The names of the volumes that would start without data.
         empty_volumes: Vec<String> = "EmptyVolumes" omitempty;

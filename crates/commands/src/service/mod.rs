@@ -24,6 +24,7 @@ use crate::{
     opts::{ListArgs, ObjectFormat},
     output,
     session::{Session, for_each_name},
+    volume::support::require_protection,
 };
 
 #[derive(Debug, Subcommand)]
@@ -128,6 +129,10 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
 async fn create(session: &Session, args: &args::CreateArgs) -> Result {
     let common = &args.common;
     let mut spec = spec::create(&session.api, args).await?;
+    if spec.protects_volumes() {
+        require_protection(&session.api).await?;
+    }
+
     let auth = registry_auth(session, &spec, common.with_registry_auth)?;
     let ask = !common.no_resolve_image;
     let warning = pin_image(&session.api, &mut spec, ask, auth.as_deref()).await;
@@ -149,7 +154,12 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     }
     let spec = &mut service.spec;
     update::unmatched(args, spec).iter().for_each(output::note);
+    let was_protected = spec.protects_volumes();
     update::apply(api, args, spec).await?;
+    if spec.protects_volumes() && !was_protected {
+        require_protection(api).await?;
+    }
+
     let auth = registry_auth(session, spec, common.with_registry_auth)?;
     let ask = args.image.is_some() && !common.no_resolve_image;
     let warning = pin_image(api, spec, ask, auth.as_deref()).await;

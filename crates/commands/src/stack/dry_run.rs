@@ -11,7 +11,7 @@ use super::{
     desired::{Desired, field_path, key_of},
     plan::{Existing, Replaced},
 };
-use crate::{error::Result, names::NAMESPACE};
+use crate::{error::Result, names::NAMESPACE, volume::support::require_protection};
 
 /// The leader's answer about the deployment's protected volumes.
 #[derive(Default)]
@@ -31,6 +31,10 @@ pub(crate) async fn check(
     let mut protection = Protection::default();
     let mut replaced = Replaced::default();
     for request in requests {
+        if request.services.iter().any(|s| s.spec.protects_volumes()) {
+            require_protection(api).await?;
+        }
+
         let verdict = match api.check_deployment(&request).await {
             // Docker and older releases lack the route. The deployment itself then reports what they refuse.
             Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {

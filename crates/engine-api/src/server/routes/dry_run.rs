@@ -52,6 +52,7 @@ pub(super) async fn check(
             .all(|node| node.description.extensions.tunnel_key.is_some()),
         supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
         supports_checks: state.supports(shoal_types::format::FeatureLevel::HOSTING),
+        supports_storage: state.supports(shoal_types::format::FeatureLevel::STORAGE),
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()

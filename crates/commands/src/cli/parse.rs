@@ -6,15 +6,17 @@ use clap::{ArgMatches, Command};
 
 use super::{
     refusal::Refusal,
-    shape::{Extension, command, ends_flags, find_flag, takes_a_word},
+    shape::{Extension, command, command_for, ends_flags, find_flag, takes_a_word},
 };
 
 /// Parses the process's arguments. An error is ready to be printed.
 pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatches, Refusal> {
-    let root = command(extension);
+    let root = command_for(extension, words);
     let words = &rewrite_help_command(&root, words);
     let words_with_separator = insert_separator(&root, words);
-    root.try_get_matches_from(words_with_separator)
+    root.try_get_matches_from(&words_with_separator)
+        // Help pages and errors describe the other commands too.
+        .or_else(|_| command(extension).try_get_matches_from(&words_with_separator))
         .map_err(|error| {
             let mut root = command(extension);
             root.build();

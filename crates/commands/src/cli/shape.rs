@@ -1,5 +1,7 @@
 //! Adjusts clap's commands to match Docker: order, usage lines, defaults and flag syntax.
 
+use std::ffi::OsString;
+
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use super::{
@@ -18,12 +20,27 @@ pub fn command(extension: Extension) -> Command {
     with_groups(shape(extension(Cli::command()), "shoal")).term_width(WIDTH)
 }
 
+/// Returns a command line that can parse `words`, but not print help. Adjusting all the other
+/// commands would take longer than the parsing.
+pub(super) fn command_for(extension: Extension, words: &[OsString]) -> Command {
+    let is_named = |sub: &Command| {
+        let mut names = sub.get_all_aliases().chain([sub.get_name()]);
+        names.any(|name| words.iter().any(|word| word == name))
+    };
+    shape_selected(extension(Cli::command()), "shoal", &is_named)
+}
+
 /// Applies Docker's conventions to the command at `path`: the last value of a repeated flag wins, and `--flag` may be
 /// written `--flag=true`.
 pub fn shape(command: Command, path: &str) -> Command {
+    shape_selected(command, path, &|_| true)
+}
+
+fn shape_selected(command: Command, path: &str, is_selected: &dyn Fn(&Command) -> bool) -> Command {
     let is_group = command.has_subcommands();
     let names: Vec<String> = command
         .get_subcommands()
+        .filter(|sub| is_selected(sub))
         .map(|sub| sub.get_name().to_owned())
         .collect();
     let command = with_help(with_usage(with_object_kind(command, path), path));
@@ -57,7 +74,9 @@ pub fn shape(command: Command, path: &str) -> Command {
     }
     for name in names {
         let path = format!("{path} {name}");
-        command = command.mut_subcommand(name, |sub| shape(sub, &path).display_order(0));
+        command = command.mut_subcommand(name, |sub| {
+            shape_selected(sub, &path, is_selected).display_order(0)
+        });
     }
     command
 }

@@ -9,6 +9,9 @@ use std::{
 /// The timeout for a condition. It is long enough for a heavily loaded machine.
 pub const DEADLINE: Duration = Duration::from_mins(1);
 
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
 /// Calls `look` until its result satisfies `good`, and returns that result.
 ///
 /// # Panics
@@ -27,16 +30,18 @@ pub fn wait_up_to<T: Debug>(
     mut look: impl FnMut() -> T,
     good: impl Fn(&T) -> bool,
 ) -> T {
-    let end = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         let seen = look();
         if good(&seen) {
             return seen;
         }
         assert!(
-            Instant::now() < end,
+            began.elapsed() < limit,
             "gave up waiting for {what}; last seen: {seen:#?}"
         );
-        thread::sleep(Duration::from_millis(20));
+
+        // Most polls start a process, which takes CPU time from the daemons that are waited for.
+        thread::sleep((began.elapsed() / 8).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
     }
 }

@@ -132,6 +132,20 @@ impl Site {
         self.manager().shoal(&["exec", "db.1", "sh", "-c", script]);
     }
 
+    /// Polls often enough to observe a phase that lasts only milliseconds.
+    #[track_caller]
+    pub(super) fn wait_for_phase(&self, is_due: impl Fn(&Self) -> bool) {
+        let began = Instant::now();
+        while !is_due(self) {
+            assert!(
+                began.elapsed() < 2 * DEADLINE,
+                "missed the phase: {:#}",
+                self.get(VOLUME)
+            );
+            thread::sleep(Duration::from_millis(2));
+        }
+    }
+
     /// Calls `start`, injects `fault` once `is_due` returns true, and then repairs the fault.
     #[track_caller]
     pub(super) fn interrupt(
@@ -148,15 +162,7 @@ impl Site {
         };
 
         start(self);
-        let began = Instant::now();
-        while !is_due(self) {
-            assert!(
-                began.elapsed() < 2 * DEADLINE,
-                "missed the phase: {:#}",
-                self.get(VOLUME)
-            );
-            thread::sleep(Duration::from_millis(2));
-        }
+        self.wait_for_phase(is_due);
 
         // Injecting takes a moment, in which the phase must not end.
         let host = self.cluster.host_mut(node);

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster_tests::{Cluster, Loss, binary, line::shoal, wait_for};
+use cluster_tests::{Cluster, Loss, binary, line::shoal};
 use serde_json::Value;
 
 use super::crash_site::{
@@ -137,11 +137,7 @@ fn volume_failover_never_uses_a_partly_replicated_snapshot() {
 
     let began = Instant::now();
     site.write_ballast();
-    wait_for(
-        "a round",
-        || is_receiving(&site, peer),
-        |is_receiving| *is_receiving,
-    );
+    site.wait_for_phase(|site| is_receiving(site, peer));
     site.cluster.host_mut(home).cut_power();
     site.cluster.host_mut(peer).cut_power();
     site.cluster.host_mut(peer).boot();

@@ -142,6 +142,12 @@ pub(crate) fn memory(pids: &[u32]) -> Memory {
     })
 }
 
+/// Returns the highest RSS that a process has had, in MiB, or zero if it has exited.
+pub(crate) fn peak_rss(pid: u32) -> f64 {
+    let status = fs::read_to_string(proc(pid, "status")).unwrap_or_default();
+    mebibytes(&status, "VmHWM:")
+}
+
 fn mebibytes(rollup: &str, name: &str) -> f64 {
     let line = rollup.lines().find_map(|line| line.strip_prefix(name));
     let kib = line.and_then(|line| {

@@ -77,7 +77,7 @@ pub(crate) enum Case {
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) shoal: PathBuf,
-    /// Another `shoal` binary, which replaces the peers of the router case.
+    /// Another `shoal` binary, which replaces the peers of the router and storage cases.
     pub(crate) baseline: Option<PathBuf>,
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,

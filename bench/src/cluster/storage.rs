@@ -37,14 +37,22 @@ struct Site<'a> {
     via: usize,
 }
 
+/// The cost of a command that runs restic.
+struct Observed {
+    whole: Duration,
+    /// From the start of restic until the end of the command.
+    since_restic: Duration,
+    /// restic's peak RSS, in MiB.
+    memory: f64,
+}
+
 pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
-    let machines = Machines::managers_only(side, &plan.dir.join("storage"), 3).await?;
-    let mut site = Site {
-        plan,
-        machines,
-        via: 0,
-    };
-    site.create_database().await?;
+    if let Some(program) = plan.baseline.clone() {
+        return two_builds(plan, side, &Side::Shoal { program }, report).await;
+    }
+
+    let mut site = Site::start(plan, side, "storage", 3).await?;
+    site.create_database(&mount("engine=directory")).await?;
     site.back_up_and_restore(report).await?;
 
     let directory = site.peak()?;
@@ -53,13 +61,57 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
 
     site.protect("failover=auto").await?;
     report.compare("", &site.replicate().await?, &[]);
-    report.compare("", &[site.move_idle().await?], &[]);
+    report.compare("", &[site.move_idle("pause of an idle move").await?], &[]);
     report.compare("", &[site.fail_over().await?], &[]);
+
+    if !plan.quick {
+        site.grow(2900).await?;
+        report.compare(
+            "",
+            &[site.move_idle("pause of an idle move at 4 GiB").await?],
+            &[],
+        );
+    }
     Ok(())
 }
 
-impl Site<'_> {
-    async fn create_database(&mut self) -> Result<()> {
+/// Compares the throughput of an unprotected volume under two builds.
+async fn two_builds(plan: &Plan, ours: &Side, baseline: &Side, report: &mut Report) -> Result<()> {
+    let mut sides = Vec::new();
+    for (side, name) in [(ours, "storage"), (baseline, "baseline")] {
+        let mut site = Site::start(plan, side, name, 1).await?;
+        site.create_database("source=db,target=/data").await?;
+        sides.push((
+            site,
+            [series(
+                "peak transactions, unprotected",
+                Unit::PerSecond,
+                [],
+            )],
+        ));
+    }
+
+    for round in 0..8 {
+        for turn in [round % 2, 1 - round % 2] {
+            let (site, [rates]) = &mut sides[turn];
+            rates.samples.push(site.rate()?);
+        }
+    }
+    report.compare_paired("baseline", &sides[0].1, &sides[1].1);
+    Ok(())
+}
+
+impl<'a> Site<'a> {
+    async fn start(plan: &'a Plan, side: &Side, name: &str, managers: usize) -> Result<Self> {
+        let machines = Machines::managers_only(side, &plan.dir.join(name), managers).await?;
+        Ok(Self {
+            plan,
+            machines,
+            via: 0,
+        })
+    }
+
+    async fn create_database(&mut self, mount: &str) -> Result<()> {
         let image = std::env::var("POSTGRES_IMAGE").context("POSTGRES_IMAGE")?;
         let env = "ENV PGUSER=postgres PATH=/usr/lib/postgresql/15/bin:/usr/bin:/bin";
         finish(
@@ -69,8 +121,7 @@ impl Site<'_> {
         )?;
 
         let create = format!(
-            "service create --name db --stop-signal INT --stop-grace-period 1m --mount {} postgres:bench sh -ec",
-            mount("engine=directory")
+            "service create --name db --stop-signal INT --stop-grace-period 1m --mount {mount} postgres:bench sh -ec"
         );
         finish(self.command(&create)?.arg(POSTGRES).spawn()?)?;
         self.first_commit().await?;
@@ -96,74 +147,97 @@ impl Site<'_> {
             .engine
             .socket()
             .with_file_name("data/volumes/db/_data");
-        restic(&directory, &["init"])?;
-        let bare_backup = restic(&directory, &["backup", &data.to_string_lossy()])?;
-        let bare_restore = restic(&directory, &["restore", "latest", "--target", "restored"])?;
-        fs::remove_dir_all(directory.join("restored"))?;
-
-        let (whole, upload, backup_memory) = self.observe("backup run db", home).await?;
-        let line = format!(
+        let restore = format!(
             "volume restore db --from latest --as copy --node node{}",
             home + 1
         );
-        let (restore, _, restore_memory) = self.observe(&line, home).await?;
+        let times =
+            || ["backup, after the copy", "restore"].map(|case| series(case, Unit::Seconds, []));
+        let (mut ours, mut bare, mut memory) = (times(), times(), Vec::new());
+
+        for _ in 0..if self.plan.quick { 1 } else { 3 } {
+            restic(&directory, &["init"])?;
+            bare[0]
+                .samples
+                .push(restic(&directory, &["backup", &data.to_string_lossy()])?);
+            let backup = self.observe("backup run db", "backup", home).await?;
+            ours[0].samples.push(backup.since_restic.as_secs_f64());
+
+            bare[1].samples.push(restic(
+                &directory,
+                &["restore", "latest", "--target", "bare/files"],
+            )?);
+            fs::remove_dir_all(directory.join("bare"))?;
+            let restored = self.observe(&restore, "restore", home).await?;
+            ours[1].samples.push(restored.whole.as_secs_f64());
+            memory.extend([backup.memory, restored.memory]);
+
+            // The next backup must find nothing to deduplicate.
+            let via = std::mem::replace(&mut self.via, home);
+            self.shoal("volume rm copy")?;
+            self.via = via;
+            self.shoal("backup rm --all --force db")?;
+        }
         self.shoal("backup off")?;
 
-        let times = |backup, restore| {
-            vec![
-                seconds("backup, after the copy", backup),
-                seconds("restore", restore),
-            ]
-        };
-        let mut ours = times(upload, restore);
-        ours.extend([
-            seconds("backup, whole command", whole),
-            series(
-                "restic's peak RSS",
-                Unit::Mebibytes,
-                [backup_memory, restore_memory],
-            ),
-        ]);
-        report.compare("restic", &ours, &times(bare_backup, bare_restore));
+        report.compare_paired("restic", &ours, &bare);
+        report.compare(
+            "",
+            &[series("restic's peak RSS", Unit::Mebibytes, memory)],
+            &[],
+        );
         Ok(())
     }
 
-    /// Returns a command's duration, the part of it that uploads, and restic's peak memory.
-    async fn observe(&mut self, line: &str, node: usize) -> Result<(Duration, Duration, f64)> {
-        let (init, mut engine) = (
-            self.machines.nodes[node].sandbox()?.init(),
-            self.machines.engine(0),
-        );
+    /// Runs a command that makes `node` run restic's `subcommand`.
+    async fn observe(&mut self, line: &str, subcommand: &str, node: usize) -> Result<Observed> {
+        let init = self.machines.nodes[node].sandbox()?.init();
         nix::unistd::sync();
         let (began, mut child) = (Instant::now(), self.command(line)?.spawn()?);
-        let (mut upload, mut memory) = (Duration::ZERO, 0_f64);
+        let (mut restic, mut memory) = (None, 0_f64);
 
+        // restic has a low CPU weight, so expensive polling would slow it down.
         while child.try_wait()?.is_none() {
-            let polled = Instant::now();
-            sleep(2 * POLL).await;
-            let pids = ["backup", "restore"].map(|word| process::with_argument(init, word));
-            memory = memory.max(process::memory(&pids.concat()).rss);
-
-            let overview = engine.get("/swarm/backups").await?;
-            let mut all = overview["Repositories"].as_array().into_iter().flatten();
-            if all.any(|one| one["Name"] == "db" && one["Progress"]["Phase"] == "uploading") {
-                upload += polled.elapsed();
-            }
+            sleep(POLL).await;
+            restic = restic.or_else(|| {
+                let pid = process::with_argument(init, subcommand).pop();
+                pid.zip(Some(Instant::now()))
+            });
+            memory = memory.max(restic.map_or(0.0, |(pid, _)| process::peak_rss(pid)));
         }
         finish(child)?;
-        Ok((began.elapsed(), upload, memory))
+
+        Ok(Observed {
+            whole: began.elapsed(),
+            since_restic: restic.context("restic did not run")?.1.elapsed(),
+            memory,
+        })
     }
 
     fn peak(&mut self) -> Result<Series> {
-        let mut rates = Vec::new();
-        for _ in 0..3 {
-            let output = self.shoal("exec db.1 pgbench --no-vacuum --client 4 --time 5")?;
-            let rate = output
-                .split_once("tps = ")
-                .and_then(|(_, rest)| rest.split(' ').next());
-            rates.push(rate.context("pgbench printed no rate")?.parse()?);
-        }
+        let rates = [self.rate()?, self.rate()?, self.rate()?];
         Ok(series("peak transactions", Unit::PerSecond, rates))
+    }
+
+    fn rate(&mut self) -> Result<f64> {
+        let output = self.shoal("exec db.1 pgbench --no-vacuum --client 4 --time 5")?;
+        let rate = output
+            .split_once("tps = ")
+            .and_then(|(_, rest)| rest.split(' ').next());
+        Ok(rate.context("pgbench printed no rate")?.parse()?)
+    }
+
+    /// Adds a file of random data, and waits until the replica has it.
+    async fn grow(&mut self, mebibytes: u64) -> Result<()> {
+        self.shoal(&format!(
+            "exec db.1 dd if=/dev/urandom of=/data/ballast bs=1M count={mebibytes} conv=fsync"
+        ))?;
+
+        let written = Instant::now();
+        let lag = |volume: &Value| volume["Replicas"][0]["LagSeconds"].as_u64();
+        self.wait(|volume| lag(volume).is_some_and(|lag| lag < written.elapsed().as_secs()))
+            .await
+            .map(drop)
     }
 
     async fn protect(&mut self, option: &str) -> Result<()> {
@@ -211,7 +285,7 @@ impl Site<'_> {
         ])
     }
 
-    async fn move_idle(&mut self) -> Result<Series> {
+    async fn move_idle(&mut self, case: &str) -> Result<Series> {
         self.shoal("exec db.1 psql -c checkpoint")?;
         let volume = self.wait(is_protected).await?;
         let replica = text(&volume["Replicas"][0]["Node"]["ID"]);
@@ -222,7 +296,7 @@ impl Site<'_> {
         let began = Instant::now();
         self.wait(|volume| volume["Home"]["ID"] == replica).await?;
         tasks::wait_running(&mut self.machines.engine(0), "db", 1).await?;
-        Ok(seconds("pause of an idle move", began.elapsed()))
+        Ok(seconds(case, began.elapsed()))
     }
 
     async fn fail_over(&mut self) -> Result<Series> {
@@ -310,8 +384,8 @@ fn is_protected(volume: &Value) -> bool {
     volume["FailoverArmed"] == true && replica["State"] == "eligible" && is_current
 }
 
-/// Runs restic on a repository in `directory`, and returns the time until its writes are flushed.
-fn restic(directory: &Path, args: &[&str]) -> Result<Duration> {
+/// Runs restic on a repository in `directory`, and returns the seconds until its writes are flushed.
+fn restic(directory: &Path, args: &[&str]) -> Result<f64> {
     let mut command = Command::new("restic");
     command
         .args(["--quiet", "--no-cache", "--repo", "bare"])
@@ -329,7 +403,7 @@ fn restic(directory: &Path, args: &[&str]) -> Result<Duration> {
             .context("start restic")?,
     )?;
     nix::unistd::sync();
-    Ok(began.elapsed())
+    Ok(began.elapsed().as_secs_f64())
 }
 
 fn finish(child: Child) -> Result<String> {

@@ -1,10 +1,10 @@
 //! Cuts a container off from all networks when its lease expires, even if no daemon runs.
 //!
-//! A table in the container's namespace drops all traffic except loopback, unless the map `current`
-//! points to an element of the set `leases`. The kernel removes those elements after a timeout.
+//! A table in the container's namespace drops all traffic except loopback, unless its rules
+//! name an element of the set `leases`. The kernel removes those elements after a timeout.
 //!
 //! A timeout is relative, so a daemon that is frozen just before it adds an element would extend a
-//! lease that has long expired. The map therefore points to a new element only after the clock has
+//! lease that has long expired. The rules therefore name a new element only after the clock has
 //! shown that the element was added in time.
 
 use std::{io, os::fd::BorrowedFd, time::Duration};
@@ -14,15 +14,16 @@ use nix::{errno::Errno, sys::stat::fstat};
 use crate::{
     netlink::{
         KernelError, Socket,
-        nft::{Chain, Data, Expr, Field, Hook, Set, Table, Transaction, reg},
+        nft::{Chain, Data, Expr, Field, Hook, Set, Table, Transaction},
     },
     sys,
 };
 
-const CURRENT: &str = "current";
 const LEASES: &str = "leases";
-/// The only key of `current`. As a value, it closes the fence, because `leases` never has it.
-const ZERO: [u8; 4] = [0; 4];
+/// The key that closes the fence, because `leases` never has it.
+const CLOSED: u32 = 0;
+/// The key of a new fence.
+const INITIAL: u32 = 1;
 /// The time that adding an element may take. The fence closes up to this much too early.
 const SLACK: Duration = Duration::from_secs(1);
 
@@ -48,13 +49,11 @@ impl Fence {
 
     /// Creates the fence, and leaves it open for `initial`. An existing fence is not changed.
     pub fn install(&mut self, initial: Duration) -> io::Result<()> {
-        let key = 1_u32.to_ne_bytes();
         let created = self.change(|change| {
             change.require_new_table();
             change.create_table();
-            change.add(CURRENT, [(&ZERO[..], &key[..])]);
             if !initial.is_zero() {
-                change.add_expiring(LEASES, &key, initial);
+                change.add_expiring(LEASES, &INITIAL.to_ne_bytes(), initial);
             }
         });
         ignoring(Errno::EEXIST, created)
@@ -75,8 +74,8 @@ impl Fence {
 
         // An element lives for seconds, so the low bits of the time make its key unique.
         let key = u32::try_from(latest.as_micros() % (1 << 31)).map_err(io::Error::other)?;
-        let key = (key + 2).to_ne_bytes();
-        let added = self.change(|change| change.add_expiring(LEASES, &key, timeout));
+        let key = key + INITIAL + 1;
+        let added = self.change(|change| change.add_expiring(LEASES, &key.to_ne_bytes(), timeout));
         added.map_err(io::Error::other)?;
 
         if now() > latest {
@@ -87,7 +86,7 @@ impl Fence {
 
     /// Drops traffic from now on.
     pub fn close(&mut self) -> io::Result<()> {
-        self.select(ZERO)
+        self.select(CLOSED)
     }
 
     /// Lets traffic pass without a lease.
@@ -97,10 +96,11 @@ impl Fence {
         ignoring(Errno::ENOENT, self.socket.apply(change.finish()))
     }
 
-    fn select(&mut self, key: [u8; 4]) -> io::Result<()> {
+    fn select(&mut self, key: u32) -> io::Result<()> {
         let selected = self.change(|change| {
-            change.delete(CURRENT, [&ZERO[..]]);
-            change.add(CURRENT, [(&ZERO[..], &key[..])]);
+            for chain in chains(key) {
+                change.replace_rules(&chain);
+            }
         });
         selected.map_err(io::Error::other)
     }
@@ -120,30 +120,27 @@ fn ignoring(harmless: Errno, result: Result<(), KernelError>) -> io::Result<()> 
 }
 
 fn table() -> Table {
+    Table {
+        name: "shoal-lease".to_owned(),
+        sets: vec![Set::new(LEASES, &[Field::Mark], Data::Expiring)],
+        chains: chains(INITIAL),
+    }
+}
+
+/// Returns the chains that let traffic pass while `leases` has `key`.
+fn chains(key: u32) -> Vec<Chain> {
     let rules = |loopback| {
-        // The only random number below one is the key of `current`.
-        let zero = Expr::Random {
-            to: reg::R0,
-            modulus: 1,
-        };
         vec![
             vec![loopback, Expr::Accept],
-            vec![zero, Expr::Map(CURRENT), Expr::In(LEASES), Expr::Accept],
+            vec![Expr::Constant(key), Expr::In(LEASES), Expr::Accept],
             vec![Expr::Drop],
         ]
     };
 
-    Table {
-        name: "shoal-lease".to_owned(),
-        sets: vec![
-            Set::new(CURRENT, &[Field::Mark], Data::Fields(&[Field::Mark])),
-            Set::new(LEASES, &[Field::Mark], Data::Expiring),
-        ],
-        chains: vec![
-            Chain::filter("input", Hook::Input, 0, rules(Expr::From("lo"))),
-            Chain::filter("output", Hook::Output, 0, rules(Expr::To("lo"))),
-        ],
-    }
+    vec![
+        Chain::filter("input", Hook::Input, 0, rules(Expr::From("lo"))),
+        Chain::filter("output", Hook::Output, 0, rules(Expr::To("lo"))),
+    ]
 }
 
 #[cfg(test)]

@@ -106,6 +106,8 @@ pub(crate) enum Expr {
         to: u32,
         modulus: u32,
     },
+    /// Loads a number into `R0`, in a form that `nft` can list as the key of a lookup.
+    Constant(u32),
     /// Looks up the key that starts at `R0` in a map, and stores the value at `R0`. The rule ends if the key is absent.
     Map(&'static str),
     /// Like `Map`, for a verdict map.
@@ -221,12 +223,8 @@ impl Expr {
                     .attr(3, &[IP_CT_DIR_ORIGINAL])
                     .attr_be32(4, *from);
             }),
-            Self::Random { to, modulus } => expr(batch, "numgen", |b| {
-                b.attr_be32(1, *to)
-                    .attr_be32(2, *modulus)
-                    .attr_be32(3, 1)
-                    .attr_be32(4, 0);
-            }),
+            Self::Random { to, modulus } => random(batch, *to, *modulus, 0),
+            Self::Constant(value) => random(batch, reg::R0, 1, *value),
             Self::Map(set) => lookup(batch, set, Some(reg::R0)),
             Self::VerdictMap(set) => lookup(batch, set, Some(reg::VERDICT)),
             Self::In(set) => lookup(batch, set, None),
@@ -358,6 +356,15 @@ pub(super) fn goto(batch: &mut Batch, chain: &str) {
 fn expr(batch: &mut Batch, name: &str, inside: impl FnOnce(&mut Batch)) {
     batch.nest(1, |b| {
         b.attr_str(1, name).nest(2, inside);
+    });
+}
+
+fn random(batch: &mut Batch, to: u32, modulus: u32, offset: u32) {
+    expr(batch, "numgen", |b| {
+        b.attr_be32(1, to)
+            .attr_be32(2, modulus)
+            .attr_be32(3, 1)
+            .attr_be32(4, offset);
     });
 }
 

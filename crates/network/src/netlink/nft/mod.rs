@@ -38,6 +38,7 @@ const DELTABLE: u16 = message(2);
 pub(super) const NEWCHAIN: u16 = message(3);
 pub(super) const GETCHAIN: u16 = message(4);
 pub(super) const NEWRULE: u16 = message(6);
+const DELRULE: u16 = message(8);
 pub(super) const GETRULE: u16 = message(7);
 pub(super) const NEWSET: u16 = message(9);
 pub(super) const GETSET: u16 = message(10);
@@ -325,6 +326,14 @@ impl<'a> Transaction<'a> {
                 })
                 .attr_str(7, base.kind);
         }
+    }
+
+    pub(crate) fn replace_rules(&mut self, chain: &Chain) {
+        let table = self.table;
+        self.message(format!("flush chain {}", chain.name), DELRULE, 0)
+            .attr_str(1, &table.name)
+            .attr_str(2, &chain.name);
+        self.create_rules(chain);
     }
 
     pub(crate) fn create_rules(&mut self, chain: &Chain) {

@@ -64,7 +64,12 @@ pub enum ReplicaRequest {
     },
     /// Deletes all replication snapshots. A replica also deletes its image, unless that has
     /// diverged snapshots or those of a user. A writable copy keeps its data.
-    Drop { name: String, epoch: u64 },
+    Drop {
+        name: String,
+        epoch: u64,
+        /// The epoch of the claim. A replica with a lower epoch is saved as diverged.
+        origin: u64,
+    },
     /// Scrubs the image, and answers with the snapshot's digest as a string. Until then, it sends
     /// `null` to show progress, and later rounds may run and prune the snapshot.
     Verify { name: String, snapshot: SnapshotId },

@@ -120,7 +120,7 @@ impl Volumes {
         }
 
         self.notify(name);
-        Ok(())
+        self.remove_empty_replica(name)
     }
 
     /// Renames a directory before its deletion, so that a part of it never passes for the whole.

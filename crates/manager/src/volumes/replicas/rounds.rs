@@ -321,7 +321,11 @@ impl Tracker {
         for node in nodes {
             self.ask_each((Work::Drop, node), now, |member| {
                 let (name, epoch) = (member.name(), member.record.epoch);
-                Some(ReplicaRequest::Drop { name, epoch })
+                Some(ReplicaRequest::Drop {
+                    name,
+                    epoch,
+                    origin: member.record.origin,
+                })
             });
         }
     }

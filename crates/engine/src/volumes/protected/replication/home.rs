@@ -18,7 +18,7 @@ use crate::{
     engine::Engine,
     volumes::{
         Volume, VolumeError, Volumes,
-        protected::{in_image, refuse_busy},
+        protected::{in_image, log_failure, refuse_busy},
         transfer::{Channel, TransferError},
     },
 };
@@ -53,6 +53,15 @@ impl Engine {
             store.current(name, epoch)?;
             let image = store.live_image(name)?;
             let newest = rounds::list(&image).map_err(in_image(name))?.pop();
+            if newest.is_none() {
+                // A release or a restore may have created the volume beside its earlier replica.
+                log_failure(
+                    name,
+                    "save the earlier replica",
+                    store.drop_replica(name, epoch),
+                );
+            }
+
             members.push(Member {
                 name,
                 epoch,

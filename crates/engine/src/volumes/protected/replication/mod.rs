@@ -136,9 +136,13 @@ impl Engine {
                 let _guard = store.replica_jobs.take_over(&name, cancelled);
                 Ok(self.promote_round(&name, epoch, first_epoch, snapshot)?)
             }
-            ReplicaRequest::Drop { name, epoch } => {
+            ReplicaRequest::Drop {
+                name,
+                epoch,
+                origin,
+            } => {
                 let _guard = store.replica_jobs.take_over(&name, cancelled);
-                store.drop_rounds(&name, epoch)?;
+                store.drop_rounds(&name, epoch, origin)?;
                 // The leader keeps the replicas of a volume that was lost instead.
                 channel.send(&store.was_removed(&name, epoch).then_some(epoch))
             }

@@ -7,7 +7,7 @@ use shoal_storage::{
     btrfs::{self, Image},
     stream::Process,
 };
-use shoal_types::{object::SnapshotId, wire::SnapshotKind};
+use shoal_types::object::SnapshotId;
 use tracing::info;
 
 use super::{
@@ -15,7 +15,6 @@ use super::{
     rounds::{self, RECEIVED},
 };
 use crate::{
-    clock,
     engine::Engine,
     volumes::{
         VolumeError,
@@ -128,27 +127,7 @@ impl Engine {
 /// Removes the remains of interrupted streams and of earlier claims, and stores the labels.
 fn prepare(image: &Image, origin: u64, labels: &BTreeMap<String, String>) -> io::Result<()> {
     fs::create_dir_all(rounds::directory(image))?;
-
-    // After a release, this may be the only copy of the lost home's data.
-    if let Some(round) = rounds::list(image)?
-        .pop()
-        .filter(|round| round.id.epoch < origin)
-    {
-        let time = clock::to_jiff(btrfs::info(&round.path)?.created).strftime("%Y%m%d-%H%M%S");
-        let name = format!(
-            "{}{time}-{}",
-            SnapshotKind::Diverged.prefix(),
-            round.id.epoch
-        );
-        let path = image.snapshots().join(name);
-
-        if !path.try_exists()? {
-            // The writable step drops the received UUID, so no stream takes the result for its base.
-            let writable = Temporary::below(&image.snapshots());
-            btrfs::snapshot(&round.path, &writable.0, false)?;
-            btrfs::snapshot(&writable.0, &path, true)?;
-        }
-    }
+    rounds::save_earlier_claim(image, origin)?;
     rounds::retain(image, |id| id.epoch >= origin)?;
 
     let (path, bytes) = (image.top().join(LABELS), serde_json::to_vec(labels)?);

@@ -16,9 +16,12 @@ use shoal_types::{
     wire::{ReplicaCopy, SnapshotKind},
 };
 
-use crate::volumes::{
-    VolumeError, Volumes,
-    protected::{entries, in_image},
+use crate::{
+    clock,
+    volumes::{
+        VolumeError, Volumes,
+        protected::{Temporary, entries, in_image},
+    },
 };
 
 pub(super) const RECEIVED: &str = "received";
@@ -100,6 +103,28 @@ pub(super) fn retain(image: &Image, keep: impl Fn(SnapshotId) -> bool) -> io::Re
     Ok(())
 }
 
+/// Saves the newest round as a diverged snapshot if it precedes the claim `origin`. After a release
+/// or a restore, it may be the only copy of the lost home's data.
+pub(super) fn save_earlier_claim(image: &Image, origin: u64) -> io::Result<()> {
+    if let Some(round) = list(image)?.pop().filter(|round| round.id.epoch < origin) {
+        let time = clock::to_jiff(btrfs::info(&round.path)?.created).strftime("%Y%m%d-%H%M%S");
+        let name = format!(
+            "{}{time}-{}",
+            SnapshotKind::Diverged.prefix(),
+            round.id.epoch
+        );
+        let path = image.snapshots().join(name);
+
+        if !path.try_exists()? {
+            // The writable step drops the received UUID, so no stream takes the result for its base.
+            let writable = Temporary::below(&image.snapshots());
+            btrfs::snapshot(&round.path, &writable.0, false)?;
+            btrfs::snapshot(&writable.0, &path, true)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the names of the snapshots that users see.
 fn snapshot_names(image: &Image) -> io::Result<Vec<String>> {
     let names = entries(&image.snapshots())?
@@ -173,19 +198,37 @@ impl Volumes {
         Ok(())
     }
 
-    pub(super) fn drop_rounds(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
+    pub(super) fn drop_rounds(
+        &self,
+        name: &str,
+        epoch: u64,
+        origin: u64,
+    ) -> Result<(), VolumeError> {
         self.rounds(name, epoch)?;
-        for image in self.images_of(name) {
-            self.mount_top(&image)
-                .and_then(|()| retain(&image, |_| false))
-                .map_err(in_image(name))?;
+        if self.is_image(name) {
+            retain(&self.own_image(name), |_| false).map_err(in_image(name))?;
         }
-        self.notify(name);
+        self.drop_replica(name, origin)
+    }
 
-        if snapshot_names(&self.replica_at(name))
-            .map_err(in_image(name))?
-            .is_empty()
-        {
+    /// Deletes the node's replica, except for its snapshots and for data from before `origin`.
+    pub(super) fn drop_replica(&self, name: &str, origin: u64) -> Result<(), VolumeError> {
+        let replica = self.replica_at(name);
+        if replica.exists() {
+            self.mount_top(&replica)
+                .and_then(|()| save_earlier_claim(&replica, origin))
+                .and_then(|()| retain(&replica, |_| false))
+                .map_err(in_image(name))?;
+            self.notify(name);
+        }
+        self.remove_empty_replica(name)
+    }
+
+    /// Frees the space of a mounted replica that has neither rounds nor snapshots.
+    pub(in crate::volumes) fn remove_empty_replica(&self, name: &str) -> Result<(), VolumeError> {
+        let replica = self.replica_at(name);
+        let rounds = entries(&directory(&replica)).map_err(in_image(name))?;
+        if rounds.is_empty() && snapshot_names(&replica).map_err(in_image(name))?.is_empty() {
             self.remove_replica(name)?;
         }
         Ok(())

@@ -145,7 +145,9 @@ impl Disk {
                     });
                 }
             }
-            ReplicaRequest::Drop { ref name, epoch } => {
+            ReplicaRequest::Drop {
+                ref name, epoch, ..
+            } => {
                 let image = self.image(name);
                 image.check_epoch(epoch)?;
                 image.snapshots.clear();

@@ -36,6 +36,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let replication = volume.extensions.replication.as_deref().unwrap_or(&none);
         check_restore(findings, volume);
         check_image(findings, volume, replication);
+        check_replaced_images(findings, volume);
         check_promotion(findings, volume);
         check_failed_over(findings, volume, replication);
 
@@ -153,6 +154,24 @@ fn check_image(findings: &mut Findings<'_>, volume: &Volume, replication: &Repli
         );
         let command = format!("shoal volume snapshot ls {}", quoted(name));
         findings.add_volume(ProblemKind::VolumeSpaceLow, name, &message, command);
+    }
+}
+
+/// Lists a damaged image that a node has set aside, because it still takes up space.
+fn check_replaced_images(findings: &mut Findings<'_>, volume: &Volume) {
+    let (state, word) = (findings.state, quoted(&volume.name));
+    for node in state.nodes() {
+        let copy = node.description.extensions.replicas.get(&volume.name);
+        if let Some(snapshot) = copy.and_then(|copy| copy.damaged.as_ref()) {
+            let message = format!(
+                "had an unusable copy on {}, which was set aside. Check that node's disk. \
+                 To delete the copy: shoal volume snapshot rm {word} {}",
+                node_name(state, node),
+                quoted(snapshot)
+            );
+            let command = format!("shoal volume snapshot ls {word}");
+            findings.add_volume(ProblemKind::VolumeDamaged, &volume.name, &message, command);
+        }
     }
 }
 

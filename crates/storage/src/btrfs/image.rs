@@ -136,6 +136,16 @@ impl Image {
         self.mount_on(&self.top(), flags, c"nodiscard,subvolid=5")
     }
 
+    /// Mounts the image, and returns whether it is missing, corrupt or read-only after an error.
+    /// A fault of the host, such as a missing kernel module, does not count.
+    pub fn is_damaged(&self) -> bool {
+        !self.exists()
+            || match self.mount() {
+                Ok(()) => self.space().is_ok_and(|space| space.is_read_only),
+                Err(error) => error.kind() == io::ErrorKind::InvalidData,
+            }
+    }
+
     /// Mounts `live` on `_data`, replacing the mount of a previous `live`.
     pub fn mount_live(&self) -> io::Result<()> {
         let _mounting = MOUNTING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -162,12 +172,19 @@ impl Image {
 
         let _ = fs::remove_dir(target);
         device.remove();
+        let kind = match errno {
+            Errno::INVAL | Errno::IO | Errno::UCLEAN => io::ErrorKind::InvalidData,
+            _ => io::ErrorKind::Other,
+        };
         Err(match errno {
             Errno::NODEV => io::Error::other("this node's kernel does not support btrfs"),
-            _ => io::Error::other(format!(
-                "failed to mount {}: {errno}; see the kernel's log",
-                self.file().display()
-            )),
+            _ => io::Error::new(
+                kind,
+                format!(
+                    "failed to mount {}: {errno}; see the kernel's log",
+                    self.file().display()
+                ),
+            ),
         })
     }
 

@@ -84,6 +84,9 @@ pub struct ReplicaCopy {
     /// The names of the snapshots with writes that a failover has abandoned.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub diverged: Vec<String>,
+    /// The name of the snapshot that holds an earlier, unusable image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damaged: Option<String>,
 }
 
 /// A home's request about the leases of its volumes.

@@ -84,14 +84,21 @@ pub enum SnapshotKind {
     Restore,
     /// The writes that a failover abandoned.
     Diverged,
+    /// An unusable image that a new replica replaced.
+    Damaged,
 }
 
 impl SnapshotKind {
     pub fn of(name: &str) -> Self {
-        [Self::Migration, Self::Restore, Self::Diverged]
-            .into_iter()
-            .find(|kind| name.starts_with(kind.prefix()))
-            .unwrap_or(Self::Manual)
+        [
+            Self::Migration,
+            Self::Restore,
+            Self::Diverged,
+            Self::Damaged,
+        ]
+        .into_iter()
+        .find(|kind| name.starts_with(kind.prefix()))
+        .unwrap_or(Self::Manual)
     }
 
     pub fn prefix(self) -> &'static str {
@@ -100,6 +107,7 @@ impl SnapshotKind {
             Self::Migration => "before-migration-",
             Self::Restore => "before-restore-",
             Self::Diverged => "diverged-",
+            Self::Damaged => "damaged-",
         }
     }
 }

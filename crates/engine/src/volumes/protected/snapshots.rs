@@ -59,17 +59,18 @@ impl Volumes {
 
     fn replaced_volumes(&self, name: &str) -> Result<Vec<Stored>, VolumeError> {
         let (directory, mut found) = (self.restores_of(name), Vec::new());
-        for (epoch, path) in entries(&directory).map_err(failed("read", &directory))? {
-            if let Ok(epoch) = epoch.parse()
-                && !holds_epoch(&path, epoch)
-            {
-                found.push(Stored {
-                    name: before_restore(epoch),
-                    created: changed_at(&path).map_err(failed("read", &path))?,
-                    path,
-                    image: None,
-                });
-            }
+        for (entry, path) in entries(&directory).map_err(failed("read", &directory))? {
+            let name = match entry.parse() {
+                Ok(epoch) if !holds_epoch(&path, epoch) => before_restore(epoch),
+                _ if SnapshotKind::of(&entry) == SnapshotKind::Damaged => entry,
+                _ => continue,
+            };
+            found.push(Stored {
+                name,
+                created: changed_at(&path).map_err(failed("read", &path))?,
+                path,
+                image: None,
+            });
         }
         Ok(found)
     }
@@ -81,8 +82,17 @@ impl Volumes {
     ) -> Result<Stored, VolumeError> {
         check_snapshot_name(snapshot).map_err(VolumeError::Snapshot)?;
 
-        let mut all = self.stored_snapshots(name)?.into_iter();
-        all.find(|stored| stored.name == snapshot).ok_or_else(|| {
+        // A whole volume can be found even if the current image cannot be mounted.
+        check_name(name)?;
+        let mut all = {
+            let _changing = self.changing.lock();
+            self.replaced_volumes(name)?
+        };
+        if all.iter().all(|stored| stored.name != snapshot) {
+            all = self.stored_snapshots(name)?;
+        }
+
+        all.into_iter().find(|stored| stored.name == snapshot).ok_or_else(|| {
             VolumeError::Snapshot(format!(
                 "volume {name} has no snapshot {snapshot}; see \"shoal volume snapshot ls {name}\""
             ))
@@ -112,7 +122,7 @@ impl Volumes {
 
     pub(super) fn remove_snapshot(&self, name: &str, snapshot: &str) -> Result<(), VolumeError> {
         let stored = self.stored_snapshot(name, snapshot)?;
-        match stored.image {
+        match &stored.image {
             Some(image) => btrfs::delete(&stored.path)
                 .and_then(|()| image.sync())
                 .map_err(in_image(name))?,
@@ -120,7 +130,10 @@ impl Volumes {
         }
 
         self.notify(name);
-        self.remove_empty_replica(name)
+        if stored.image == Some(self.replica_at(name)) {
+            self.remove_empty_replica(name)?;
+        }
+        Ok(())
     }
 
     /// Renames a directory before its deletion, so that a part of it never passes for the whole.

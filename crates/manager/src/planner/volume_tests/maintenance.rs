@@ -187,6 +187,7 @@ fn a_newer_replica_reveals_a_failover_to_restored_managers() {
         let replica = shoal_types::wire::ReplicaCopy {
             epoch: world.volume("data").epoch + 5000,
             diverged: Vec::new(),
+            damaged: None,
         };
         world.describe(3, |node| {
             node.extensions.replicas.insert("data".to_owned(), replica);

@@ -1,5 +1,6 @@
 //! Serves the leader's requests about replicated volumes, on homes and on replicas.
 
+mod damage;
 mod home;
 mod replica;
 mod rounds;
@@ -142,6 +143,7 @@ impl Engine {
                 origin,
             } => {
                 let _guard = store.replica_jobs.take_over(&name, cancelled);
+                self.set_damage_aside(&name, origin..epoch)?;
                 store.drop_rounds(&name, epoch, origin)?;
                 // The leader keeps the replicas of a volume that was lost instead.
                 channel.send(&store.was_removed(&name, epoch).then_some(epoch))

@@ -39,6 +39,7 @@ impl Engine {
         // Nothing changes before the offer has shown that the home has its data.
         let offer: Offer = channel.receive()?;
         let store = self.volumes();
+        self.set_damage_aside(name, origin..id.epoch)?;
         store.rounds(name, id.epoch)?;
 
         if store.is_image(name) {

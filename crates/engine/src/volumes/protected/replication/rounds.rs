@@ -236,6 +236,7 @@ impl Volumes {
 
     /// Describes the node's replicas. [`Self::watch_named`] reports their changes.
     pub fn replica_copies(&self) -> BTreeMap<String, ReplicaCopy> {
+        let damaged = self.damaged_images();
         let describe = |name: String| {
             let image = self.replica_at(&name);
             let newest = list(&image).unwrap_or_default().pop();
@@ -244,8 +245,18 @@ impl Volumes {
             diverged.sort();
 
             let epoch = newest.map_or(0, |round| round.id.epoch);
-            (name, ReplicaCopy { epoch, diverged })
+            let damaged = damaged.get(&name).cloned();
+            (
+                name,
+                ReplicaCopy {
+                    epoch,
+                    diverged,
+                    damaged,
+                },
+            )
         };
-        self.replica_names().into_iter().map(describe).collect()
+
+        let names = self.replica_names().into_iter();
+        names.chain(damaged.keys().cloned()).map(describe).collect()
     }
 }

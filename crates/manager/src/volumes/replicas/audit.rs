@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use shoal_types::{NodeId, Timestamp, object::Replication, wire::ReplicaRequest};
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{ReplicaState, Replication},
+    wire::ReplicaRequest,
+};
 
 use super::{
     jobs::{Outcome, Work},
@@ -74,6 +78,9 @@ impl Tracker {
                 .is_some_and(|round| round.sequence == sequence)
             {
                 results.insert(node, None);
+            } else if self.unit.roles.get(&node) == Some(&ReplicaState::Diverged) {
+                // A former home refuses rounds until its containers have ended.
+                self.jobs.error((Work::Receive, node), 8)?;
             } else {
                 self.jobs.error((Work::Receive, node), 1)?;
             }

@@ -246,7 +246,8 @@ impl Tracker {
             new.replicas.remove(&to);
             new.replicas.insert(from, ReplicaState::Diverged);
             (new.epoch, new.promotion) = (epoch, Some(*snapshot));
-            (new.handover, new.damage) = (None, None);
+            new.handover = None;
+            record::pass_on_damage(&mut new, !is_lost);
             new.last_failover = Some(FailoverRecord {
                 from,
                 to,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    NodeId,
+    NodeId, Timestamp,
     object::{Move, ReplicaState, ReplicatedVolume, Replication, SnapshotId, Volume},
 };
 
@@ -30,7 +30,8 @@ pub(super) fn current(state: &State, volume: &Volume) -> Replication {
         (record.epoch, record.cluster_epoch) = (body.epoch, cluster_epoch);
     }
     if stored.epoch != body.epoch {
-        (record.promotion, record.damage) = (pending_promotion(volume), None);
+        record.promotion = pending_promotion(volume);
+        pass_on_damage(&mut record, false);
     }
     if let Some((moved, _)) = finished_move(volume) {
         record.replicas.insert(moved.from, ReplicaState::Behind);
@@ -55,6 +56,14 @@ pub(super) fn disarm(record: &mut Replication) {
     (record.lease, record.is_armed) = (None, false);
     for role in record.replicas.values_mut() {
         *role = (*role).max(ReplicaState::Behind);
+    }
+}
+
+/// Ends the damage of the previous epoch. Later rounds build on the same blocks, so known or
+/// suspected damage makes a verification due.
+pub(super) fn pass_on_damage(record: &mut Replication, is_suspected: bool) {
+    if record.damage.take().is_some() || is_suspected {
+        record.verified_at = Timestamp::EPOCH;
     }
 }
 

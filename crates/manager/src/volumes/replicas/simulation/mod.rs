@@ -9,6 +9,7 @@
 
 mod agent;
 mod disk;
+mod interactions;
 mod ledger;
 mod scenarios;
 mod world;

@@ -21,10 +21,10 @@ use crate::volumes::replicas::{
 };
 
 const NAMES: &[&str] = &["data", "log"];
-const FOREVER: u32 = u32::MAX;
+pub(super) const FOREVER: u32 = u32::MAX;
 
 /// Returns a healthy cluster with its home and its replica.
-fn cluster(failover: &str) -> (World, NodeId, NodeId) {
+pub(super) fn cluster(failover: &str) -> (World, NodeId, NodeId) {
     let world = World::new(1, NAMES, spec(NAMES, 2, failover));
     assert!(world.is_healthy(2), "{:?}", world.volume());
     let (home, replica) = (
@@ -34,7 +34,7 @@ fn cluster(failover: &str) -> (World, NodeId, NodeId) {
     (world, home, replica)
 }
 
-fn fail_over(world: &mut World, from: NodeId) -> Result<FailoverPlan, FailoverError> {
+pub(super) fn fail_over(world: &mut World, from: NodeId) -> Result<FailoverPlan, FailoverError> {
     world.leader.replicator.request_failover(FailoverRequest {
         name: "data".to_owned(),
         from: Some(from),

@@ -14,7 +14,7 @@ use crate::{
     IdMap,
     draft::Draft,
     schedule::{Placer, Request},
-    volumes::{anonymous, groups::mounts_former_data, operations, unconfirmed_writer},
+    volumes::{anonymous, groups::mounts_former_data, operations, replicas, unconfirmed_writer},
 };
 
 impl Planner {
@@ -148,7 +148,8 @@ impl Planner {
         placers: &mut Placers,
         rng: &mut impl Rng,
     ) {
-        let held = operations::hold(&draft.state, task);
+        let held = operations::hold(&draft.state, task)
+            .or_else(|| replicas::exclusion(&draft.state, task));
         if let Some(reason) = held.or_else(|| crate::recovery::held_task(&draft.state, task)) {
             task.status.err = reason;
             return;

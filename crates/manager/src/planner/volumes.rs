@@ -73,12 +73,13 @@ impl Planner {
         let Some(volume) = draft.state.volume(name).cloned() else {
             return true;
         };
-        // The tasks that a move stops are not all recorded as users.
+        // The tasks that a move or a failover stops are not all recorded as users.
+        let mut nodes = volumes::replicas::closed_nodes(&draft.state, &volume);
         if let Some(moving) = volume.body.moving.filter(|_| volume.body.is_frozen()) {
-            let tasks = draft
-                .state
-                .tasks_on(moving.from)
-                .chain(draft.state.tasks_on(moving.to));
+            nodes.extend([moving.from, moving.to]);
+        }
+        for node in nodes {
+            let tasks = draft.state.tasks_on(node);
             let evicted =
                 tasks.filter(|t| t.desired.wants_run() && volumes::is_evicted(&draft.state, t));
             self.services.extend(evicted.map(|task| task.service));

@@ -10,7 +10,7 @@ use shoal_types::{
 
 use super::{
     group::{copy_on, node_name},
-    mounts, operations, outage, restore, split,
+    mounts, operations, outage, replicas, restore, split,
 };
 
 /// Returns the task's volumes whose home is the task's node.
@@ -28,6 +28,7 @@ pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
     });
     has_lost_claim
         || operations::evicts(state, task, node)
+        || replicas::exclusion(state, task).is_some()
         || obstructed_move(state, task, node).is_some()
         || followed_volumes(state, task).any(|volume| restore::outdated(state, volume).is_some())
         || split::is_gathered_away(state, task)

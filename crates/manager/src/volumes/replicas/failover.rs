@@ -13,6 +13,7 @@ use shoal_types::{
 };
 
 use super::{
+    guests::exclusion,
     jobs::Work,
     record,
     tracker::{Now, Tracker},
@@ -22,7 +23,7 @@ use crate::{
     schedule::takes_new_tasks,
     volumes::{
         group::{claim_epoch, node_name},
-        outage,
+        outage, split,
         transfers::is_ready,
     },
 };
@@ -274,10 +275,21 @@ impl Tracker {
         (plan, changes)
     }
 
+    /// Returns the tasks on `node` that use the volumes of a current or former home.
     fn tasks_on<'a>(&self, state: &'a State, node: NodeId) -> Vec<&'a Task> {
+        let is_guest = |task: &Task| {
+            let mut members = self.unit.members.iter();
+            members.any(|member| split::access(state, task, &member.volume.name).is_some())
+                && (exclusion(state, task).is_some()
+                    || (node == self.unit.home && !self.unit.is_promoting()))
+        };
+
         let tasks = state.tasks_on(node).map(|task| &**task);
         tasks
-            .filter(|task| !task.status.state.is_terminal() && self.unit.is_claimed_by(task))
+            .filter(|task| {
+                !task.status.state.is_terminal()
+                    && (self.unit.is_claimed_by(task) || is_guest(task))
+            })
             .collect()
     }
 

@@ -9,6 +9,7 @@
 
 mod audit;
 mod failover;
+mod guests;
 mod jobs;
 mod lease;
 mod record;
@@ -27,6 +28,7 @@ pub use self::{
     unit::failover_obstacle,
 };
 pub(crate) use self::{
+    guests::{closed_nodes, exclusion},
     jobs::{Answer, Call, Fault, Outcome},
     record::{awaits_rounds, has_replica, replica_nodes, replicated_volumes},
     replicator::{Proposal, Replicator},

@@ -261,7 +261,8 @@ async fn apply_all(context: &WorkerContext, fences: &mut Fences) -> BTreeSet<Str
 
 /// Fences the created container of `task` if it needs a lease. An error says why it must wait.
 pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), String> {
-    if mounted_by_task(task).is_empty() {
+    let mounted = mounted_by_task(task);
+    if mounted.is_empty() {
         return Ok(());
     }
 
@@ -270,7 +271,9 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
     // A set can end the task before its worker is told.
     let is_wanted = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
     if !is_from_manager || !set.tasks.iter().any(is_wanted) {
-        if may_have_replicas(task, &set) {
+        // Another service may have asked for replicas, and a power failure loses the newest set.
+        let volumes = context.engine.volumes();
+        if may_have_replicas(task, &set) || mounted.iter().any(|name| volumes.has_rounds(name)) {
             return Err(
                 "waiting for a manager to confirm that no volume has failed over".to_owned(),
             );

@@ -234,6 +234,12 @@ impl Volumes {
         Ok(())
     }
 
+    /// Returns whether the volume has replication snapshots, so that another node may have its data.
+    pub fn has_rounds(&self, name: &str) -> bool {
+        self.is_image(name)
+            && !entries(&directory(&self.own_image(name))).is_ok_and(|found| found.is_empty())
+    }
+
     /// Describes the node's replicas. [`Self::watch_named`] reports their changes.
     pub fn replica_copies(&self) -> BTreeMap<String, ReplicaCopy> {
         let damaged = self.damaged_images();

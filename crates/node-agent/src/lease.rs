@@ -281,6 +281,15 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
         return Ok(());
     }
 
+    let mut replicated = mounted
+        .iter()
+        .filter_map(|name| set.extensions.replicated.get(name));
+    if replicated.any(|volume| volume.is_held) {
+        return Err(
+            "another node may have newer data of its volumes; see: shoal status".to_owned(),
+        );
+    }
+
     fences.follow(&set);
     let Some(needs) = fences
         .holders

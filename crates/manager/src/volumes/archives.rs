@@ -37,7 +37,7 @@ pub fn export_source(state: &State, name: &str) -> Result<Option<NodeId>, Ambigu
     }
     if state
         .volume(&name)
-        .is_some_and(|volume| super::outdated(state, volume).is_some())
+        .is_some_and(|volume| super::restore::superseded(state, volume).is_some())
     {
         return Err(AmbiguousCopy::Sent { name });
     }

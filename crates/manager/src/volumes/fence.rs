@@ -30,7 +30,7 @@ pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
         || operations::evicts(state, task, node)
         || replicas::exclusion(state, task).is_some()
         || obstructed_move(state, task, node).is_some()
-        || followed_volumes(state, task).any(|volume| restore::outdated(state, volume).is_some())
+        || followed_volumes(state, task).any(|volume| restore::superseded(state, volume).is_some())
         || split::is_gathered_away(state, task)
 }
 

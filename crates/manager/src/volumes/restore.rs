@@ -1,4 +1,4 @@
-//! Handles volumes that moved after the backup from which the managers were restored.
+//! Handles volumes that moved or failed over after the backup from which the managers were restored.
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
@@ -95,8 +95,38 @@ fn newer_replica<'a>(state: &'a State, volume: &Volume) -> Option<&'a Node> {
     })
 }
 
-/// Returns why no task may use the copy on the recorded home.
+/// Returns whether the volume's replicas were last recorded before a restore of the managers, and
+/// no user has selected a copy since.
+pub(super) fn has_restored_replicas(state: &State, volume: &Volume) -> bool {
+    let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
+    let record = volume.extensions.replication.as_ref();
+    record.is_some_and(|record| {
+        record.cluster_epoch < u64::from(epoch) && record.epoch >= volume.body.first_epoch
+    })
+}
+
+/// Returns why a failover cannot be ruled out. Any node may have got a replica after the backup.
+fn possible_failover(state: &State, volume: &Volume) -> Option<String> {
+    let home = volume
+        .body
+        .home
+        .filter(|_| has_restored_replicas(state, volume))?;
+    let silent = unreported_nodes(state).find(|node| node.id != home)?;
+
+    let (name, node) = (&volume.name, node_name(state, silent.id));
+    Some(format!(
+        "its volume {name} may have failed over to {node}, which has not reported since the \
+         managers were restored. If that node is lost: shoal node rm --force {node}"
+    ))
+}
+
+/// Returns why no task may start on the copy on the recorded home.
 pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
+    superseded(state, volume).or_else(|| possible_failover(state, volume))
+}
+
+/// Returns the evidence of a newer copy. It also stops the tasks that are running.
+pub(super) fn superseded(state: &State, volume: &Volume) -> Option<String> {
     let name = &volume.name;
     let problem = match newer_copy(state, volume) {
         Some((node, copy)) if !copy.was_sent && !copy.has_task_data => format!(

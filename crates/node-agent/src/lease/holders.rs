@@ -29,7 +29,9 @@ pub(super) fn needs(task: &Task, set: &Assignments, mut known: Needs) -> Needs {
     let replicated = &set.extensions.replicated;
     known.retain(|name, (epoch, since)| {
         let volume = replicated.get(name).filter(|_| set.generation >= *since);
-        !volume.is_some_and(|volume| volume.epoch == *epoch && volume.lease.is_none())
+        !volume.is_some_and(|volume| {
+            volume.epoch == *epoch && volume.lease.is_none() && !volume.is_held
+        })
     });
 
     for name in mounted_by_task(task) {
@@ -194,7 +196,11 @@ mod tests {
             ..Assignments::default()
         };
         for &(name, epoch, lease) in volumes {
-            let volume = ReplicatedVolume { epoch, lease };
+            let volume = ReplicatedVolume {
+                epoch,
+                lease,
+                is_held: false,
+            };
             set.extensions.replicated.insert(name.to_owned(), volume);
         }
         set
@@ -226,6 +232,15 @@ mod tests {
             let needs = needs(&task(), &next, known.clone());
             assert_eq!(!needs.is_empty(), is_fenced, "{next:?}");
         }
+    }
+
+    #[test]
+    fn restored_managers_in_doubt_remove_no_fence() {
+        let known = needs(&task(), &set(7, &[("data", 5, Some(1))]), Needs::new());
+        let mut next = set(8, &[("data", 5, None)]);
+        next.extensions.replicated.get_mut("data").unwrap().is_held = true;
+
+        assert_eq!(needs(&task(), &next, known.clone()), known);
     }
 
     #[test]

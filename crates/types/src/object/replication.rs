@@ -77,4 +77,7 @@ pub struct ReplicatedVolume {
     pub epoch: u64,
     /// The value of [`Replication::lease`].
     pub lease: Option<u64>,
+    /// Another node may have newer data, so no task may start and no fence may be removed.
+    #[serde(default)]
+    pub is_held: bool,
 }

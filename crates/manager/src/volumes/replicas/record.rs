@@ -8,6 +8,8 @@ use shoal_types::{
     object::{Move, ReplicaState, ReplicatedVolume, Replication, SnapshotId, Volume},
 };
 
+use crate::volumes::restore;
+
 /// Returns the record, adjusted for a move, claim or restore that has happened since it was stored.
 pub(super) fn current(state: &State, volume: &Volume) -> Replication {
     let body = &volume.body;
@@ -49,6 +51,12 @@ pub(super) fn current(state: &State, volume: &Volume) -> Replication {
         .replicas
         .retain(|node, _| Some(*node) != body.home && state.node(node).is_some());
     record
+}
+
+/// Returns whether the volume may have failed over after the backup of restored managers. The
+/// record must then stay as it is, because an update would end the wait and the lease.
+pub(super) fn is_in_doubt(state: &State, volume: &Volume) -> bool {
+    restore::has_restored_replicas(state, volume) && restore::outdated(state, volume).is_some()
 }
 
 /// Rules out an automatic failover until the home and the replicas have reported again.
@@ -118,8 +126,14 @@ pub(crate) fn replicated_volumes(
             .as_ref()
             .is_some_and(|p| p.is_image());
         let (epoch, lease) = (volume.body.epoch, record.and_then(|record| record.lease));
-        (volume.body.home == Some(home) && (is_image || record.is_some()))
-            .then(|| (volume.name.clone(), ReplicatedVolume { epoch, lease }))
+        (volume.body.home == Some(home) && (is_image || record.is_some())).then(|| {
+            let assigned = ReplicatedVolume {
+                epoch,
+                lease,
+                is_held: is_in_doubt(state, volume),
+            };
+            (volume.name.clone(), assigned)
+        })
     });
     volumes.collect()
 }

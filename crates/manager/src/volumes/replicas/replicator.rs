@@ -136,6 +136,7 @@ impl Replicator {
         // A replica's ineligibility and a suspension must be committed before the home proceeds.
         let settled = self.trackers.iter().filter(|tracker| {
             tracker.unit.home == node
+                && !tracker.unit.is_in_doubt(state)
                 && !is_undecided(&self.undecided, &tracker.unit)
                 && tracker.record_changes(state, now, false).is_empty()
         });

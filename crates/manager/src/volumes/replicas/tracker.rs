@@ -193,6 +193,10 @@ impl Tracker {
     /// if they only raise the records' versions.
     pub(super) fn record_changes(&self, state: &State, now: Now, is_forced: bool) -> Vec<Change> {
         let unit = &self.unit;
+        if unit.is_in_doubt(state) {
+            return Vec::new();
+        }
+
         let roles = self.wanted_roles(state, now);
         let has_ended = self.is_dropped && roles.is_empty() && unit.moving.is_none();
         // Until the home's report arrives, the volume would look as if a user had removed it.

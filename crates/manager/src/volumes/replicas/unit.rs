@@ -244,6 +244,11 @@ impl Unit {
         self.requests.iter().all(|request| request.suits(node))
     }
 
+    pub(super) fn is_in_doubt(&self, state: &State) -> bool {
+        let mut members = self.members.iter();
+        members.any(|member| record::is_in_doubt(state, &member.volume))
+    }
+
     pub(super) fn is_promoting(&self) -> bool {
         self.members
             .iter()

@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use super::scenarios::cluster;
-use crate::volumes::replicas::FailoverRequest;
+use shoal_raft_store::Change;
+
+use super::{scenarios::cluster, world::World};
+use crate::{
+    testing::node_id,
+    volumes::replicas::{FailoverRequest, replicated_volumes},
+};
 
 #[test]
 fn a_forced_failover_repairs_the_damaged_former_home() {
@@ -22,4 +27,44 @@ fn a_forced_failover_repairs_the_damaged_former_home() {
 
     assert_eq!(world.home(), replica);
     assert!(!world.host(home).disk.image("log").is_damaged);
+}
+
+/// Has all nodes report that they have seen the cluster's `epoch`.
+fn report_epoch(world: &mut World, epoch: u64) {
+    for id in (1..=4).map(node_id) {
+        let mut description = Box::new(world.state.node(&id).unwrap().description.clone());
+        description.extensions.cluster_epoch = epoch;
+        assert!(world.commit(vec![Change::SetNodeDescription { id, description }]));
+    }
+}
+
+#[test]
+fn restored_managers_start_no_writer_until_all_nodes_report() {
+    for (failover, reboots, keeps_writing) in [
+        ("manual", false, true),
+        ("manual", true, false),
+        ("auto", false, false),
+    ] {
+        let (mut world, home, _) = cluster(failover);
+        let mut cluster = Box::new((**world.state.cluster().unwrap()).clone());
+        cluster.epoch += 1;
+        let version = cluster.meta.version;
+        assert!(world.commit(vec![Change::UpdateCluster { version, cluster }]));
+        world.change_leader(0);
+        if reboots {
+            world.host(home).power_off(0);
+        }
+
+        world.run(40);
+        assert!(replicated_volumes(&world.state, home)["data"].is_held);
+        assert_eq!(world.ledger.last_write() == world.tick, keeps_writing);
+
+        report_epoch(&mut world, 1);
+        world.run(20);
+        assert!(world.is_healthy(2));
+
+        // A node that joins later has not reported either.
+        report_epoch(&mut world, 0);
+        assert!(!replicated_volumes(&world.state, home)["data"].is_held);
+    }
 }

@@ -340,16 +340,16 @@ impl Agent {
         }
     }
 
-    /// Prepares volumes with automatic failover for the end of the daemon. It needs the session.
+    /// Prepares replicated volumes for the end of the daemon. It needs the session.
     /// `is_host_stopping` is awaited only if the node has such a volume.
     pub async fn end_leases(&self, is_host_stopping: impl Future<Output = bool>) {
         let set = self.assignments();
-        let has_lease = set
+        let is_home = set
             .extensions
             .replicated
             .values()
-            .any(|volume| volume.lease.is_some());
-        let stop = lease::stop(&self.inner.context, has_lease && is_host_stopping.await);
+            .any(|volume| volume.has_replicas || volume.lease.is_some());
+        let stop = lease::stop(&self.inner.context, is_home && is_host_stopping.await);
         if tokio::time::timeout(lease::STOP_TIMEOUT, stop)
             .await
             .is_err()

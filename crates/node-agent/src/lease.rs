@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use self::holders::{Grants, Needs, closing_time, holders, leased, may_have_replicas};
+use self::holders::{Grants, Needs, closing_time, holders, leased, may_have_replicas, unleased};
 use crate::{
     task::{container_id, worker::WorkerContext},
     volumes::mounted_by_task,
@@ -284,6 +284,9 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
     let mut replicated = mounted
         .iter()
         .filter_map(|name| set.extensions.replicated.get(name));
+    if fences.is_stopping && replicated.clone().any(|volume| volume.has_replicas) {
+        return Err("the daemon is stopping".to_owned());
+    }
     if replicated.any(|volume| volume.is_held) {
         return Err(
             "another node may have newer data of its volumes; see: shoal status".to_owned(),
@@ -325,20 +328,12 @@ pub(crate) async fn stop(context: &WorkerContext, is_host_stopping: bool) {
     let leases = &context.leases;
     let mut fences = leases.fences.lock().await;
     fences.is_stopping = true;
-    let mut volumes = leased(&context.newest().0);
+    let (set, _) = context.newest();
+    let mut volumes = leased(&set);
 
     if is_host_stopping {
-        let mut are_closed = true;
-        for task in fences.holders.keys() {
-            let close =
-                |fence: &mut Fence| fence.install(Duration::ZERO).and_then(|()| fence.close());
-            are_closed &= with_fence(context, *task, close).await.is_ok();
-        }
-        if are_closed {
-            volumes = leases
-                .obtain(LeaseAction::Flush, volumes, FLUSH_TIMEOUT)
-                .await;
-        }
+        let flushed = flush(context, &mut fences, &set).await;
+        volumes.retain(|volume| !flushed.contains(volume));
     }
 
     for volume in leases
@@ -363,6 +358,45 @@ pub(crate) async fn stop(context: &WorkerContext, is_host_stopping: bool) {
             }
         }
     }
+}
+
+/// Cuts off the tasks of all replicated volumes, and returns the volumes that got a last round.
+async fn flush(
+    context: &WorkerContext,
+    fences: &mut Fences,
+    set: &Assignments,
+) -> Vec<LeasedVolume> {
+    let mut volumes = unleased(set);
+    for task in &set.tasks {
+        let mounted = mounted_by_task(task);
+        if volumes.iter().any(|volume| mounted.contains(&volume.name)) {
+            // If the task outlasts the shutdown, the next daemon removes this fence.
+            fences.holders.entry(task.id).or_default();
+            fences.save();
+        }
+    }
+
+    let mut are_closed = true;
+    for (task, needs) in &fences.holders {
+        let close = |fence: &mut Fence| fence.install(Duration::ZERO).and_then(|()| fence.close());
+        are_closed &= with_fence(context, *task, close).await.is_ok() || needs.is_empty();
+    }
+    if are_closed {
+        volumes.extend(leased(set));
+    }
+
+    let leases = &context.leases;
+    for failed in leases
+        .obtain(LeaseAction::Flush, volumes.clone(), FLUSH_TIMEOUT)
+        .await
+    {
+        warn!(
+            volume.name = failed.name,
+            "failed to send the last writes to the volume's replicas"
+        );
+        volumes.retain(|volume| *volume != failed);
+    }
+    volumes
 }
 
 /// Runs `work` on the fence of a task. Returns `None` if its container has no process.

@@ -119,6 +119,19 @@ pub(super) fn leased(set: &Assignments) -> Vec<LeasedVolume> {
     leased.collect()
 }
 
+/// Returns the volumes that have replicas but no lease, in the form of a request for a last round.
+pub(super) fn unleased(set: &Assignments) -> Vec<LeasedVolume> {
+    let volumes = set.extensions.replicated.iter();
+    volumes
+        .filter(|(_, volume)| volume.has_replicas && volume.lease.is_none() && !volume.is_held)
+        .map(|(name, volume)| LeasedVolume {
+            name: name.clone(),
+            epoch: volume.epoch,
+            lease: set.generation.0,
+        })
+        .collect()
+}
+
 /// The node's requests and the leader's grants. Times count from the boot.
 #[derive(Debug, Default)]
 pub(super) struct Grants {
@@ -200,6 +213,7 @@ mod tests {
                 epoch,
                 lease,
                 is_held: false,
+                has_replicas: false,
             };
             set.extensions.replicated.insert(name.to_owned(), volume);
         }

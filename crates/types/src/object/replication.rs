@@ -80,4 +80,7 @@ pub struct ReplicatedVolume {
     /// Another node may have newer data, so no task may start and no fence may be removed.
     #[serde(default)]
     pub is_held: bool,
+    /// A shutdown of the home waits for a last round.
+    #[serde(default)]
+    pub has_replicas: bool,
 }

@@ -112,6 +112,7 @@ pub enum LeaseAction {
 pub struct LeasedVolume {
     pub name: String,
     pub epoch: u64,
-    /// The lease's ID in the node's assignments.
+    /// The lease's ID in the node's assignments. For a volume without a lease, it identifies the
+    /// shutdown that asks for a last round.
     pub lease: u64,
 }

@@ -9,7 +9,8 @@ use shoal_types::{
     wire::{LEASE_DURATION, LeaseAction, LeasedVolume},
 };
 
-use super::{tracker::Tracker, unit::Member};
+use super::{jobs::Work, tracker::Tracker, unit::Member};
+use crate::volumes::transfers::is_ready;
 
 /// The time that the leader waits beyond a lease, because the home's clock may be slower.
 const MARGIN: Duration = Duration::from_secs(10);
@@ -25,6 +26,8 @@ pub(super) struct Lease {
     /// By volume, the lease that the home enforces, and the one that it wants to give up.
     confirmed: BTreeMap<String, u64>,
     suspended: BTreeMap<String, u64>,
+    /// By volume, the ID in the last request for a flush. Without a lease, no renewal ends a flush.
+    flushed: BTreeMap<String, u64>,
 }
 
 impl Tracker {
@@ -51,7 +54,10 @@ impl Tracker {
                     .and_then(|member| member.record.lease);
                 lease.suspended.extend(stored.map(|id| (name, id)));
             }
-            LeaseAction::Flush => lease.flush_at = lease.flush_at.or(Some(now)),
+            LeaseAction::Flush => {
+                let is_repeated = lease.flushed.insert(name, volume.lease) == Some(volume.lease);
+                lease.flush_at = lease.flush_at.filter(|_| is_repeated).or(Some(now));
+            }
         }
     }
 
@@ -91,10 +97,19 @@ impl Tracker {
     }
 
     /// Returns whether every replica that could be promoted has the writes before the shutdown.
-    pub(super) fn is_flushed(&self) -> bool {
+    pub(super) fn is_flushed(&self, state: &State) -> bool {
         let Some(flush_at) = self.lease.flush_at else {
             return false;
         };
+        if !self.unit.has_lease() {
+            // Nothing is promoted automatically, so the home need not wait for a broken replica.
+            return self.unit.replicas().all(|node| {
+                self.current(node).is_some_and(|round| round.at >= flush_at)
+                    || !is_ready(state, node)
+                    || self.jobs.error((Work::Receive, node), 3).is_some()
+            });
+        }
+
         let oldest = self.eligible_rounds().min();
         oldest.flatten().is_some_and(|at| at >= flush_at)
     }

@@ -131,6 +131,7 @@ pub(crate) fn replicated_volumes(
                 epoch,
                 lease,
                 is_held: is_in_doubt(state, volume),
+                has_replicas: replica_nodes(volume).next().is_some(),
             };
             (volume.name.clone(), assigned)
         })

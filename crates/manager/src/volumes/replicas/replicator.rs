@@ -148,7 +148,7 @@ impl Replicator {
                     && match request.action {
                         LeaseAction::Renew => tracker.may_renew(now.steady),
                         LeaseAction::Suspend => tracker.is_suspended(volume),
-                        LeaseAction::Flush => tracker.is_flushed(),
+                        LeaseAction::Flush => tracker.is_flushed(state),
                     }
             });
             granted.extend(volumes.map(|volume| volume.name.clone()));

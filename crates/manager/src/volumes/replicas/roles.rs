@@ -72,12 +72,7 @@ impl Tracker {
 
         // A fenced home can write only as long as its lease is renewed, so the possible loss stops
         // growing with its last request.
-        let last_write = if self
-            .unit
-            .members
-            .iter()
-            .any(|member| member.record.lease.is_some())
-        {
+        let last_write = if self.unit.has_lease() {
             self.lease.requested_at
         } else {
             is_ready(state, self.unit.home).then_some(now.steady)
@@ -86,7 +81,7 @@ impl Tracker {
             (None, None) => role,
             (None, Some(_)) => role.max(ReplicaState::Behind),
             // The home may shut down without waiting for this replica.
-            (Some(round), _) if Some(round.at) < self.lease.flush_at => {
+            (Some(round), _) if self.unit.has_lease() && Some(round.at) < self.lease.flush_at => {
                 role.min(ReplicaState::Behind)
             }
             (Some(_), None) => role.min(ReplicaState::Behind),

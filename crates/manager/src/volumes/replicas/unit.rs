@@ -249,6 +249,12 @@ impl Unit {
         members.any(|member| record::is_in_doubt(state, &member.volume))
     }
 
+    pub(super) fn has_lease(&self) -> bool {
+        self.members
+            .iter()
+            .any(|member| member.record.lease.is_some())
+    }
+
     pub(super) fn is_promoting(&self) -> bool {
         self.members
             .iter()

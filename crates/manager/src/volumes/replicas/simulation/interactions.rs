@@ -3,8 +3,15 @@
 use std::time::Duration;
 
 use shoal_raft_store::Change;
+use shoal_types::{
+    object::ReplicaState,
+    wire::{LeaseAction, LeaseRequest, LeasedVolume},
+};
 
-use super::{scenarios::cluster, world::World};
+use super::{
+    scenarios::{FOREVER, cluster},
+    world::World,
+};
 use crate::{
     testing::node_id,
     volumes::replicas::{FailoverRequest, replicated_volumes},
@@ -67,4 +74,34 @@ fn restored_managers_start_no_writer_until_all_nodes_report() {
         report_epoch(&mut world, 0);
         assert!(!replicated_volumes(&world.state, home)["data"].is_held);
     }
+}
+
+#[test]
+fn each_shutdown_without_a_lease_gets_its_own_round() {
+    let (mut world, home, replica) = cluster("manual");
+    let is_flushed = |world: &mut World, lease| {
+        let (name, epoch, now) = ("data".to_owned(), world.volume().body.epoch, world.now());
+        let request = LeaseRequest {
+            serial: 0,
+            action: LeaseAction::Flush,
+            volumes: vec![LeasedVolume { name, epoch, lease }],
+        };
+        let replicator = &mut world.leader.replicator;
+        replicator.request_lease(home, &request, now.steady);
+        !replicator
+            .grant(&world.state, home, &request, now)
+            .is_empty()
+    };
+
+    for shutdown in [1, 2] {
+        assert!(!is_flushed(&mut world, shutdown));
+        world.run(4);
+        assert!(is_flushed(&mut world, shutdown));
+    }
+
+    world.host(replica).power_off(FOREVER);
+    world.run(10);
+    assert!(is_flushed(&mut world, 3));
+    world.run(70);
+    assert_eq!(world.record().replicas[&replica], ReplicaState::Behind);
 }

@@ -34,7 +34,7 @@ pub(super) fn cluster(failover: &str) -> (World, NodeId, NodeId) {
     (world, home, replica)
 }
 
-pub(super) fn fail_over(world: &mut World, from: NodeId) -> Result<FailoverPlan, FailoverError> {
+fn fail_over(world: &mut World, from: NodeId) -> Result<FailoverPlan, FailoverError> {
     world.leader.replicator.request_failover(FailoverRequest {
         name: "data".to_owned(),
         from: Some(from),

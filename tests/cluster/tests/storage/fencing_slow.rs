@@ -133,6 +133,16 @@ fn an_isolated_node_does_not_restart_automatic_failover_tasks_after_a_reboot() {
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn a_volume_failover_after_a_clean_node_shutdown_keeps_all_written_data() {
+    shut_down_home(true);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_manual_failover_after_a_shutdown_loses_no_write() {
+    shut_down_home(false);
+}
+
+fn shut_down_home(is_automatic: bool) {
     // Each daemon has its own /run, so that the test can imitate systemd's shutdown.
     let programs = tempfile::tempdir().unwrap();
     let wrapper = format!(
@@ -153,8 +163,16 @@ fn a_volume_failover_after_a_clean_node_shutdown_keeps_all_written_data() {
         Ok(host)
     });
     cluster.form(3);
-    let journal = Journal::start(&cluster, &["failover=auto", "every=30s"]);
-    let old = wait_armed(&cluster, &journal);
+    let failover = if is_automatic {
+        "failover=auto"
+    } else {
+        "failover=manual"
+    };
+    let journal = Journal::start(&cluster, &[failover, "every=30s"]);
+    wait_volume(&cluster, 0, "the replica", |volume| {
+        is_replicated(volume) && (volume["FailoverArmed"] == true) == is_automatic
+    });
+    let old = journal.wait("a write", |_| true);
 
     let host = cluster.host_mut(old.host);
     fs::create_dir_all(format!(
@@ -164,6 +182,13 @@ fn a_volume_failover_after_a_clean_node_shutdown_keeps_all_written_data() {
     .unwrap();
     host.stop_daemon();
     host.cut_power();
+    if !is_automatic {
+        let via = (old.host + 1) % 3;
+        wait_volume(&cluster, via, "the loss of the home", |volume| {
+            volume["Status"] == "unavailable"
+        });
+        shoal(cluster.host(via), "volume failover -y data");
+    }
     let new = journal.wait("a write on a new home", |entry| entry.host != old.host);
 
     let written = journal.entries();

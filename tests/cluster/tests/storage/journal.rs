@@ -43,7 +43,9 @@ impl Journal {
             "source=data,target=/data,volume-label=shoal.protect=true",
             "every=1s",
         ];
-        let mount = [&mount[..], options]
+        // An interval is invalid without replicas.
+        let count = if options.contains(&"copies=1") { 1 } else { 2 };
+        let mount = [&mount[..count], options]
             .concat()
             .join(",volume-label=shoal.protect.");
         let create = "service create --detach --no-resolve-image --name db --restart-delay 200ms \

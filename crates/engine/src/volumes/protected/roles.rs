@@ -88,7 +88,10 @@ impl Volumes {
         } else {
             json_file::remove(&image.directory().join(UNTOUCHED))?;
             store_record(image.directory(), epoch, Record::new(labels.clone()))?;
-            if directory.exists() {
+            // A global service leaves an empty volume on each node.
+            if self.get(name).is_ok_and(|volume| volume.is_empty()) {
+                self.discard(&self.move_to_trash(&directory)?);
+            } else if directory.exists() {
                 self.move_to_restores(&directory, name, epoch)?;
             }
             move_durably(image.directory(), &directory)?;

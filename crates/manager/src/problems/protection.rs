@@ -165,7 +165,8 @@ fn check_replaced_images(findings: &mut Findings<'_>, volume: &Volume) {
         if let Some(snapshot) = copy.and_then(|copy| copy.damaged.as_ref()) {
             let message = format!(
                 "had an unusable copy on {}, which was set aside. Check that node's disk. \
-                 To delete the copy: shoal volume snapshot rm {word} {}",
+                 To delete the copy, with any snapshots and abandoned writes in it: \
+                 shoal volume snapshot rm {word} {}",
                 node_name(state, node),
                 quoted(snapshot)
             );

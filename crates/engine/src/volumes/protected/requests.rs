@@ -6,7 +6,7 @@ use shoal_storage::btrfs::{self, Image};
 use shoal_types::{
     object::FirstUse,
     text::error_chain,
-    wire::{SnapshotEvent, SnapshotRequest, VolumeFrame, VolumeSnapshot},
+    wire::{SnapshotEvent, SnapshotKind, SnapshotRequest, VolumeFrame, VolumeSnapshot},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -187,7 +187,8 @@ impl Engine {
         let replaced = Image::at(&stored.path);
         let files = if stored.image.is_some() {
             stored.path.clone()
-        } else if replaced.exists() {
+        } else if replaced.exists() || SnapshotKind::of(&stored.name) == SnapshotKind::Damaged {
+            // Without its image file, a damaged copy has only an empty mount point.
             replaced.mount().map_err(in_image(name))?;
             replaced.live()
         } else {
@@ -247,7 +248,7 @@ impl Engine {
     }
 }
 
-fn copy(from: &Path, to: &Path, is_final: bool) -> Result<(), VolumeError> {
+pub(super) fn copy(from: &Path, to: &Path, is_final: bool) -> Result<(), VolumeError> {
     transfer::copy(from, to, is_final, &CancellationToken::new())
         .map_err(|error| VolumeError::Snapshot(error_chain(&error)))
 }

@@ -147,8 +147,11 @@ impl Volumes {
     /// Deletes the staged and replaced data of a volume that a user has removed.
     pub(in crate::volumes) fn remove_restores(&self, name: &str) -> Result<(), VolumeError> {
         let directory = self.restores_of(name);
-        for (_, path) in entries(&directory).map_err(failed("read", &directory))? {
-            self.discard(&self.move_to_trash(&path)?);
+        for (entry, path) in entries(&directory).map_err(failed("read", &directory))? {
+            // A damaged image belongs to the node's replica.
+            if SnapshotKind::of(&entry) != SnapshotKind::Damaged {
+                self.discard(&self.move_to_trash(&path)?);
+            }
         }
 
         // A new restore may already use it.

@@ -153,6 +153,31 @@ fn a_former_home_waits_without_managers_and_with_restored_ones() {
     );
 }
 
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_home_keeps_its_earlier_replica_through_a_move() {
+    let (mut cluster, journal, home, replica) = start(&[]);
+    let first = journal.entries().remove(0);
+    cluster.host_mut(home).cut_power();
+    wait_output(&cluster, "service ps --no-trunc db", "volume failover");
+
+    let manager = cluster.host(0);
+    shoal(manager, "volume release data");
+    journal.wait("a write to an empty volume", |entry| entry.host == replica);
+    shoal(manager, "node update --availability active node1");
+    let snapshot = wait_snapshot(&cluster, "diverged-");
+
+    shoal(manager, "volume move data node1");
+    let last = journal.wait("a write after the move", |entry| entry.host == 0);
+    wait_received(&cluster, replica, &last.line);
+    shoal(
+        manager,
+        &format!("volume restore data --from {snapshot} --as old"),
+    );
+    assert!(lines(&cluster, replica, "old").contains(&first.line));
+    cluster.host_mut(home).boot();
+}
+
 /// Returns a cluster whose two workers are the home and the replica, in that order.
 fn start(options: &[&str]) -> (Cluster, Journal, usize, usize) {
     let cluster = Cluster::formed(1, 2);

@@ -7,7 +7,7 @@ use shoal_storage::{
     btrfs::{self, Image},
     stream::Process,
 };
-use shoal_types::object::SnapshotId;
+use shoal_types::{object::SnapshotId, wire::SnapshotKind};
 use tracing::info;
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
     engine::Engine,
     volumes::{
         VolumeError,
-        protected::{Temporary, in_image},
+        protected::{Temporary, entries, in_image, requests::copy},
         transfer::{Channel, TransferError},
     },
 };
@@ -54,6 +54,7 @@ impl Engine {
             if earlier.exists() {
                 store.mount_top(&earlier).map_err(in_image(name))?;
                 prepare(&earlier, origin, &offer.labels).map_err(in_image(name))?;
+                take_diverged(name, &earlier, &store.own_image(name))?;
                 store.notify(name);
             }
 
@@ -123,6 +124,27 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Moves the diverged snapshots of an earlier replica into the image that takes its place.
+fn take_diverged(name: &str, earlier: &Image, own: &Image) -> Result<(), VolumeError> {
+    for (snapshot, source) in entries(&earlier.snapshots()).map_err(in_image(name))? {
+        if SnapshotKind::of(&snapshot) != SnapshotKind::Diverged {
+            continue;
+        }
+
+        let target = own.snapshots().join(snapshot);
+        if !target.exists() {
+            let staged = Temporary::below(&own.snapshots());
+            btrfs::create(&staged.0).map_err(in_image(name))?;
+            copy(&source, &staged.0, true)?;
+            btrfs::snapshot(&staged.0, &target, true).map_err(in_image(name))?;
+        }
+        own.sync()
+            .and_then(|()| btrfs::delete(&source))
+            .map_err(in_image(name))?;
+    }
+    Ok(())
 }
 
 /// Removes the remains of interrupted streams and of earlier claims, and stores the labels.

@@ -351,9 +351,7 @@ impl Cluster {
         if ids.is_empty() {
             return Vec::new();
         }
-        // A task may be deleted between the two commands. `inspect` still prints the others.
-        let inspected = host.try_shoal(&[&["inspect", "--type", "task"], &ids[..]].concat());
-        let tasks: Vec<Value> = serde_json::from_str(&inspected.stdout).unwrap_or_default();
+        let tasks = host.inspect_tasks(&ids);
         let nodes = self.nodes(via);
         let mut tasks: Vec<TaskLine> = tasks
             .iter()

@@ -2,14 +2,14 @@
 
 use std::{
     fs::{self, File},
-    os::unix::process::CommandExt,
+    os::unix::{net::UnixStream, process::CommandExt},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::Arc,
     thread,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -129,6 +129,7 @@ impl Host {
     #[track_caller]
     pub fn start(&mut self) {
         assert!(self.daemon.is_none(), "the daemon is already running");
+        let is_new = !Path::new(&self.data_root()).exists();
         let log = File::options()
             .create(true)
             .append(true)
@@ -144,7 +145,6 @@ impl Host {
             .stderr(log)
             .process_group(0);
         let mut daemon = command.spawn().expect("start the daemon");
-        let local = self.args.iter().any(|arg| arg == "--local");
         wait_for(
             "the daemon to answer",
             || {
@@ -154,17 +154,36 @@ impl Host {
                         tail(&self.log_path())
                     );
                 }
-                self.try_shoal(&["node", "ls", "--format", "{{.Status}}"])
+                self.probe(is_new)
             },
-            |nodes| {
-                if local {
-                    nodes.stdout.contains("Ready") || nodes.stderr.contains("to be unlocked")
-                } else {
-                    self.try_shoal(&["info"]).status.success()
-                }
-            },
-        );
+            Result::is_ok,
+        )
+        .expect("the wait saw an answer");
         self.daemon = Some(daemon);
+    }
+
+    /// Checks that a starting daemon is ready. A daemon that `is_new` has no swarm to reopen.
+    fn probe(&self, is_new: bool) -> Result<()> {
+        if is_new {
+            // A connection costs far less than a client that fails.
+            UnixStream::connect(self.path("shoal.sock"))?;
+        }
+
+        let list_nodes = || self.try_shoal(&["node", "ls", "--format", "{{.Status}}"]);
+        if self.args.iter().any(|arg| arg == "--local") {
+            let nodes = list_nodes();
+            let is_locked = nodes.stderr.contains("to be unlocked");
+            ensure!(is_locked || nodes.stdout.contains("Ready"), "{nodes:?}");
+            return Ok(());
+        }
+
+        if !is_new {
+            // This gives a manager time to find its leader.
+            list_nodes();
+        }
+        let info = self.try_shoal(&["info"]);
+        ensure!(info.status.success(), "{info:?}");
+        Ok(())
     }
 
     /// The program and the arguments with which this host's daemon starts.
@@ -305,17 +324,26 @@ impl Host {
             "desired-state=running",
             service,
         ]);
-        ids.lines()
-            .filter_map(|id| {
-                let task = self.try_shoal(&["inspect", "--type", "task", id]);
-                let task: Value = serde_json::from_str(&task.stdout).ok()?;
-                let status = &task[0]["Status"];
+        let ids: Vec<&str> = ids.lines().collect();
+        self.inspect_tasks(&ids)
+            .iter()
+            .filter_map(|task| {
+                let status = &task["Status"];
                 (status["State"] == "running").then_some(())?;
                 u32::try_from(status["ContainerStatus"]["PID"].as_u64()?)
                     .ok()
                     .filter(|pid| *pid > 0)
             })
             .collect()
+    }
+
+    /// Returns these tasks in the same order, except those that no longer exist.
+    pub(crate) fn inspect_tasks(&self, ids: &[&str]) -> Vec<Value> {
+        if ids.is_empty() {
+            return Vec::new();
+        }
+        let inspected = self.try_shoal(&[&["inspect", "--type", "task"], ids].concat());
+        serde_json::from_str(&inspected.stdout).unwrap_or_default()
     }
 
     /// Waits until `service` has `count` running tasks, and returns their pids.
@@ -493,7 +521,10 @@ impl Drop for Host {
                 eprintln!("the log of the daemon of {name}: {}", kept.display());
             }
         }
-        let purged = self.purge();
+        // A cluster has already purged its hosts.
+        let roots = [self.data_root(), self.path("run")];
+        let is_used = self.daemon.is_some() || roots.iter().any(|root| Path::new(root).exists());
+        let purged = if is_used { self.purge() } else { Ok(()) };
         if thread::panicking() {
             // The test has already failed, so ignore a further error.
             let _ = self.eject_disk();

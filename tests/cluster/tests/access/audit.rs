@@ -127,4 +127,8 @@ fn the_audit_logs_of_all_managers_are_merged() {
     let partial = try_shoal(cluster.host(leader), line);
     refused(&partial, &Cluster::hostname(lost));
     assert_eq!(partial.stdout.lines().count(), 2, "{partial:?}");
+
+    // Without this manager, the others wait for a quorum when they leave the swarm.
+    cluster.host_mut(lost).start();
+    cluster.wait_ready(lost, 3);
 }

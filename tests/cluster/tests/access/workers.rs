@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
+    io::BufRead,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
@@ -16,10 +17,22 @@ const NOT_A_MANAGER: &str =
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
+/// Returns the suffixes of `bytes` that start with `first`. Unlike a loop over the bytes,
+/// `skip_until` is fast in an unoptimised build.
+fn suffixes(bytes: &[u8], first: u8) -> impl Iterator<Item = &[u8]> {
+    let mut rest = bytes;
+    let next = move || {
+        let before = rest;
+        let last = rest.skip_until(first).unwrap().checked_sub(1)?;
+        (before[last] == first).then_some(&before[last..])
+    };
+    std::iter::from_fn(next)
+}
+
 /// Returns those of `texts` that occur in a process's writable memory. Each must start with
 /// [`mark`].
 fn remembered(pid: u32, texts: &[String]) -> BTreeSet<String> {
-    let mark = mark().into_bytes();
+    let first = mark().as_bytes()[0];
     let longest = texts.iter().map(String::len).max().unwrap_or_default();
     let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
     let memory = File::open(format!("/proc/{pid}/mem")).unwrap();
@@ -39,11 +52,10 @@ fn remembered(pid: u32, texts: &[String]) -> BTreeSet<String> {
             // The region may have been unmapped in the meantime.
             let read = memory.read_at(&mut buffer[..length], at).unwrap_or(0);
             let bytes = &buffer[..read];
-            let marked = (0..read).filter(|i| bytes[*i..].starts_with(&mark));
-            for i in marked {
+            for rest in suffixes(bytes, first) {
                 let here = texts
                     .iter()
-                    .filter(|text| bytes[i..].starts_with(text.as_bytes()));
+                    .filter(|text| rest.starts_with(text.as_bytes()));
                 found.extend(here.cloned());
             }
         }
@@ -60,7 +72,7 @@ fn files_with(directory: &Path, bytes: &[u8]) -> Vec<PathBuf> {
             Ok(kind) if kind.is_dir() => found.extend(files_with(&path, bytes)),
             Ok(kind) if kind.is_file() => {
                 let content = fs::read(&path).unwrap_or_default();
-                if content.windows(bytes.len()).any(|window| window == bytes) {
+                if suffixes(&content, bytes[0]).any(|rest| rest.starts_with(bytes)) {
                     found.push(path);
                 }
             }

@@ -258,7 +258,7 @@ fn a_standalone_container_keeps_running_when_its_node_leaves_the_swarm() {
     docker(&host, "swarm init --advertise-addr 127.0.0.1");
     docker(
         &host,
-        "service create --quiet --name web --network app busybox:1 sleep 1000",
+        "service create --quiet --update-monitor 500ms --stop-grace-period 1s --name web --network app busybox:1 sleep 1000",
     );
     host.wait_running("web", 1);
     contains_all(&docker(&host, "ps"), &["kept", "web.1."]);

@@ -132,7 +132,7 @@ fn a_service_waits_until_its_image_is_copied_between_nodes() {
     let id = build(manager, "app:1", 1);
     shoal(
         manager,
-        "service create --name web --replicas 0 app:1 sleep 1000",
+        "service create --name web --replicas 0 --stop-grace-period 0s app:1 sleep 1000",
     );
     assert!(has(cluster.host(1), &id));
 

@@ -345,7 +345,7 @@ fn the_publish_mode_determines_which_nodes_open_a_udp_port() {
     cluster.import("busybox", busybox_tar);
     let last = on(1);
     let mesh = ["--constraint", &last, "--publish", "5300:53/udp"];
-    let sleep = ["busybox", "/bin/sleep", "100000"];
+    let sleep = ["--stop-grace-period=0s", "busybox", "/bin/sleep", "100000"];
     create(cluster.host(0), "names", &mesh, &sleep);
     let own = [
         "--constraint",

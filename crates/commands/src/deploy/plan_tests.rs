@@ -235,7 +235,11 @@ fn faults(plan: &Plan) -> impl Iterator<Item = (usize, Fault)> {
 
 #[test]
 fn after_a_fault_at_any_step_an_undo_restores_the_stack_and_a_second_run_completes_it() {
-    for seed in 0..25 {
+    fail_at_every_step(0..5);
+}
+
+fn fail_at_every_step(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut rng = StdRng::seed_from_u64(seed);
         let (first, second) = (random_project(&mut rng), random_project(&mut rng));
         let before = Model::default().after(&Model::default().plan(&first), None);
@@ -466,4 +470,14 @@ fn a_rollback_does_not_take_a_service_out_of_its_group() {
 
     let (specs, _) = roll_back(vec![old], &running(&[&new]));
     assert!(is_compose(&specs[0]));
+}
+
+mod seeds_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn many_random_deployments_recover_from_any_fault() {
+        fail_at_every_step(5..25);
+    }
 }

@@ -277,20 +277,22 @@ mod tests {
         assert!(run("{{template \"a\"}}", &data()).is_err());
         assert!(run("{{printf \"%999999999d\" 1}}", &data()).is_err());
         assert!(run("{{pad .ID 999999999 9}}", &data()).is_err());
-        assert!(
-            run(
-                "{{range 99999}}{{range 99999}}aaaaaaaaaa{{end}}{{end}}",
-                &data()
-            )
-            .is_err()
-        );
-        assert!(
-            run(
-                "{{range 999999999}}{{range 999999999}}{{end}}{{end}}",
-                &data()
-            )
-            .is_err()
-        );
+    }
+
+    #[test]
+    fn long_loops_stop_at_the_limits() {
+        let limits = Limits {
+            bytes: 4096,
+            iterations: 1000,
+        };
+        for text in [
+            "{{range 500}}aaaaaaaaaa{{end}}",
+            "{{range 99}}{{range 99}}{{end}}{{end}}",
+        ] {
+            let template = Template::parse(text).unwrap();
+            let result = template.execute_within(&data(), Scope::default(), limits);
+            assert!(result.is_err(), "{text}");
+        }
     }
 
     proptest! {
@@ -331,6 +333,29 @@ mod tests {
             let template = Template::parse(text).unwrap();
             let result = template.execute_within(&data(), Scope::default(), limits);
             assert!(result.unwrap_err().to_string().ends_with("too long"));
+        }
+    }
+
+    mod limits_slow {
+        use super::*;
+
+        #[test]
+        #[ignore = "slow tier: tests/run.sh --full"]
+        fn long_loops_stop_at_the_default_limits() {
+            assert!(
+                run(
+                    "{{range 99999}}{{range 99999}}aaaaaaaaaa{{end}}{{end}}",
+                    &data()
+                )
+                .is_err()
+            );
+            assert!(
+                run(
+                    "{{range 999999999}}{{range 999999999}}{{end}}{{end}}",
+                    &data()
+                )
+                .is_err()
+            );
         }
     }
 }

@@ -224,14 +224,27 @@ mod tests {
         [entry("."), entry(name).repeat(count), vec![0; 1024]].concat()
     }
 
+    fn error(bytes: &[u8]) -> String {
+        check_limits(bytes).unwrap_err().to_string()
+    }
+
     #[test]
-    fn a_compressed_or_oversized_archive_is_refused() {
-        let error = |bytes: &[u8]| check_limits(bytes).unwrap_err().to_string();
+    fn a_compressed_archive_is_refused() {
         let long = "a".repeat(4000);
         check_limits(archive(&long, 10).as_slice()).unwrap();
 
         assert!(error(b"\x1f\x8b\x08").contains("plain tar file"));
-        assert!(error(&archive("a", MAX_ENTRIES)).contains("too many"));
-        assert!(error(&archive(&long, MAX_PATH_BYTES / long.len() + 1)).contains("too many"));
+    }
+
+    mod limits_slow {
+        use super::*;
+
+        #[test]
+        #[ignore = "slow tier: tests/run.sh --full"]
+        fn an_archive_with_too_many_entries_is_refused() {
+            let long = "a".repeat(4000);
+            assert!(error(&archive("a", MAX_ENTRIES)).contains("too many"));
+            assert!(error(&archive(&long, MAX_PATH_BYTES / long.len() + 1)).contains("too many"));
+        }
     }
 }

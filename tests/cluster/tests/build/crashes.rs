@@ -32,6 +32,11 @@ fn stored(host: &Host) -> [usize; 4] {
 
 #[test]
 fn the_image_store_stays_consistent_when_the_daemon_is_killed() {
+    // Two kills for each command.
+    kill_during_commands(10);
+}
+
+fn kill_during_commands(kills: u64) {
     let mut host = host();
     let _registry = Registry::start(&host, false);
     docker(&host, "run --rm busybox:1 true");
@@ -55,7 +60,7 @@ fn the_image_store_stays_consistent_when_the_daemon_is_killed() {
     ]
     .map(|line| (line, began.elapsed() / 2));
     let mut random = StdRng::seed_from_u64(1);
-    for (round, turn) in (0..rounds()).zip((0..lines.len()).cycle()) {
+    for (round, turn) in (0..kills).zip((0..lines.len()).cycle()) {
         fs::write(format!("{context}/src/round"), round.to_string()).unwrap();
         let (line, span) = &mut lines[turn];
         let mut client = host.in_network(cluster_tests::binary());
@@ -93,4 +98,14 @@ fn the_image_store_stays_consistent_when_the_daemon_is_killed() {
         |now| *now == clean,
     );
     assert_eq!(docker(&host, "ps --all --quiet"), "");
+}
+
+mod repeated_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn the_image_store_stays_consistent_after_many_kills() {
+        kill_during_commands(rounds());
+    }
 }

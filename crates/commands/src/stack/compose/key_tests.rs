@@ -41,7 +41,12 @@ fn made(file: &Path) -> Result<(Value, Vec<String>), String> {
 }
 
 #[test]
-fn each_key_does_what_the_table_says() {
+fn sampled_keys_do_what_the_table_says() {
+    check_keys(5);
+}
+
+/// Checks one in `step` keys.
+fn check_keys(step: usize) {
     let directory = tempfile::tempdir().unwrap();
     write_files(directory.path());
     let file = directory.path().join("without.yml");
@@ -51,7 +56,7 @@ fn each_key_does_what_the_table_says() {
         (root, made(&whole).unwrap())
     });
     let mut wrong = Vec::new();
-    for (key, role) in KEYS {
+    for (key, role) in KEYS.iter().step_by(step) {
         if let Role::Refused(why) = role {
             let (parents, name) = key.rsplit_once('.').unwrap_or(("", key));
             let text = match parents {
@@ -181,5 +186,15 @@ impl Node {
             _ => {}
         }
         removed
+    }
+}
+
+mod all_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn each_key_does_what_the_table_says() {
+        check_keys(1);
     }
 }

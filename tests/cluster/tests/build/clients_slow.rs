@@ -10,7 +10,7 @@ use cluster_tests::{
 use super::ci::{PLATFORMS, context, published};
 use crate::{
     build::{directory, host, run},
-    containers::programs::host_with_image,
+    containers::programs_slow::host_with_image,
 };
 
 /// Runs the docker CLI with its plugins.

@@ -7,7 +7,7 @@ mod nested_slow;
 mod node_roles;
 mod oci;
 mod other_runtimes;
-pub(crate) mod programs;
+pub(crate) mod programs_slow;
 mod run_options;
 mod security_options;
 mod sessions;

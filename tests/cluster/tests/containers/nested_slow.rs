@@ -8,7 +8,7 @@ use cluster_tests::{
     wait_for,
 };
 
-use crate::containers::programs::{docker_with, host_with_image};
+use crate::containers::programs_slow::{docker_with, host_with_image};
 
 /// Returns the host's view of the cgroups of a container's first process.
 fn cgroups(host: &Host, name: &str) -> Vec<String> {

@@ -200,114 +200,6 @@ pub(crate) fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &
     );
 }
 
-#[test]
-fn a_permanently_lost_manager_can_be_replaced() {
-    let mut cluster = Cluster::new(4);
-    cluster.init(0, &[]);
-    cluster.join(1, Role::Manager, 0);
-    cluster.join(2, Role::Manager, 0);
-    cluster.wait_ready(0, 3);
-    let before = write(&cluster, &[0, 1, 2], "before", 5);
-    cluster.host_mut(2).cut_power();
-    cluster.wait_status(0, 2, "Down");
-    cluster.host(0).shoal(&["node", "demote", "node3"]);
-    cluster.host(0).shoal(&["node", "rm", "node3"]);
-    cluster.join(3, Role::Manager, 1);
-    wait_for(
-        "the new manager",
-        || cluster.nodes(3),
-        |nodes| nodes.len() == 3 && nodes.iter().all(|node| !node.manager.is_empty()),
-    );
-    // The new manager votes, so the quorum survives the loss of another old one.
-    let leader = cluster.leader(3);
-    let gone = usize::from(leader != 0);
-    cluster.host_mut(gone).kill_daemon();
-    let after = write(&cluster, &[3, 1 - gone], "after", 5);
-    let seen = services(&cluster, 3);
-    assert!(
-        seen.is_superset(&before) && seen.is_superset(&after),
-        "{seen:?}"
-    );
-    cluster.host_mut(gone).start();
-}
-
-#[test]
-fn forcing_a_new_cluster_restores_the_quorum_without_restarting_containers() {
-    let mut cluster = Cluster::new(4);
-    cluster.form(3);
-    create(&cluster, 0, "hello", &["--replicas", "8"]);
-    let tasks = cluster.wait_running(0, "hello", 8);
-    let kept: Vec<TaskLine> = tasks
-        .into_iter()
-        .filter(|task| ["node1", "node4"].contains(&task.node.as_str()))
-        .collect();
-    assert_eq!(kept.len(), 4);
-    for i in [1, 2] {
-        cluster.host_mut(i).cut_power();
-    }
-    // Without a quorum, writes fail with an explanation, and tasks keep running.
-    wait_for(
-        "the loss to be noticed",
-        || {
-            let scale = ["service", "scale", "--detach", "hello=9"];
-            cluster
-                .host(0)
-                .try_shoal(&scale)
-                .refusal("a change without a quorum")
-        },
-        |said| said.contains("The swarm does not have a leader: 2 of its 3 managers do not answer"),
-    );
-    // Later writes fail at once, with the managers' names and addresses and a remedy. Committed
-    // state can still be read.
-    let remove = || {
-        let asked = Instant::now();
-        let output = cluster.host(0).try_shoal(&["service", "rm", "hello"]);
-        (output.refusal("another change"), asked.elapsed())
-    };
-    let (said, _) = wait_for("an immediate refusal", remove, |(_, took)| {
-        *took < Duration::from_secs(1)
-    });
-    for words in ["node2 at ", &cluster.cluster_addr(2), "docs/operations.md"] {
-        assert!(said.contains(words), "{words:?} is not in {said}");
-    }
-    let listed = cluster.host(0).try_shoal(&["node", "ls"]);
-    assert!(
-        listed.status.success() && listed.stderr.contains("may be out of date"),
-        "{listed:?}"
-    );
-    assert_eq!(
-        listed.stdout.matches("Unreachable").count(),
-        2,
-        "{listed:?}"
-    );
-    assert!(services(&cluster, 0).contains("hello"));
-    assert!(kept.iter().all(|task| is_alive(task.pid)));
-
-    cluster.init(0, &["--force-new-cluster"]);
-    wait_for(
-        "the new cluster to have a leader",
-        || cluster.host(0).try_shoal(&["node", "ls"]).status.success(),
-        |answered| *answered,
-    );
-    assert_eq!(cluster.leader(0), 0);
-    cluster.wait_ready(0, 2);
-    let all = wait_for(
-        "eight tasks on two nodes",
-        || cluster.running(0, "hello"),
-        |tasks| tasks.len() == 8,
-    );
-    assert!(identities(&all).is_superset(&identities(&kept)), "{all:#?}");
-
-    // Nodes can join the new cluster.
-    for i in ["node2", "node3"] {
-        cluster.host(0).shoal(&["node", "rm", "--force", i]);
-    }
-    cluster.host_mut(1).boot();
-    cluster.host(1).shoal(&["swarm", "leave", "--force"]);
-    cluster.join(1, Role::Manager, 0);
-    cluster.wait_ready(0, 3);
-}
-
 /// Binds the cluster port as soon as it is free, and exits within about two minutes.
 const TAKE_PORT: &str = "
 import socket, time
@@ -592,5 +484,117 @@ mod faults_slow {
             || services(&cluster, 0),
             |seen| seen.is_superset(&before),
         );
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_permanently_lost_manager_can_be_replaced() {
+        let mut cluster = Cluster::new(4);
+        cluster.init(0, &[]);
+        cluster.join(1, Role::Manager, 0);
+        cluster.join(2, Role::Manager, 0);
+        cluster.wait_ready(0, 3);
+        let before = write(&cluster, &[0, 1, 2], "before", 5);
+        cluster.host_mut(2).cut_power();
+        cluster.wait_status(0, 2, "Down");
+        cluster.host(0).shoal(&["node", "demote", "node3"]);
+        cluster.host(0).shoal(&["node", "rm", "node3"]);
+        cluster.join(3, Role::Manager, 1);
+        wait_for(
+            "the new manager",
+            || cluster.nodes(3),
+            |nodes| nodes.len() == 3 && nodes.iter().all(|node| !node.manager.is_empty()),
+        );
+        // The new manager votes, so the quorum survives the loss of another old one.
+        let leader = cluster.leader(3);
+        let gone = usize::from(leader != 0);
+        cluster.host_mut(gone).kill_daemon();
+        let after = write(&cluster, &[3, 1 - gone], "after", 5);
+        let seen = services(&cluster, 3);
+        assert!(
+            seen.is_superset(&before) && seen.is_superset(&after),
+            "{seen:?}"
+        );
+        cluster.host_mut(gone).start();
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn forcing_a_new_cluster_restores_the_quorum_without_restarting_containers() {
+        let mut cluster = Cluster::new(4);
+        cluster.form(3);
+        create(&cluster, 0, "hello", &["--replicas", "8"]);
+        let tasks = cluster.wait_running(0, "hello", 8);
+        let kept: Vec<TaskLine> = tasks
+            .into_iter()
+            .filter(|task| ["node1", "node4"].contains(&task.node.as_str()))
+            .collect();
+        assert_eq!(kept.len(), 4);
+        for i in [1, 2] {
+            cluster.host_mut(i).cut_power();
+        }
+        // Without a quorum, writes fail with an explanation, and tasks keep running.
+        wait_for(
+            "the loss to be noticed",
+            || {
+                let scale = ["service", "scale", "--detach", "hello=9"];
+                cluster
+                    .host(0)
+                    .try_shoal(&scale)
+                    .refusal("a change without a quorum")
+            },
+            |said| {
+                said.contains("The swarm does not have a leader: 2 of its 3 managers do not answer")
+            },
+        );
+        // Later writes fail at once, with the managers' names and addresses and a remedy. Committed
+        // state can still be read.
+        let remove = || {
+            let asked = Instant::now();
+            let output = cluster.host(0).try_shoal(&["service", "rm", "hello"]);
+            (output.refusal("another change"), asked.elapsed())
+        };
+        let (said, _) = wait_for("an immediate refusal", remove, |(_, took)| {
+            *took < Duration::from_secs(1)
+        });
+        for words in ["node2 at ", &cluster.cluster_addr(2), "docs/operations.md"] {
+            assert!(said.contains(words), "{words:?} is not in {said}");
+        }
+        let listed = cluster.host(0).try_shoal(&["node", "ls"]);
+        assert!(
+            listed.status.success() && listed.stderr.contains("may be out of date"),
+            "{listed:?}"
+        );
+        assert_eq!(
+            listed.stdout.matches("Unreachable").count(),
+            2,
+            "{listed:?}"
+        );
+        assert!(services(&cluster, 0).contains("hello"));
+        assert!(kept.iter().all(|task| is_alive(task.pid)));
+
+        cluster.init(0, &["--force-new-cluster"]);
+        wait_for(
+            "the new cluster to have a leader",
+            || cluster.host(0).try_shoal(&["node", "ls"]).status.success(),
+            |answered| *answered,
+        );
+        assert_eq!(cluster.leader(0), 0);
+        cluster.wait_ready(0, 2);
+        let all = wait_for(
+            "eight tasks on two nodes",
+            || cluster.running(0, "hello"),
+            |tasks| tasks.len() == 8,
+        );
+        assert!(identities(&all).is_superset(&identities(&kept)), "{all:#?}");
+
+        // Nodes can join the new cluster.
+        for i in ["node2", "node3"] {
+            cluster.host(0).shoal(&["node", "rm", "--force", i]);
+        }
+        cluster.host_mut(1).boot();
+        cluster.host(1).shoal(&["swarm", "leave", "--force"]);
+        cluster.join(1, Role::Manager, 0);
+        cluster.wait_ready(0, 3);
     }
 }

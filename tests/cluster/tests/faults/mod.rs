@@ -12,6 +12,6 @@ mod node_loss;
 mod recovery;
 mod recovery_slow;
 mod service_crashes;
-mod slow_disk;
+mod slow_disk_slow;
 mod soak_slow;
 mod under_load;

@@ -73,50 +73,6 @@ fn none_lost(clients: Vec<Load>) {
 }
 
 #[test]
-fn only_in_flight_requests_fail_when_a_node_is_lost() {
-    let mut cluster = Cluster::formed(3, 2);
-    let web = ["--name", "web", "--replicas", "6", "--publish", "8080:80"];
-    let image = ["--restart-delay", "0s", "shoal/hello"];
-    let create = ["service", "create", "--detach"];
-    cluster.host(0).shoal(&[&create[..], &web, &image].concat());
-    let tasks = cluster.wait_running(0, "web", REPLICAS);
-    for i in 0..NODES {
-        let name = Cluster::hostname(i);
-        assert!(tasks.iter().any(|task| task.node == name), "{tasks:#?}");
-        let answers = || cluster.client().get(&cluster.url(i, PORT));
-        let _ = wait_for("an answer", answers, Result::is_ok);
-    }
-
-    let via = [0, 3];
-    let asking = clients(&cluster, via);
-    kill(&mut cluster, 0, 4, &asking);
-    assert_at_most_one_loss_each(asking);
-
-    let leader = cluster.leader(0);
-    let manager = (leader + 1) % 3;
-    let asking = clients(&cluster, [manager, 3]);
-    kill(&mut cluster, manager, leader, &asking);
-    assert_at_most_one_loss_each(asking);
-
-    // Each node balances independently, but none may use a task that another node is stopping.
-    let asking = clients(&cluster, [manager, 3]);
-    let update = ["service", "update", "--quiet", "--update-monitor", "200ms"];
-    for how in [
-        ["--update-order", "stop-first", "--update-parallelism", "3"],
-        ["--update-order", "start-first", "--update-parallelism", "0"],
-    ] {
-        let before = cluster.running(manager, "web");
-        let update = [&update[..], &how, &["--force", "web"]].concat();
-        cluster.host(manager).shoal(&update);
-        let after = cluster.wait_running(manager, "web", REPLICAS);
-        let ids: Vec<_> = before.iter().map(|task| &task.id).collect();
-        assert!(after.iter().all(|task| !ids.contains(&&task.id)));
-        answer_more(&asking);
-    }
-    none_lost(asking);
-}
-
-#[test]
 fn new_connections_promptly_avoid_an_unreachable_node() {
     let cluster = Cluster::new(3);
     // With this period, the managers never mark the node down during the test.
@@ -154,4 +110,53 @@ fn new_connections_promptly_avoid_an_unreachable_node() {
     cluster.heal();
     answers_of_it();
     assert_eq!(cluster.running(0, "web"), tasks, "a task was restarted");
+}
+
+mod power_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn only_in_flight_requests_fail_when_a_node_is_lost() {
+        let mut cluster = Cluster::formed(3, 2);
+        let web = ["--name", "web", "--replicas", "6", "--publish", "8080:80"];
+        let image = ["--restart-delay", "0s", "shoal/hello"];
+        let create = ["service", "create", "--detach"];
+        cluster.host(0).shoal(&[&create[..], &web, &image].concat());
+        let tasks = cluster.wait_running(0, "web", REPLICAS);
+        for i in 0..NODES {
+            let name = Cluster::hostname(i);
+            assert!(tasks.iter().any(|task| task.node == name), "{tasks:#?}");
+            let answers = || cluster.client().get(&cluster.url(i, PORT));
+            let _ = wait_for("an answer", answers, Result::is_ok);
+        }
+
+        let via = [0, 3];
+        let asking = clients(&cluster, via);
+        kill(&mut cluster, 0, 4, &asking);
+        assert_at_most_one_loss_each(asking);
+
+        let leader = cluster.leader(0);
+        let manager = (leader + 1) % 3;
+        let asking = clients(&cluster, [manager, 3]);
+        kill(&mut cluster, manager, leader, &asking);
+        assert_at_most_one_loss_each(asking);
+
+        // Each node balances independently, but none may use a task that another node is stopping.
+        let asking = clients(&cluster, [manager, 3]);
+        let update = ["service", "update", "--quiet", "--update-monitor", "200ms"];
+        for how in [
+            ["--update-order", "stop-first", "--update-parallelism", "3"],
+            ["--update-order", "start-first", "--update-parallelism", "0"],
+        ] {
+            let before = cluster.running(manager, "web");
+            let update = [&update[..], &how, &["--force", "web"]].concat();
+            cluster.host(manager).shoal(&update);
+            let after = cluster.wait_running(manager, "web", REPLICAS);
+            let ids: Vec<_> = before.iter().map(|task| &task.id).collect();
+            assert!(after.iter().all(|task| !ids.contains(&&task.id)));
+            answer_more(&asking);
+        }
+        none_lost(asking);
+    }
 }

@@ -2,7 +2,7 @@
 
 use cluster_tests::{Alertmanager, Cluster, Webhook, line::shoal, wait_for};
 
-use crate::monitoring::{alerts::is_down, task_events::Counter};
+use crate::monitoring::{alerts::is_down, task_events_slow::Counter};
 
 #[test]
 fn an_alert_is_not_sent_again_after_the_leader_is_restarted() {

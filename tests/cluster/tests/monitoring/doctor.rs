@@ -167,20 +167,6 @@ fn a_host_program_keeps_its_port(host: &Host) {
     wait_for("the error to clear", reasons, |all| !all.iter().any(says));
 }
 
-#[test]
-fn the_doctor_command_warns_if_the_host_firewall_drops_forwarded_packets() {
-    let host = host_with_services();
-    a_host_program_keeps_its_port(&host);
-    let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";
-    run(host.in_network("nft").arg(rule));
-    // The daemon's own rules let container traffic through, so this is only a warning.
-    wait_for(
-        "a warning about dropped packets",
-        || doctor(&host),
-        |seen| is_healthy(seen) && seen.stderr.contains("drops forwarded packets by default"),
-    );
-}
-
 mod periodic_slow {
     use super::*;
 
@@ -211,6 +197,21 @@ mod periodic_slow {
             host.log()
                 .contains("another program changed the network configuration"),
             "the repair was not logged"
+        );
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn the_doctor_command_warns_if_the_host_firewall_drops_forwarded_packets() {
+        let host = host_with_services();
+        a_host_program_keeps_its_port(&host);
+        let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";
+        run(host.in_network("nft").arg(rule));
+        // The daemon's own rules let container traffic through, so this is only a warning.
+        wait_for(
+            "a warning about dropped packets",
+            || doctor(&host),
+            |seen| is_healthy(seen) && seen.stderr.contains("drops forwarded packets by default"),
         );
     }
 }

@@ -8,7 +8,7 @@ mod log_drivers;
 mod logs;
 mod metrics;
 mod problems;
-mod task_events;
+mod task_events_slow;
 mod usage;
 mod web_browser_slow;
 mod web_server;

@@ -41,68 +41,6 @@ fn everything_is_reached(cluster: &Cluster, probes: &[TaskLine], nodes: &[Ipv4Ad
     }
 }
 
-#[test]
-fn tasks_keep_running_and_stay_reachable_when_node_addresses_change() {
-    let cluster = Cluster::with_hosts(NODES, |_, host| Ok(host.with_short_log()));
-    let by_interface = ["--advertise-addr", "eth0"];
-    let init = [&["swarm", "init"], &by_interface[..]].concat();
-    cluster.host(0).shoal(&init);
-    for (i, role) in [(1, Role::Manager), (2, Role::Manager), (3, Role::Worker)] {
-        let (token, remote) = (cluster.token(0, role), cluster.cluster_addr(0));
-        let join = [&["swarm", "join", "--token", &token], &by_interface[..]].concat();
-        cluster
-            .host(i)
-            .shoal(&[&join, &[remote.as_str()][..]].concat());
-    }
-    cluster.wait_ready(0, NODES);
-    cluster.import("busybox", busybox_tar);
-    let overlay = ["network", "create", "--driver", "overlay", "back"];
-    cluster.host(0).shoal(&overlay);
-    let create = [
-        "service",
-        "create",
-        "--detach",
-        "--network",
-        "back",
-        "--name",
-    ];
-    let web = [
-        "web",
-        "--replicas",
-        "4",
-        "--publish",
-        "8080:80",
-        "shoal/hello",
-    ];
-    let probe = [
-        "probe",
-        "--mode",
-        "global",
-        // As PID 1, `sleep` ignores SIGTERM.
-        "--stop-grace-period",
-        "0s",
-        "busybox",
-        "/bin/sleep",
-        "100000",
-    ];
-    for what in [&web[..], &probe] {
-        cluster.host(0).shoal(&[&create[..], what].concat());
-    }
-    let before = identities(&cluster.wait_running(0, "web", NODES));
-    let probes = cluster.wait_running(0, "probe", NODES);
-    let mut nodes: Vec<Ipv4Addr> = (0..NODES).map(|i| cluster.addr(i)).collect();
-    everything_is_reached(&cluster, &probes, &nodes);
-
-    // Change a follower and a worker first, and then the leader.
-    let follows = if cluster.leader(0) == 1 { 2 } else { 1 };
-    renumber(&cluster, &[follows, 3], &mut nodes);
-    everything_is_reached(&cluster, &probes, &nodes);
-    renumber(&cluster, &[cluster.leader(0)], &mut nodes);
-    everything_is_reached(&cluster, &probes, &nodes);
-    let after = identities(&cluster.wait_running(2, "web", NODES));
-    assert_eq!(after, before, "a task was restarted");
-}
-
 /// Changes these nodes' addresses, and waits until all nodes have reconnected.
 fn renumber(cluster: &Cluster, these: &[usize], nodes: &mut [Ipv4Addr]) {
     for i in these {
@@ -166,4 +104,71 @@ fn the_join_token_command_warns_when_the_advertised_address_is_stale() {
     cluster_tests::line::shoal(host, &init);
     let output = join_token();
     assert!(output.stdout.contains(&old) && output.stderr.is_empty());
+}
+
+mod cluster_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn tasks_keep_running_and_stay_reachable_when_node_addresses_change() {
+        let cluster = Cluster::with_hosts(NODES, |_, host| Ok(host.with_short_log()));
+        let by_interface = ["--advertise-addr", "eth0"];
+        let init = [&["swarm", "init"], &by_interface[..]].concat();
+        cluster.host(0).shoal(&init);
+        for (i, role) in [(1, Role::Manager), (2, Role::Manager), (3, Role::Worker)] {
+            let (token, remote) = (cluster.token(0, role), cluster.cluster_addr(0));
+            let join = [&["swarm", "join", "--token", &token], &by_interface[..]].concat();
+            cluster
+                .host(i)
+                .shoal(&[&join, &[remote.as_str()][..]].concat());
+        }
+        cluster.wait_ready(0, NODES);
+        cluster.import("busybox", busybox_tar);
+        let overlay = ["network", "create", "--driver", "overlay", "back"];
+        cluster.host(0).shoal(&overlay);
+        let create = [
+            "service",
+            "create",
+            "--detach",
+            "--network",
+            "back",
+            "--name",
+        ];
+        let web = [
+            "web",
+            "--replicas",
+            "4",
+            "--publish",
+            "8080:80",
+            "shoal/hello",
+        ];
+        let probe = [
+            "probe",
+            "--mode",
+            "global",
+            // As PID 1, `sleep` ignores SIGTERM.
+            "--stop-grace-period",
+            "0s",
+            "busybox",
+            "/bin/sleep",
+            "100000",
+        ];
+        for what in [&web[..], &probe] {
+            cluster.host(0).shoal(&[&create[..], what].concat());
+        }
+        let before = identities(&cluster.wait_running(0, "web", NODES));
+        let probes = cluster.wait_running(0, "probe", NODES);
+        let mut nodes: Vec<Ipv4Addr> = (0..NODES).map(|i| cluster.addr(i)).collect();
+        everything_is_reached(&cluster, &probes, &nodes);
+
+        // Change a follower and a worker first, and then the leader.
+        let follows = if cluster.leader(0) == 1 { 2 } else { 1 };
+        renumber(&cluster, &[follows, 3], &mut nodes);
+        everything_is_reached(&cluster, &probes, &nodes);
+        renumber(&cluster, &[cluster.leader(0)], &mut nodes);
+        everything_is_reached(&cluster, &probes, &nodes);
+        let after = identities(&cluster.wait_running(2, "web", NODES));
+        assert_eq!(after, before, "a task was restarted");
+    }
 }

@@ -69,43 +69,6 @@ fn the_router_applies_its_configured_listener_settings() {
 }
 
 #[test]
-fn a_deployment_fails_if_its_url_points_to_another_cluster() {
-    let cluster = Cluster::new(2);
-    let url = format!("http://{}", cluster.addr(0));
-    for i in 0..2 {
-        cluster.init(i, &[]);
-    }
-    create_web(cluster.host(0), &format!("{url}:80"));
-    cluster.client().wait_routed(cluster.addr(0), &[&url]);
-
-    let web = json!({
-        "image": "shoal/hello",
-        "x-routes": [format!("{url}:80")],
-        "deploy": {"update_config": {"monitor": "100ms"}},
-    });
-    let file = cluster.host(1).path("compose.yaml");
-    fs::write(&file, json!({"services": {"web": web}}).to_string()).unwrap();
-    let mut deploy = cluster.host(1).in_network(cluster_tests::binary());
-    deploy.args([
-        "-H",
-        &cluster.host(1).socket(),
-        "deploy",
-        "--yes",
-        "-p",
-        "shop",
-        "-f",
-        &file,
-    ]);
-
-    let output = deploy.output().unwrap();
-    contains_all(
-        &String::from_utf8_lossy(&output.stderr),
-        &["not from a router of this cluster"],
-    );
-    assert_eq!(output.status.code(), Some(1));
-}
-
-#[test]
 fn a_deploy_token_cannot_request_certificates_for_another_stack() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
@@ -121,5 +84,47 @@ fn a_deploy_token_cannot_request_certificates_for_another_stack() {
             &json!({}),
         );
         assert!(response.ends_with(status), "{response}");
+    }
+}
+
+mod deploy_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_deployment_fails_if_its_url_points_to_another_cluster() {
+        let cluster = Cluster::new(2);
+        let url = format!("http://{}", cluster.addr(0));
+        for i in 0..2 {
+            cluster.init(i, &[]);
+        }
+        create_web(cluster.host(0), &format!("{url}:80"));
+        cluster.client().wait_routed(cluster.addr(0), &[&url]);
+
+        let web = json!({
+            "image": "shoal/hello",
+            "x-routes": [format!("{url}:80")],
+            "deploy": {"update_config": {"monitor": "100ms"}},
+        });
+        let file = cluster.host(1).path("compose.yaml");
+        fs::write(&file, json!({"services": {"web": web}}).to_string()).unwrap();
+        let mut deploy = cluster.host(1).in_network(cluster_tests::binary());
+        deploy.args([
+            "-H",
+            &cluster.host(1).socket(),
+            "deploy",
+            "--yes",
+            "-p",
+            "shop",
+            "-f",
+            &file,
+        ]);
+
+        let output = deploy.output().unwrap();
+        contains_all(
+            &String::from_utf8_lossy(&output.stderr),
+            &["not from a router of this cluster"],
+        );
+        assert_eq!(output.status.code(), Some(1));
     }
 }

@@ -377,118 +377,6 @@ fn a_rolling_update_replaces_tasks_with_the_configured_parallelism_and_order() {
 }
 
 #[test]
-fn a_failed_update_triggers_the_configured_failure_action() {
-    let host = host_with_busybox();
-    // From the second version on, the task in slot 1 fails.
-    let script =
-        "[ $VERSION$SLOT != 21 ] || exit 7; trap 'exit 0' TERM; while :; do sleep 0.1; done";
-    let template = "SLOT={{.Task.Slot}}";
-    let make = |name: &str, flags: &[&str]| {
-        let common = [
-            "--replicas",
-            "4",
-            "--restart-condition",
-            "none",
-            "--update-monitor",
-            "1s",
-        ];
-        let env = [
-            "--env",
-            "VERSION=1",
-            "--env",
-            template,
-            "--update-parallelism",
-            "0",
-        ];
-        create(
-            &host,
-            name,
-            &[&common[..], &env, flags].concat(),
-            &["busybox", "sh", "-c", script],
-        );
-    };
-    make("pauses", &["--update-max-failure-ratio", "0.2"]);
-    make("bears", &["--update-max-failure-ratio", "0.3"]);
-    make("goes-on", &["--update-failure-action", "continue"]);
-    make(
-        "goes-back",
-        &[
-            "--update-failure-action",
-            "rollback",
-            "--rollback-monitor",
-            "100ms",
-        ],
-    );
-    let all = ["pauses", "bears", "goes-on", "goes-back"];
-    let first = all.map(|service| host.wait_running(service, 4));
-    for service in all {
-        // These updates end at the failure, which must not fall outside the monitoring period.
-        let monitor = if matches!(service, "pauses" | "goes-back") {
-            "1h"
-        } else {
-            "1s"
-        };
-        update(
-            &host,
-            service,
-            &["--env-add", "VERSION=2", "--update-monitor", monitor],
-        );
-    }
-    let status =
-        |service: &str| host.json(&["service", "inspect", service])[0]["UpdateStatus"].clone();
-    let ends = |service: &str, state: &str| {
-        wait_for(
-            &format!("the update of {service} to be {state}"),
-            || status(service),
-            |status| status["State"] == state,
-        )["Message"]
-            .as_str()
-            .unwrap()
-            .to_owned()
-    };
-    let message = ends("pauses", "paused");
-    let tasks = host.tasks("pauses");
-    let failed: Vec<&Value> = tasks
-        .iter()
-        .filter(|task| state(task) == "failed")
-        .collect();
-    assert_eq!(failed.len(), 1, "{tasks:#?}");
-    assert_eq!(
-        (failed[0]["Slot"].as_u64(), error(failed[0])),
-        (Some(1), "task: non-zero exit (7)")
-    );
-    let id = failed[0]["ID"].as_str().unwrap();
-    assert_eq!(
-        message,
-        format!("update paused due to failure or early termination of task {id}")
-    );
-    for service in ["bears", "goes-on"] {
-        assert_eq!(ends(service, "completed"), "update completed");
-        host.wait_running(service, 3);
-    }
-    assert_eq!(
-        ends("goes-back", "rollback_completed"),
-        "rollback completed"
-    );
-    host.wait_running("goes-back", 4);
-    let env = [
-        "service",
-        "inspect",
-        "goes-back",
-        "--format",
-        "{{.Spec.TaskTemplate.ContainerSpec.Env}}",
-    ];
-    assert!(host.docker(&env).contains("VERSION=1"));
-
-    // Roll back manually.
-    host.shoal(&["service", "rollback", "--detach", "pauses"]);
-    let back = ends("pauses", "rollback_completed");
-    assert_eq!(back, "rollback completed");
-    let after = host.wait_running("pauses", 4);
-    assert!(after.iter().all(|pid| !first[0].contains(pid)));
-}
-
-#[test]
 fn a_service_keeps_its_automatically_assigned_port_after_an_update() {
     let host = Host::local();
     host.shoal(&["swarm", "update", "--task-history-limit", "2"]);
@@ -538,4 +426,121 @@ fn a_service_keeps_its_automatically_assigned_port_after_an_update() {
         (1, 1),
         "{tasks:#?}"
     );
+}
+
+mod updates_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_failed_update_triggers_the_configured_failure_action() {
+        let host = host_with_busybox();
+        // From the second version on, the task in slot 1 fails.
+        let script =
+            "[ $VERSION$SLOT != 21 ] || exit 7; trap 'exit 0' TERM; while :; do sleep 0.1; done";
+        let template = "SLOT={{.Task.Slot}}";
+        let make = |name: &str, flags: &[&str]| {
+            let common = [
+                "--replicas",
+                "4",
+                "--restart-condition",
+                "none",
+                "--update-monitor",
+                "1s",
+            ];
+            let env = [
+                "--env",
+                "VERSION=1",
+                "--env",
+                template,
+                "--update-parallelism",
+                "0",
+            ];
+            create(
+                &host,
+                name,
+                &[&common[..], &env, flags].concat(),
+                &["busybox", "sh", "-c", script],
+            );
+        };
+        make("pauses", &["--update-max-failure-ratio", "0.2"]);
+        make("bears", &["--update-max-failure-ratio", "0.3"]);
+        make("goes-on", &["--update-failure-action", "continue"]);
+        make(
+            "goes-back",
+            &[
+                "--update-failure-action",
+                "rollback",
+                "--rollback-monitor",
+                "100ms",
+            ],
+        );
+        let all = ["pauses", "bears", "goes-on", "goes-back"];
+        let first = all.map(|service| host.wait_running(service, 4));
+        for service in all {
+            // These updates end at the failure, which must not fall outside the monitoring period.
+            let monitor = if matches!(service, "pauses" | "goes-back") {
+                "1h"
+            } else {
+                "1s"
+            };
+            update(
+                &host,
+                service,
+                &["--env-add", "VERSION=2", "--update-monitor", monitor],
+            );
+        }
+        let status =
+            |service: &str| host.json(&["service", "inspect", service])[0]["UpdateStatus"].clone();
+        let ends = |service: &str, state: &str| {
+            wait_for(
+                &format!("the update of {service} to be {state}"),
+                || status(service),
+                |status| status["State"] == state,
+            )["Message"]
+                .as_str()
+                .unwrap()
+                .to_owned()
+        };
+        let message = ends("pauses", "paused");
+        let tasks = host.tasks("pauses");
+        let failed: Vec<&Value> = tasks
+            .iter()
+            .filter(|task| state(task) == "failed")
+            .collect();
+        assert_eq!(failed.len(), 1, "{tasks:#?}");
+        assert_eq!(
+            (failed[0]["Slot"].as_u64(), error(failed[0])),
+            (Some(1), "task: non-zero exit (7)")
+        );
+        let id = failed[0]["ID"].as_str().unwrap();
+        assert_eq!(
+            message,
+            format!("update paused due to failure or early termination of task {id}")
+        );
+        for service in ["bears", "goes-on"] {
+            assert_eq!(ends(service, "completed"), "update completed");
+            host.wait_running(service, 3);
+        }
+        assert_eq!(
+            ends("goes-back", "rollback_completed"),
+            "rollback completed"
+        );
+        host.wait_running("goes-back", 4);
+        let env = [
+            "service",
+            "inspect",
+            "goes-back",
+            "--format",
+            "{{.Spec.TaskTemplate.ContainerSpec.Env}}",
+        ];
+        assert!(host.docker(&env).contains("VERSION=1"));
+
+        // Roll back manually.
+        host.shoal(&["service", "rollback", "--detach", "pauses"]);
+        let back = ends("pauses", "rollback_completed");
+        assert_eq!(back, "rollback completed");
+        let after = host.wait_running("pauses", 4);
+        assert!(after.iter().all(|pid| !first[0].contains(pid)));
+    }
 }

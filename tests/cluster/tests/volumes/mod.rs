@@ -7,5 +7,5 @@ mod databases_slow;
 mod moves;
 mod moves_slow;
 mod plugins;
-mod policies;
+mod policies_slow;
 pub(crate) mod storage_drivers;

@@ -71,6 +71,7 @@ fn stored(host: &Host, flags: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn events_and_logs_resume_after_a_leader_failure() {
     let mut cluster = Cluster::formed(3, 0);
     let leader = cluster.leader(0);

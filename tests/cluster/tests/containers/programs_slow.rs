@@ -26,6 +26,7 @@ pub(crate) fn docker_with(host: &Host, line: &str, last: &str) -> String {
 
 /// The programs share one test because importing their image takes longer than running them.
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn containers_can_run_common_server_software() {
     let host = host_with_image("programs");
     java_reads_its_limits(&host);

@@ -5,6 +5,7 @@ use std::path::Path;
 use cluster_tests::{Cluster, wait_for};
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn the_volume_policy_decides_whether_a_task_is_rescheduled() {
     let cluster = Cluster::formed(1, 1);
     let shoal = |line: &str| cluster.host(0).shoal(&line.split(' ').collect::<Vec<_>>());

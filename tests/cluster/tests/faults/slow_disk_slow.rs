@@ -47,6 +47,7 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, Option<u64>)> {
 }
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn a_slow_manager_disk_neither_blocks_nor_loses_writes() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_slow_disk());
     cluster.form(3);

@@ -137,7 +137,7 @@ fn with_wireguard_the_traffic_between_nodes_is_encrypted() {
 
 #[test]
 #[ignore = "needs a kernel without WireGuard"]
-fn an_encrypted_network_needs_wireguard_to_span_two_nodes() {
+fn without_wireguard_an_encrypted_network_cannot_span_two_nodes() {
     let cluster = Cluster::new(2);
     cluster.init(0, &[]);
     create(cluster.host(0));
@@ -223,7 +223,7 @@ fn reach_both_tasks(cluster: &Cluster) {
 
 #[test]
 #[ignore = "needs a kernel with WireGuard"]
-fn wireguard_encrypts_all_networks_if_the_nodes_have_public_addresses() {
+fn with_wireguard_a_swarm_on_public_addresses_is_encrypted() {
     let cluster = Cluster::new(2);
     let [init, join] = form_at_public_addresses(&cluster);
     assert!(
@@ -262,7 +262,7 @@ fn wireguard_encrypts_all_networks_if_the_nodes_have_public_addresses() {
 
 #[test]
 #[ignore = "needs a kernel without WireGuard"]
-fn an_unencrypted_swarm_on_public_addresses_causes_a_warning() {
+fn without_wireguard_a_swarm_on_public_addresses_causes_a_warning() {
     let cluster = Cluster::new(2);
     let error = try_shoal(cluster.host(0), "swarm init --encrypt").refusal("init");
     assert!(error.contains("this kernel has no WireGuard"), "{error}");

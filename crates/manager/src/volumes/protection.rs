@@ -6,7 +6,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskStatus, Timestamp,
     format::FeatureLevel,
-    object::{FirstUse, OperationPhase, OperationSource, Task, Volume, VolumeOperation},
+    object::{FirstUse, OperationPhase, OperationSource, Service, Task, Volume, VolumeOperation},
     spec::{Protect, Retention},
 };
 
@@ -14,7 +14,9 @@ use super::{
     group::{copy_on, next_task, node_name},
     mounts,
     operations::{begin, edited, waiting_reason},
-    outage, restore, split,
+    outage,
+    protection_notes::has_image,
+    restore, split,
     strength::strongest,
 };
 
@@ -27,6 +29,18 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
     let recorded = extensions.protect.as_deref().copied();
     let request = Request::of(state, volume);
     let wants_image = request.is_some_and(|request| request.protect.is_image());
+
+    // A conversion may never end, so a directory keeps its options until then.
+    if let (Some(request), Some(old)) = (request, recorded)
+        && wants_image
+        && !old.is_image()
+        && !has_image(state, &volume.name)
+    {
+        let keep = strongest(state, old, request.protect).keep;
+        let protect = Some(Box::new(Protect { keep, ..old }));
+        return (keep != old.keep).then(|| edited(volume, |v| v.extensions.protect = protect));
+    }
+
     let is_settled = !wants_image && extensions.operation.is_none();
 
     // Protection outlasts its labels, unless they were rolled back after a failed conversion.
@@ -38,7 +52,9 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
         old.is_image() && (was_abandoned || (is_settled && directory_home(state, volume).is_some()))
     };
     let kept = match recorded {
-        Some(old) if was_abandoned && request.is_none() => retention_only(state, old.keep),
+        Some(old) if was_abandoned && old.is_image() && request.is_none() => {
+            retention_only(state, old.keep)
+        }
         Some(old) if lacks_image(old) => Some(Protect {
             keep: old.keep,
             ..request.map_or_else(Protect::directory, |request| request.protect)
@@ -108,7 +124,7 @@ struct Request {
     protect: Protect,
     /// The version of the newest spec.
     version: u64,
-    /// An administrator has just stored one of the specs. Removals and rollbacks do not count,
+    /// An administrator has just changed the options. Removals and rollbacks do not count,
     /// because a deploy token can cause them.
     may_weaken: bool,
 }
@@ -140,9 +156,25 @@ impl Request {
         Some(Self {
             protect: all.reduce(|own, other| strongest(state, own, other))?,
             version,
-            may_weaken: is_new && !newest.spec.extensions.keeps_protection,
+            may_weaken: is_new
+                && changes_request(newest, volume)
+                && !newest.spec.extensions.keeps_protection,
         })
     }
+}
+
+/// Returns whether the service's last update changed what it requests for the volume. Scaling a
+/// service must not apply the weaker options that a token has left in it.
+pub(super) fn changes_request(service: &Service, volume: &Volume) -> bool {
+    let slot = volume.body.users.get(&service.spec.name);
+    let (Some(previous), Some(slot)) = (&service.previous, slot) else {
+        return true;
+    };
+
+    let mut task = next_task(service, *slot);
+    let current = mounts::protected(&task).remove(&volume.name);
+    task.spec.clone_from(&previous.spec.task);
+    mounts::protected(&task).remove(&volume.name) != current
 }
 
 /// The next step for a directory that a task needs as an image.

@@ -12,6 +12,7 @@ use shoal_types::{
 use super::{
     group::{copy_on, next_task, volume_services},
     mounts,
+    protection::changes_request,
     replicas::escapes_fence,
     strength::{strongest, weaker_option},
 };
@@ -52,13 +53,23 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
             continue;
         }
 
-        if recorded.is_some_and(|old| weaker_option(state, protect, old).is_some()) {
-            lines.push(format!("Weaken the protection of volume {name}"));
-            lines.push(
-                "  only once an administrator has updated all services that request it".to_owned(),
-            );
-        } else {
-            lines.push(format!("Protect volume {name}"));
+        let mut lasting = planned
+            .users
+            .iter()
+            .filter(|(s, _)| !s.spec.mode.is_job())
+            .peekable();
+        let is_changed = lasting.peek().is_none()
+            || lasting.any(|(service, _)| record.is_none_or(|v| changes_request(service, v)));
+        match recorded.and_then(|old| weaker_option(state, protect, old)) {
+            None => lines.push(format!("Protect volume {name}")),
+            Some(option) if is_changed => lines.extend([
+                format!("Weaken the option \"{option}\" of volume {name}"),
+                "  only if an administrator deploys this, and no service requests more".to_owned(),
+            ]),
+            Some(option) => {
+                lines.push(format!("Volume {name} keeps its stronger \"{option}\" until an administrator changes x-protect"));
+                continue;
+            }
         }
         let details = effects(state, &name, &protect, &planned).into_iter();
         lines.extend(details.chain(gaps).map(|line| format!("  {line}")));
@@ -207,7 +218,7 @@ fn failover_obstacle(state: &State, planned: &Planned<'_>) -> Option<String> {
     })
 }
 
-fn has_image(state: &State, name: &str) -> bool {
+pub(super) fn has_image(state: &State, name: &str) -> bool {
     let home = state.volume(name).and_then(|volume| volume.body.home);
     let copy = home.and_then(|home| copy_on(state.node(&home)?, name));
     copy.is_some_and(|copy| copy.is_image)

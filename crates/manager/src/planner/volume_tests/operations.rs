@@ -237,10 +237,38 @@ fn only_an_administrators_new_spec_weakens_protection() {
     world.change_leader();
     assert_eq!(days(&world), 9);
 
-    for (is_token, expected) in [(true, 9), (false, 2)] {
-        world.update("web", |spec| spec.extensions.keeps_protection = is_token);
+    for (is_token, keep, expected) in [
+        (true, "3 daily", 9),
+        (false, "3 daily", 9),
+        (false, "4 daily", 4),
+    ] {
+        world.update("web", |spec| {
+            set_keep(spec, keep);
+            spec.extensions.keeps_protection = is_token;
+        });
         assert_eq!(days(&world), expected);
     }
+}
+
+#[test]
+fn a_directory_keeps_its_options_until_it_is_converted() {
+    let mut world = database();
+    world.update("db", |spec| {
+        if let MountKind::Volume { labels, .. } = &mut spec.task.container.mounts[0].kind {
+            labels.insert("shoal.protect.engine".to_owned(), "directory".to_owned());
+            labels.insert("shoal.protect.backup".to_owned(), "hourly".to_owned());
+        }
+    });
+    let before = protection(&world).unwrap();
+
+    world.update("db", |spec| set_protection(spec, true));
+    answer(&mut world, Err("disk full"));
+    world.update("db", |spec| set_protection(spec, false));
+    assert_eq!(protection(&world), Some(before));
+
+    world.update("db", |spec| set_protection(spec, true));
+    finish(&mut world);
+    assert_eq!(protection(&world), Some(Protect::default()));
 }
 
 #[test]

@@ -23,7 +23,9 @@ const DETAILS: [&str; 7] = [
 /// Columns that are never truncated, because a partial name cannot be used in the next command.
 const NAMES: [&str; 3] = ["NAME", "NAMES", "STATUS"];
 /// Columns that are truncated last, because a partial number is misleading.
-const FIGURES: [&str; 7] = [
+const FIGURES: [&str; 9] = [
+    "VOLUME NAME",
+    "LAST BACKUP",
     "MODE",
     "SIZE",
     "CURRENT STATE",
@@ -36,7 +38,8 @@ const FIGURES: [&str; 7] = [
 /// A function that abbreviates the cells of the column with this title. The empty title means the first column.
 type Shortening = (&'static str, fn(&str) -> String);
 const SHORTER: [Shortening; 2] = [("", short_id), ("PORTS", without_any_address)];
-const SHORTEST: [Shortening; 5] = [
+const SHORTEST: [Shortening; 6] = [
+    ("LAST BACKUP", short_age),
     ("SIZE", without_brackets),
     ("REPLICAS", without_limit),
     ("CURRENT STATE", short_age),
@@ -304,6 +307,17 @@ fn short_age(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_narrow_table_still_shows_an_overdue_backup() {
+        let text = "VOLUME NAME\tCOPIES\tLAST BACKUP\n\
+            staging_data\tnode2, node1 (replica)\t2 minutes ago (overdue)\n";
+        let fitted = fit(text, 40);
+        assert!(
+            fitted.contains("staging_data") && fitted.contains("2m ago (overdue)"),
+            "{fitted}"
+        );
+    }
 
     #[test]
     fn figures_and_the_names_of_images_stay_whole() {

@@ -89,7 +89,7 @@ fn row(volume: &SwarmVolume) -> Row {
         }
     }
 
-    let size = volume.size.map(|size| human::size(size, 3));
+    let size = volume.size.map(human::binary_size);
     Row::default()
         .with("Name", &volume.name)
         .with(

@@ -48,7 +48,7 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
     };
     if let Some((kind, symptom)) = symptom {
         let message = match &status.error {
-            Some(error) => format!("{symptom}: {error}"),
+            Some(error) => format!("{symptom}. The last attempt failed: {error}"),
             None => symptom,
         };
         findings.add_volume(kind, name, &message, command("run"));

@@ -21,8 +21,8 @@ use crate::schedule::Request;
 /// The number of a service's slots whose own volumes are described.
 const MAX_SLOTS: u64 = 10;
 
-const IMAGE_COST: &str = "A database's peak commit rate about halves. Each copy can need twice the \
-    data's size plus its snapshots, and reserves at least 2 GiB";
+const COMMIT_COST: &str = "A database's peak commit rate about halves";
+const SPACE_COST: &str = "Each copy needs 2 GiB or more: up to twice the data, plus its snapshots";
 const LOSS_COST: &str = "A failover loses the acknowledged writes that the replica lacks";
 const QUORUM_COST: &str = "With automatic failover, tasks become unreachable 20s after their node \
     loses contact with a quorum of the managers";
@@ -73,7 +73,8 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
         }
         let details = effects(state, &name, &protect, &planned).into_iter();
         lines.extend(details.chain(gaps).map(|line| format!("  {line}")));
-        costs.extend(protect.is_image().then_some(IMAGE_COST));
+        costs.extend(protect.is_image().then_some(COMMIT_COST));
+        costs.extend(protect.is_image().then_some(SPACE_COST));
         costs.extend((protect.copies > 1).then_some(LOSS_COST));
         costs.extend((protect.failover == Failover::Auto).then_some(QUORUM_COST));
     }

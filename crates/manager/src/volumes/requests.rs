@@ -29,7 +29,9 @@ pub enum VolumeError {
     AlreadyThere { name: String, node: String },
     #[error("volume {name} is moving to {node}; wait until the move has ended")]
     Moving { name: String, node: String },
-    #[error("volume {name} is on {node}, which is down or was removed")]
+    #[error(
+        "volume {name} is on {node}, which is down or was removed; for the ways to continue, see: shoal status"
+    )]
     HomeLost { name: String, node: String },
     #[error("node {node} accepts no tasks; choose a node that is ready and active")]
     Unavailable { node: String },

@@ -1,7 +1,7 @@
 //! The list of named volumes and the nodes that have their data.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, SwarmVolume, VolumeState};
+use shoal_api_types::wire::{Condition, SwarmVolume, VolumeReplica, VolumeState};
 
 use super::{
     context::Context,
@@ -61,7 +61,7 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
                     div { (copy.node.hostname) @if !copy.kind.is_empty() { span.tag { (copy.kind) } } }
                 }
                 @for replica in volume.active_replicas() {
-                    div { (replica.node.hostname) span.tag { "replica: " (replica.lag_text()) } }
+                    div { (replica.node.hostname) span.tag { (replica_text(replica)) } }
                     (widgets::detail(Condition::Warning, &replica.error))
                 }
             },
@@ -72,6 +72,13 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
         (format!("volume-{}", volume.name), cells)
     });
     table::table(paged.then_some(context), &COLUMNS, rows.collect())
+}
+
+fn replica_text(replica: &VolumeReplica) -> String {
+    match replica.state.as_str() {
+        "eligible" | "behind" => format!("replica, lag {}", replica.lag_text()),
+        state => format!("replica, {state}"),
+    }
 }
 
 fn last_backup(context: &Context, volume: &SwarmVolume) -> Markup {

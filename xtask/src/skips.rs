@@ -39,7 +39,7 @@ const NOT_CHECKS: &[(&str, &str)] = &[
         BENCHMARK,
     ),
     ("is_fast_with_ten_thousand_services", BENCHMARK),
-    ("helper_process_for_the_crash_test", CHILD),
+    ("_in_an_endless_loop", CHILD),
     (
         "helper_records_the_expected_results_by_building_with_dockerd",
         RECORDER,

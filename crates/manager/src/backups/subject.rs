@@ -34,6 +34,8 @@ pub(super) struct Subject<'a> {
     pub(super) since: Timestamp,
     /// When it last got a new home or new settings.
     pub(super) changed_at: Timestamp,
+    /// When its home last went down or came back.
+    home_since: Timestamp,
     jitter: u64,
 }
 
@@ -64,6 +66,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         record: record.unwrap_or_default(),
         since: meta.created_at,
         changed_at: meta.updated_at,
+        home_since: Timestamp::EPOCH,
         jitter: hash(state.cluster()?.id.as_str()),
     };
     if name == CLUSTER_BACKUP {
@@ -93,6 +96,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         record: cluster.record,
         since: cluster.since.max(volume.meta.created_at),
         changed_at: cluster.changed_at.max(volume.body.since),
+        home_since: node.map_or(Timestamp::EPOCH, |node| node.status.since),
         // The volumes of one task have the same home, so they are due together.
         jitter: hash(home.as_str()),
     })
@@ -158,7 +162,11 @@ impl Subject<'_> {
         }
         if let Some(failure) = &self.record.failure {
             let scheduled = self.next_after(past(failure.at, now))?;
-            return Some(scheduled.min(retry_at(failure, now)));
+            let retry = scheduled.min(retry_at(failure, now));
+            // A failover or the home's return may have removed the cause.
+            let changed_at = self.changed_at.max(self.home_since);
+            let early = (changed_at > failure.at).then(|| changed_at.after(SETTLE));
+            return Some(early.map_or(retry, |early| early.min(retry)));
         }
 
         let changed_at = past(self.changed_at, now);

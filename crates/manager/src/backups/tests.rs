@@ -375,3 +375,14 @@ fn backups_outlast_a_failover_but_not_a_new_claim() {
         assert_eq!(world.expired(&backups, 24), expired);
     }
 }
+
+#[test]
+fn a_new_home_retries_a_failed_backup_once() {
+    let mut world = World::new(None, "7 daily");
+    let failing = Some((Work::Resume, FailureKind::Unreachable));
+    world.pass(70, failing);
+
+    let now = world.now;
+    world.edit_volume(|volume| volume.body.since = now);
+    assert_eq!(world.pass(10, failing)[0], 1);
+}

@@ -148,6 +148,14 @@ impl Control {
         let (name, from) = (request.source.as_str(), request.from.as_str());
         let cluster = state.cluster().map(|cluster| cluster.id);
         let lacking = |snapshots: &Snapshots, what: &str| {
+            let is_known = state.volume(name).is_some()
+                || state.backup_record(name).is_some()
+                || !restore_points::snapshot_nodes(state, name).is_empty();
+            if !is_known {
+                return ControlError::precondition(format!(
+                    "found no volume named {name}, and no {what} under that name; see shoal volume ls --cluster"
+                ));
+            }
             snapshots.lacking(format!(
                 "volume {name} has no {what}; see shoal backup ls {name} and shoal volume snapshot ls {name}"
             ))
@@ -171,9 +179,11 @@ impl Control {
         if let Some(point) = restore_points::backup_by_id(&backups, from) {
             return Ok(point);
         }
-        let at = request
-            .at
-            .ok_or_else(|| lacking(&snapshots, &format!("snapshot or backup {from:?}")))?;
+        let at = request.at.ok_or_else(|| {
+            let what =
+                format!("snapshot or backup {from:?} (a time looks like 2h or 2026-01-02T13:23)");
+            lacking(&snapshots, &what)
+        })?;
 
         // Only the home's snapshots are certain to be earlier states of the current data.
         let home = state.volume(name).and_then(|volume| volume.body.home);

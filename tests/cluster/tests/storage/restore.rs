@@ -103,6 +103,8 @@ fn a_volume_can_be_snapshotted_and_restored_after_its_protect_option_is_enabled(
         ("snapshot create other", "not found"),
         ("snapshot rm data other", "no snapshot named"),
         ("restore data --from other", "no snapshot or backup"),
+        ("restore data --from yesterday", "a time looks like"),
+        ("restore other --from latest", "no volume named other"),
         ("restore data --from 24h", "from before"),
         ("restore data --from latest", "no backup"),
         ("restore data --from good --as copy", "already exists"),

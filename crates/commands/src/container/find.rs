@@ -38,6 +38,12 @@ async fn task(api: &Client, name: &str) -> Result<Option<String>> {
         return Ok(on_other_node(api, name).await);
     };
     if let Some(task) = task_of_service(container, name) {
+        // After a move or a failover, this node still has the container of the former task.
+        if container.state != ContainerPhase::Running
+            && let Some(running) = on_other_node(api, name).await
+        {
+            return Ok(Some(running));
+        }
         note_chosen_task(name, task);
     }
     Ok(Some(container.id.clone()))

@@ -73,7 +73,7 @@ fn a_protected_volume_works_with_merges_dashboards_and_tokens() {
     shoal(host, "exec shop_db busybox ln -s rows /data/.shoal-merge");
     shoal(
         other,
-        "run --rm --volume shop_data:/data busybox:1 mkdir -p /data/photos/new",
+        "run --rm --network none --volume shop_data:/data busybox:1 mkdir -p /data/photos/new",
     );
     let preview = || shoal(host, "volume merge --dry-run shop_data");
     wait_for("the other copy", preview, |text| text.contains("node2"));
@@ -90,6 +90,10 @@ fn a_protected_volume_works_with_merges_dashboards_and_tokens() {
     shoal(host, "backup run shop_data");
     check_dashboard(host);
     check_staging(host);
+
+    shoal(host, "volume move shop_data node2");
+    let files = || try_shoal(host, "exec shop_db ls /data").stdout;
+    wait_for("the moved task", files, |files| files == "photos\nrows\n");
 }
 
 fn check_dashboard(host: &Host) {

@@ -75,7 +75,8 @@ fn add_lasting(findings: &mut Findings<'_>, kind: ProblemKind, name: &str, messa
 fn check_requests(findings: &mut Findings<'_>) {
     let state = findings.state;
     for service in state.services() {
-        if !service.spec.extensions.protects_volumes {
+        // An older release stores the labels without marking the spec.
+        if !volumes::requests_protection(&service.spec.task) {
             continue;
         }
 

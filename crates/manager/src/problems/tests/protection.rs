@@ -22,7 +22,6 @@ use crate::{
 /// Returns a cluster whose volume `data` has its home on node 1, and a current replica on node 2.
 fn protected(edit: impl FnOnce(&mut Replication)) -> World {
     let mut world = World::new(0, |spec| {
-        spec.extensions.protects_volumes = true;
         spec.task.container.mounts.push(Mount {
             kind: MountKind::Volume {
                 name: "data".to_owned(),

@@ -1,4 +1,5 @@
 //! The tutorial: `shoal node add` and `shoal deploy` take three empty servers to HTTPS. The CA is `pebble`.
+//! `shoal recover` then brings the application back after the loss of all three.
 
 mod internet_slow;
 mod recover;
@@ -180,10 +181,13 @@ fn following_the_tutorial_produces_a_working_https_application() {
         ],
     );
     laptop.follow("return to the first version", &[ready, "Hello, visitor"]);
+    let (_target, rows) = recover::back_up(&laptop);
     laptop.follow(
         "show the stack",
         &["3/3", "shop_data", "Removing service shop_web\n"],
     );
     assert_eq!(laptop.blocks, [""; 0]);
     laptop.deploy_before_dns();
+
+    recover::lose_servers_and_recover(laptop, rows);
 }

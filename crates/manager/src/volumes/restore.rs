@@ -7,7 +7,10 @@ use shoal_types::{
     object::{MovePhase, Node, NodeState, Volume, VolumeCopy},
 };
 
-use super::group::{copy_on, node_name};
+use super::{
+    group::{copy_on, node_name},
+    replicas::replica_nodes,
+};
 
 /// Returns whether the home has sent its copy in a move that the record does not know. The home
 /// reveals this even while the node that received the data is down.
@@ -51,6 +54,14 @@ fn was_restored(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.epoch > 0)
 }
 
+/// Returns whether a replica has become a home without the record's knowledge. A sole manager that
+/// is restored leads at once, before a user forces a new cluster.
+fn has_promoted_replica(state: &State, volume: &Volume) -> bool {
+    replica_nodes(volume)
+        .filter_map(|node| copy_on(state.node(&node)?, &volume.name))
+        .any(|copy| copy.is_image && copy.epoch > volume.body.last_epoch)
+}
+
 fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
     copy_on(state.node(&volume.body.home?)?, &volume.name)
 }
@@ -59,7 +70,9 @@ fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
 /// a copy comes from another cluster.
 fn newer_copy<'a>(state: &'a State, volume: &Volume) -> Option<(&'a Node, VolumeCopy)> {
     let was_sent = was_sent_away(state, volume);
-    if volume.body.home.is_none() || !(was_restored(state) || was_sent) {
+    if volume.body.home.is_none()
+        || !(was_restored(state) || was_sent || has_promoted_replica(state, volume))
+    {
         return None;
     }
 

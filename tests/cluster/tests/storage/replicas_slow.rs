@@ -126,8 +126,11 @@ fn a_former_home_waits_without_managers_and_with_restored_ones() {
 
     fs::remove_dir_all(&state).unwrap();
     fs::rename(&backup, &state).unwrap();
+    // Until the command, a sole manager cannot know that it was restored.
+    cluster.host(home).freeze();
     cluster.host_mut(0).start();
     cluster.init(0, &["--force-new-cluster"]);
+    cluster.host(home).resume();
     let node = Cluster::hostname(replica);
     wait_output(
         &cluster,

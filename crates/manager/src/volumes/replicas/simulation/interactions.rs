@@ -9,6 +9,7 @@ use shoal_types::{
 };
 
 use super::{
+    disk::Live,
     scenarios::{FOREVER, cluster},
     world::World,
 };
@@ -104,4 +105,18 @@ fn each_shutdown_without_a_lease_gets_its_own_round() {
     assert!(is_flushed(&mut world, 3));
     world.run(70);
     assert_eq!(world.record().replicas[&replica], ReplicaState::Behind);
+}
+
+#[test]
+fn an_unknown_promotion_stops_the_recorded_home() {
+    let (mut world, _, replica) = cluster("manual");
+    let epoch = world.volume().body.epoch + 5000;
+    world.host(replica).disk.image("data").live = Some(Live {
+        epoch,
+        data: 0,
+        was_sent: false,
+    });
+
+    world.run(20);
+    assert!(world.hosts.values().all(|host| host.task.is_none()));
 }

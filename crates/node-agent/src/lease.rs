@@ -46,6 +46,9 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 /// The interval at which a stopping daemon repeats its request.
 const STOP_RETRY: Duration = Duration::from_millis(500);
 
+/// The error of [`admit`] while restored managers cannot rule out a failover.
+pub(crate) const HELD: &str = "another node may have newer data of its volumes; see: shoal status";
+
 /// The node's leases, shared by the session, the workers and [`run`].
 #[derive(Default)]
 pub(crate) struct Leases {
@@ -288,9 +291,7 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
         return Err("the daemon is stopping".to_owned());
     }
     if replicated.any(|volume| volume.is_held) {
-        return Err(
-            "another node may have newer data of its volumes; see: shoal status".to_owned(),
-        );
+        return Err(HELD.to_owned());
     }
 
     fences.follow(&set);

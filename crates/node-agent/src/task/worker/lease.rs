@@ -17,6 +17,12 @@ impl Worker {
     pub(super) async fn await_lease(&self, task: &Task) -> bool {
         let mut polls = 0;
         while let Err(reason) = lease::admit(&self.context, task).await {
+            // Restored managers may list the task as running, and only its end corrects that.
+            if reason == lease::HELD {
+                self.give_up(reason);
+                return false;
+            }
+
             polls += 1;
             if polls > QUIET_POLLS {
                 self.set_start_error(reason);

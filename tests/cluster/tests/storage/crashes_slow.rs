@@ -19,7 +19,13 @@ use super::crash_site::{
 
 const IMAGE: [&str; 2] = ["shoal.protect=true", "shoal.protect.copies=1"];
 const REPLICATED: [&str; 2] = ["shoal.protect=true", "shoal.protect.every=2s"];
-const LOCAL: [Fault; 4] = [Kill(Home), PowerCut(Home), FullDisk(Home), PowerCut(Leader)];
+const LOCAL: [Fault; 5] = [
+    Kill(Home),
+    PowerCut(Home),
+    FullDisk(Home),
+    PowerCut(Leader),
+    FullDisk(Leader),
+];
 const REMOTE: [Fault; 3] = [Kill(Peer), PowerCut(Peer), FullDisk(Peer)];
 const BACKUPS: &str = "/swarm/backups";
 const OPERATION: &str = "/swarm/volumes/db-data/restore";

@@ -23,6 +23,7 @@ protected_volume() {
 }
 
 protected_volume_after_reboot() {
+    until_ok "the daemon answers" eval 'shoal info >/dev/null'
     until_ok "the protected volume has its data" has_starts 2
     fstrim --all
     ok "fstrim still leaves the space reserved" is_reserved

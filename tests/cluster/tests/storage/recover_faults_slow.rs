@@ -50,7 +50,6 @@ impl Site {
         let (status, log) = wait_up_to(DEADLINE * 3, text, look, |(status, log)| {
             status.is_some() || (log.contains(text) && (log.contains("Plan:") || holds()))
         });
-        println!("{log}");
         assert!(status.is_none_or(|status| status.success()), "{log}");
     }
 
@@ -89,13 +88,14 @@ impl Site {
         });
     }
 
-    fn finish_recovery(&self) {
+    fn finish_recovery(&self) -> String {
         let printed = self.sh(&format!("shoal recover -y --timeout 90 rec {SERVERS}"));
-        contains_all(&printed, &["is not locked", "The swarm is recovered"]);
+        contains_all(&printed, &["The swarm is recovered"]);
 
         let files = self.sh("shoal exec app_web cat /data/log /fast/log /run/secrets/key");
         assert_eq!(files, "seed\nimage\nhunter2-hunter2\n");
         self.wait_for_failover();
+        printed
     }
 
     fn wipe(&self) {
@@ -128,8 +128,10 @@ fn a_recovery_finishes_after_an_interruption_in_each_phase() {
         site.wait_for_phase(&mut client, *phase);
         site.force_election();
     }
-    println!("{}: {}", client.wait().unwrap(), site.log());
-    site.finish_recovery();
+    // A frozen node may be marked as down, which fails its restore until the next run.
+    client.wait().unwrap();
+    // Later rounds may recover a backup of this swarm, which has no lock.
+    contains_all(&site.finish_recovery(), &["is not locked"]);
 
     for kills_daemon in [true, false] {
         site.wipe();

@@ -39,6 +39,7 @@ use crate::{
     output,
     remote::address::SshAddress,
     session::Session,
+    stack::retry::retry,
 };
 
 const MAX_SERVERS: usize = 50;
@@ -215,7 +216,7 @@ async fn find_swarm(
     let Some(at) = states.iter().position(|state| state.control_available) else {
         return Ok(None);
     };
-    let swarm = Swarm::read(&servers[at].api).await;
+    let swarm = retry(async |_| Swarm::read(&servers[at].api).await).await;
     swarm
         .map(Some)
         .map_err(servers[at].failed("read the swarm"))
@@ -282,7 +283,8 @@ async fn add(
 ) -> Result {
     let uploads = servers.iter().zip(programs);
     let uploads = uploads.map(|(server, program)| prepare(server, program).boxed_local());
-    let states = all(uploads.collect()).await?;
+    let mut states = all(uploads.collect()).await?;
+    swarm::wait_for_joins(servers, &mut states).await?;
     let existing = find_swarm(session, &selection, servers, &states).await?;
     if let Some(swarm) = &existing {
         purpose.check(&swarm.api).await?;

@@ -7,7 +7,10 @@ use std::{
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{InitRequest, JoinRequest, LocalNodeState, Node, NodeRole, NodeState, Reachability},
+    wire::{
+        InitRequest, JoinRequest, LocalNodeState, Node, NodeRole, NodeState, Reachability,
+        SwarmInfo,
+    },
 };
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +23,9 @@ use super::{
 use crate::error::Result;
 
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
+/// A daemon repeats a pending join at least every ten seconds.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(250);
 
 /// A swarm, as one of its managers reported it.
 pub(super) struct Swarm {
@@ -40,6 +46,20 @@ fn data_path(address: IpAddr) -> String {
     } else {
         address.to_string()
     }
+}
+
+/// Updates the states of the servers that an interrupted run has told to join. They complete that
+/// join by themselves once their manager runs again, so they must not be treated as new.
+pub(super) async fn wait_for_joins(servers: &[Server], states: &mut [SwarmInfo]) -> Result {
+    let deadline = Instant::now() + PENDING_TIMEOUT;
+    for (server, state) in servers.iter().zip(states) {
+        while state.local_node_state == LocalNodeState::Pending && Instant::now() < deadline {
+            sleep(POLL).await;
+            let info = server.api.info().await;
+            *state = info.map_err(server.failed("reach the daemon"))?.swarm;
+        }
+    }
+    Ok(())
 }
 
 impl Swarm {
@@ -169,7 +189,7 @@ impl Swarm {
                     "the node is not ready after a minute ({reason}). See {log} there, then run the command again"
                 )));
             }
-            sleep(Duration::from_millis(250)).await;
+            sleep(POLL).await;
         }
     }
 }

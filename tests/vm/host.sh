@@ -40,8 +40,8 @@ until_ok() {
 daemon() { systemctl show --property MainPID --value shoal.service; }
 supervisor() { pgrep -o -f -- ' supervisor .*--exec-root /run/shoal( |$)'; }
 group() { echo "/sys/fs/cgroup/shoal-$(cat $DATA/instance)"; }
-# Lists the containers' cgroups, except those of prepared sandboxes.
-containers() { find "$(group)" -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | grep -vxF "$(ls /run/shoal/warm 2>/dev/null)"; }
+# Lists the containers' cgroups, except those of prepared sandboxes and of restic.
+containers() { find "$(group)" -mindepth 1 -maxdepth 1 -type d ! -name shoal-background -printf '%f\n' | grep -vxF "$(ls /run/shoal/warm 2>/dev/null)"; }
 # Pids of the running tasks of a service.
 pids() {
     local id

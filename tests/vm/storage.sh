@@ -18,6 +18,10 @@ protected_volume() {
     mkdir -p /srv/backups
     ok "backups are set up" shoal backup init /srv/backups --recovery-file /srv/recovery
     ok "a backup is taken" shoal backup run kept
+    # A restore causes another backup, so "latest" would not stay this one.
+    shoal backup ls --quiet kept | head -n 1 >backup-id
+    is "restic's CPU weight is lowered" "$(($(cat "$(group)/shoal-background/cpu.weight") < 100))" 1
+    ok "restic's memory is limited" grep -q '^[0-9]' "$(group)/shoal-background/memory.max"
     ok "the daemon restarts" systemctl restart shoal
     until_ok "the task keeps running" has_starts 1
 }
@@ -29,9 +33,9 @@ protected_volume_after_reboot() {
     ok "fstrim still leaves the space reserved" is_reserved
 
     local source
-    for source in first latest; do
+    for source in first "$(cat backup-id)"; do
         shoal exec kept.1 sh -c 'echo later >>/data/starts'
-        ok "the volume is restored from $source" shoal volume restore kept --from $source
+        ok "the volume is restored from $source" shoal volume restore kept --from "$source"
         until_ok "the task restarts on the earlier data" has_starts 2
     done
 }

@@ -37,7 +37,7 @@ fn repository(host: &Host, name: &str) -> Value {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_commands_in_the_backup_guide_work_including_the_recovery_drill() {
+fn users_can_back_up_and_restore_volumes_as_documented() {
     let servers = Servers::new(2);
     let s3 = S3::start(servers.laptop(), Servers::laptop_address());
     let sh = |script: &str| servers.try_sh(script).success(script);

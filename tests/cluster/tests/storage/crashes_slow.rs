@@ -34,25 +34,25 @@ const PROMISED_LOSS: Duration = Duration::from_secs(15);
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backing_up_a_directory_volume_survives_crashes() {
+fn a_plain_volume_can_be_backed_up_despite_crashes() {
     interrupt_backups(&[], &["copying", "uploading"]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backing_up_a_disk_image_volume_survives_crashes() {
+fn backups_of_disk_images_survive_crashes() {
     interrupt_backups(&IMAGE, &["uploading"]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn restoring_a_directory_volume_survives_crashes() {
+fn a_plain_volume_stays_consistent_if_restoring_it_is_interrupted() {
     interrupt_restores(&[]);
 }
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn restoring_a_disk_image_volume_survives_crashes() {
+fn a_btrfs_volume_stays_consistent_if_restoring_it_is_interrupted() {
     interrupt_restores(&IMAGE);
 }
 

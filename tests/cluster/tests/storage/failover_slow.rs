@@ -12,7 +12,7 @@ use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_service_with_replicated_and_unreplicated_volumes_can_be_failed_over() {
+fn manual_failover_works_when_only_some_volumes_are_replicated() {
     let mut cluster = Cluster::formed(3, 0);
     let journal = Journal::start(&cluster, &["copies=3"]);
     let first = journal.wait("a write", |_| true).host;

@@ -29,7 +29,7 @@ const FAULTS: [Fault; 5] = [
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_volume_never_has_two_writers_at_once_during_twenty_failovers() {
+fn repeated_failovers_never_give_a_volume_two_concurrent_writers() {
     let count = std::env::var("SHOAL_FAILOVERS").map_or(20, |count| count.parse().unwrap());
     let (mut cluster, journal) = start();
     let mut opened = BTreeSet::new();
@@ -66,7 +66,7 @@ fn a_volume_never_has_two_writers_at_once_during_twenty_failovers() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn volumes_do_not_fail_over_from_a_node_whose_daemon_was_stopped_cleanly() {
+fn stopping_a_daemon_cleanly_does_not_trigger_volume_failover() {
     let (mut cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -86,7 +86,7 @@ fn volumes_do_not_fail_over_from_a_node_whose_daemon_was_stopped_cleanly() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_volume_with_automatic_failover_is_not_written_while_quorum_is_lost() {
+fn a_volume_with_automatic_failover_needs_quorum_to_stay_writable() {
     let (cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -104,7 +104,7 @@ fn a_volume_with_automatic_failover_is_not_written_while_quorum_is_lost() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_isolated_node_does_not_restart_automatic_failover_tasks_after_a_reboot() {
+fn a_rebooted_node_does_not_restart_tasks_that_moved_elsewhere() {
     let (mut cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 
@@ -132,7 +132,7 @@ fn an_isolated_node_does_not_restart_automatic_failover_tasks_after_a_reboot() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_volume_failover_after_a_clean_node_shutdown_keeps_all_written_data() {
+fn failover_after_a_clean_shutdown_keeps_all_volume_data() {
     shut_down_home(true);
 }
 
@@ -202,7 +202,7 @@ fn shut_down_home(is_automatic: bool) {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_task_keeps_running_when_a_demotion_disables_automatic_volume_failover() {
+fn a_task_keeps_running_when_automatic_failover_becomes_unavailable() {
     let (cluster, journal) = start();
     let old = wait_armed(&cluster, &journal);
 

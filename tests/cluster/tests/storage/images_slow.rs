@@ -98,7 +98,7 @@ fn a_volume_backed_by_a_disk_image_can_move_between_nodes() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_task_under_userns_remap_can_write_to_a_volume_restored_from_a_snapshot() {
+fn a_restored_volume_is_writable_when_user_namespaces_are_enabled() {
     let cluster = Cluster::with_hosts(1, |_, host| Ok(host.with_args(&["--userns-remap=default"])));
     cluster.form(1);
     create_logger(&cluster);
@@ -112,7 +112,7 @@ fn a_task_under_userns_remap_can_write_to_a_volume_restored_from_a_snapshot() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn undoing_a_volume_restore_recovers_the_files_in_nested_btrfs_subvolumes() {
+fn nested_btrfs_subvolumes_are_recovered_when_a_restore_is_undone() {
     let cluster = Cluster::formed(1, 0);
     create_logger(&cluster);
     let host = cluster.host(0);

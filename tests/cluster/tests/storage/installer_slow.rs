@@ -6,7 +6,7 @@ use super::installer::APT_GET;
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn node_add_installs_packages_unless_the_user_declines() {
+fn adding_a_node_installs_packages_unless_the_user_declines() {
     let servers = Servers::new(1);
     let server = servers.server(0);
     server.write("/usr/local/bin/apt-get", APT_GET);

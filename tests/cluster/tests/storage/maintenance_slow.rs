@@ -89,7 +89,7 @@ fn maintain_a_repository(host: Host) {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn old_snapshots_expire_or_need_their_name() {
+fn old_snapshots_are_not_restored_by_accident() {
     let mut host = Host::new().unwrap().with_clock().unwrap().into_local();
     load_busybox(&host);
     let options = "--name db --mount src=data,dst=/data,volume-label=shoal.protect.copies=1";

@@ -35,7 +35,7 @@ volumes:
 pub(super) const QUICK: &str = "deploy: {update_config: {monitor: 300ms}}";
 
 #[test]
-fn an_automatic_snapshot_can_recover_volume_data_that_a_deployment_deleted() {
+fn an_automatic_snapshot_preserves_files_that_a_deployment_deletes() {
     let host = Host::local();
     load_busybox(&host);
     shoal(&host, &project(&host, QUICK, ""));
@@ -148,7 +148,7 @@ fn a_deploy_token_cannot_weaken_backups() {
 }
 
 #[test]
-fn the_metrics_endpoint_exports_every_documented_volume_and_backup_metric() {
+fn the_daemon_exports_all_documented_metrics_for_volumes_and_backups() {
     let cluster = Cluster::with_hosts(
         2,
         |_, host| Ok(host.with_args(&["--metrics-addr", ":9323"])),

@@ -59,7 +59,7 @@ fn the_status_command_reports_each_stage_of_a_volume_failover() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_protected_volume_works_with_merges_dashboards_and_tokens() {
+fn a_protected_volume_supports_the_usual_volume_operations() {
     let flags = ["--metrics-addr", ":9323", "--api-addr", "127.0.0.1:2376"];
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&flags)));
     cluster.form(1);

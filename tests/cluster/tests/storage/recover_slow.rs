@@ -86,7 +86,7 @@ impl Site {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_recovery_drill_restores_services_without_changing_the_backups() {
+fn rehearsing_a_cluster_recovery_does_not_change_the_backups() {
     let site = Site::new();
     refused(
         &site
@@ -138,7 +138,7 @@ fn a_recovery_drill_restores_services_without_changing_the_backups() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_cluster_recovered_from_an_older_backup_can_be_backed_up_again() {
+fn a_restored_cluster_can_be_backed_up_again() {
     let site = Site::new();
     let append = |text: &str| {
         site.sh(&format!(
@@ -226,7 +226,7 @@ fn a_cluster_backup_can_be_extracted_with_plain_restic_and_tar() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn cluster_recovery_also_restores_a_volume_that_was_created_after_the_cluster_backup() {
+fn recovery_includes_volumes_that_are_newer_than_the_cluster_backup() {
     let site = Site::new();
     site.sh("shoal service create -d --name late --replicas 0 --mount src=late,dst=/v busybox:musl sleep 1d
         shoal backup run _cluster
@@ -241,7 +241,7 @@ fn cluster_recovery_also_restores_a_volume_that_was_created_after_the_cluster_ba
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn only_a_real_recovery_resumes_alerts_schedules_and_orders() {
+fn a_recovery_drill_has_no_external_side_effects() {
     let project = "{name: app, services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 100ms}}}}}";
     let site = Site::deploy(2, "root@node1", project);
     let (laptop, address) = (site.servers.laptop(), Servers::laptop_address());

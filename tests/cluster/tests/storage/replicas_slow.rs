@@ -16,7 +16,7 @@ use super::journal::{Journal, directory, is_replicated, lines, uptime, wait_volu
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn unmountable_replicas_and_former_homes_are_replaced() {
+fn a_replica_is_replaced_if_it_cannot_be_mounted() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);
 
@@ -56,7 +56,7 @@ fn unmountable_replicas_and_former_homes_are_replaced() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_release_keeps_the_data_of_a_retired_replica() {
+fn releasing_a_volume_does_not_delete_its_replicated_data() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);
     cluster.host_mut(home).cut_power();
@@ -88,7 +88,7 @@ fn a_release_keeps_the_data_of_a_retired_replica() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_former_home_waits_without_managers_and_with_restored_ones() {
+fn tasks_do_not_start_on_outdated_data_after_a_failover() {
     let (mut cluster, journal, home, replica) = start(&["copies=1"]);
     let manager = cluster.host_mut(0);
     let (state, backup) = (
@@ -158,7 +158,7 @@ fn a_former_home_waits_without_managers_and_with_restored_ones() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_home_keeps_its_earlier_replica_through_a_move() {
+fn moving_a_volume_preserves_data_from_before_its_release() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);
     cluster.host_mut(home).cut_power();

@@ -102,7 +102,7 @@ fn a_backup_fails_if_the_host_key_of_the_sftp_server_has_changed() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backups_on_an_append_only_restic_server_can_be_created_but_not_removed() {
+fn backups_can_be_stored_on_an_append_only_server() {
     let installed = std::env::var("PATH").unwrap();
     let current = format!("{}/backups/bin:{installed}", cache().unwrap().display());
     for search in [installed, current] {
@@ -189,7 +189,7 @@ fn each_problem_with_the_backup_directory_gives_a_specific_error() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_backup_that_runs_out_of_disk_space_leaves_earlier_backups_intact() {
+fn a_full_disk_does_not_damage_existing_backups() {
     let host = Host::new().unwrap().with_disk(256).unwrap().into_local();
     start_service(&host, "", IDLE);
     let inside = format!("nsenter --mount --target {}", host.daemon_pid());
@@ -264,7 +264,7 @@ fn containers_paused_for_a_backup_resume_after_a_daemon_crash() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn backup_verification_can_check_that_the_service_starts_on_the_restored_data() {
+fn a_backup_can_be_verified_by_starting_its_service() {
     let host = Host::local();
     let script = format!(
         "test -e /data/broken && exit 7; echo start >>/data/starts; \
@@ -289,7 +289,7 @@ fn backup_verification_can_check_that_the_service_starts_on_the_restored_data() 
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_backup_fails_if_the_volume_changes_while_its_container_is_paused() {
+fn a_backup_fails_if_the_host_keeps_writing_to_the_volume() {
     let host = Host::local();
     start_service(&host, "", IDLE);
     init_directory(&host);

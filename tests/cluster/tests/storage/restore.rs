@@ -74,7 +74,7 @@ pub(super) fn wait_log(cluster: &Cluster, i: usize, volume: &str, expected: &str
 }
 
 #[test]
-fn a_volume_can_be_snapshotted_and_restored_after_its_protect_option_is_enabled() {
+fn enabling_protection_on_an_existing_volume_allows_snapshots() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster);
     assert_refused(&cluster, "volume snapshot create data", "x-protect");

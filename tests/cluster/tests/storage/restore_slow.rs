@@ -43,7 +43,7 @@ fn restoring_a_volume_completes_even_if_the_leader_is_killed() {
 }
 
 #[test]
-fn a_volume_keeps_its_data_if_restoring_a_backup_fails_or_is_cancelled() {
+fn a_volume_keeps_its_data_if_restoring_a_backup_fails() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster);
     let target = back_up(&cluster);

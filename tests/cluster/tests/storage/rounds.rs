@@ -15,7 +15,7 @@ use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 const TABLE_SIZE: usize = 4 << 20;
 
 #[test]
-fn moving_a_replicated_volume_swaps_primary_and_replica_without_a_full_copy() {
+fn moving_a_volume_reuses_its_replica_on_the_target_node() {
     let cluster = Cluster::formed(1, 1);
     let (journal, home, table) = start(&cluster);
     let prepare = "cd /data; chown 70:71 . table; chmod 4750 . table; ln table link";

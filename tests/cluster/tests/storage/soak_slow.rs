@@ -14,7 +14,7 @@ use super::crash_site::{Party, Site, VOLUME};
 /// `SHOAL_SOAK_SECONDS` sets the duration.
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn lag_and_disk_usage_stay_bounded_during_prolonged_volume_replication() {
+fn volume_replication_does_not_degrade_over_time() {
     let seconds = std::env::var("SHOAL_SOAK_SECONDS").map_or(180, |text| text.parse().unwrap());
     let site = Site::start(&["shoal.protect=true"]);
     site.wait_replicated();

@@ -61,7 +61,7 @@ fn storage_commands_fail_clearly_under_an_old_leader() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_older_release_never_mounts_a_protected_volume_empty() {
+fn an_older_release_refuses_to_mount_a_protected_volume() {
     let mut cluster = Cluster::formed(1, 1);
     load_busybox(cluster.host(1));
     shoal(cluster.host(0), CREATE);

@@ -16,6 +16,7 @@ pub(crate) enum Request {
     CreateSnapshot = 0x5000_9417,
     SubvolumeFlags = 0x8008_9419,
     SubvolumeInfo = 0x81f8_943c,
+    TreeSearch = 0xd000_9411,
     DeviceInfo = 0xd000_941e,
     NestedSubvolumes = 0xd000_943d,
 }

@@ -1,5 +1,6 @@
 //! btrfs images and their subvolumes. All functions block, and need root.
 
+mod changes;
 mod image;
 mod space;
 
@@ -15,7 +16,7 @@ use std::{
 
 use shoal_types::Timestamp;
 
-pub use self::{image::Image, space::Space};
+pub use self::{changes::last_change, image::Image, space::Space};
 use crate::ioctl::{Argument, Request};
 
 const READ_ONLY: u64 = 2;
@@ -27,8 +28,6 @@ pub struct Subvolume {
     /// The UUID of the sender's subvolume. Only a complete `btrfs receive` sets it.
     pub received_uuid: Option<u128>,
     pub is_read_only: bool,
-    /// The last committed transaction that changed a file. A snapshot inherits it.
-    pub changed: u64,
     pub created: Timestamp,
 }
 
@@ -80,7 +79,6 @@ pub fn info(path: &Path) -> io::Result<Subvolume> {
         uuid: u128::from_be_bytes(info.bytes(296)),
         received_uuid: (received != 0).then_some(received),
         is_read_only: flags.number(0) & READ_ONLY != 0,
-        changed: info.number(344),
         created: Timestamp::from_unix(
             i64::from_ne_bytes(info.bytes(392)),
             u32::from_ne_bytes(info.bytes(400)),

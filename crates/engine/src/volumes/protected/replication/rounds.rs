@@ -33,7 +33,6 @@ pub(super) struct Round {
     pub(super) path: PathBuf,
     /// The UUID of the original, which is the same on all nodes.
     pub(super) uuid: u128,
-    changed: u64,
 }
 
 impl Round {
@@ -49,18 +48,15 @@ impl Round {
 
         let is_complete =
             info.is_read_only && info.received_uuid.is_some() == path.extension().is_some();
-        let (uuid, changed) = (info.received_uuid.unwrap_or(info.uuid), info.changed);
-        Ok(is_complete.then_some(Self {
-            id,
-            path,
-            uuid,
-            changed,
-        }))
+        let uuid = info.received_uuid.unwrap_or(info.uuid);
+        Ok(is_complete.then_some(Self { id, path, uuid }))
     }
 
     /// Returns whether `live` is unchanged since this snapshot was taken of it.
     pub(super) fn is_current(&self, image: &Image) -> io::Result<bool> {
-        let is_equal = || btrfs::info(&image.live()).map(|live| live.changed == self.changed);
+        let own = btrfs::last_change(&self.path)?;
+        let is_equal = || btrfs::last_change(&image.live()).map(|live| live == own);
+
         // Cached writes count only after a flush, which is needless if a change is already known.
         Ok(is_equal()? && image.sync().and_then(|()| is_equal())?)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_engine::volumes::{FixedCopy, VolumeError};
+use shoal_engine::volumes::VolumeError;
 use shoal_storage::restic::{self, Restic, Tags};
 use shoal_types::{
     ClusterId,
@@ -139,9 +139,7 @@ impl Worker {
                 run: run.to_owned(),
                 time: copied.at,
             };
-            // A write through a memory map need not change the times of a directory's file.
-            let force = matches!(copy, FixedCopy::Directory(_));
-            let result = restic.backup(copy.path(), &tags, force).await;
+            let result = restic.backup(copy.path(), &tags).await;
             outcome.volumes.insert(source.volume.clone(), result);
             delete(copy).await;
         }

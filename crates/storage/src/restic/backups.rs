@@ -67,20 +67,15 @@ impl Snapshot {
 }
 
 impl Restic {
-    /// Backs up a directory that nothing writes to. With `force`, restic also reads the files whose
-    /// times and inodes are unchanged.
-    pub async fn backup(
-        &self,
-        directory: &Path,
-        tags: &Tags,
-        force: bool,
-    ) -> Result<Backup, Failure> {
+    /// Backs up a directory that nothing writes to.
+    pub async fn backup(&self, directory: &Path, tags: &Tags) -> Result<Backup, Failure> {
         let size = measure(directory).await?;
         self.progress.send_modify(|now| now.total_bytes = size.1);
 
         let mut call = backup_call(tags, size)?;
-        call.args
-            .extend([format!("--force={force}"), DATA.to_owned()]);
+        // A write through a memory map can change a file after its times, so restic must not skip
+        // the files whose times are unchanged.
+        call.args.extend(["--force".to_owned(), DATA.to_owned()]);
         call.data = Some(directory.to_owned());
 
         let output = self.run_locking(&call).await;

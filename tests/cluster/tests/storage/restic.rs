@@ -50,6 +50,26 @@ fn a_backup_captures_two_volumes_at_the_same_instant() {
 }
 
 #[test]
+fn a_backup_rereads_files_that_look_unchanged() {
+    let host = Host::local();
+    let mount = "--mount src=kept,dst=/kept,volume-label=shoal.protect.copies=1";
+    start_service(&host, mount, &format!("echo rows >/kept/rows; {IDLE}"));
+    init_directory(&host);
+
+    shoal(&host, "backup run kept");
+    shoal(&host, "backup run kept");
+
+    // restic skips only the files that it finds in a parent snapshot.
+    let script = format!(
+        "RESTIC_PASSWORD={} restic --no-cache --no-lock -r target/volumes/kept snapshots --json",
+        recovery_key(&host)
+    );
+    let snapshots = sh(host.dir(), &script);
+    assert!(snapshots.matches("\"tree\"").count() >= 2, "{snapshots}");
+    assert!(!snapshots.contains("\"parent\""), "{snapshots}");
+}
+
+#[test]
 fn a_damaged_backup_never_replaces_the_volume() {
     let host = Host::local();
     start_service(&host, "", IDLE);

@@ -140,7 +140,6 @@ impl<'a> Site<'a> {
             "backup init {0} --recovery-file {0}.key",
             directory.display()
         ))?;
-        self.shoal("backup run _cluster")?;
 
         let home = self.home().await?;
         let data = self.machines.nodes[home]
@@ -156,6 +155,8 @@ impl<'a> Site<'a> {
         let (mut ours, mut bare, mut memory) = (times(), times(), Vec::new());
 
         for _ in 0..if self.plan.quick { 1 } else { 3 } {
+            // A changed volume would otherwise start this backup during the measurement.
+            self.shoal("backup run _cluster")?;
             restic(&directory, &["init"])?;
             bare[0]
                 .samples
@@ -200,7 +201,8 @@ impl<'a> Site<'a> {
         while child.try_wait()?.is_none() {
             sleep(POLL).await;
             restic = restic.or_else(|| {
-                let pid = process::with_argument(init, subcommand).pop();
+                let mut pids = process::with_argument(init, subcommand).into_iter();
+                let pid = pids.find(|pid| !is_cluster_backup(*pid));
                 pid.zip(Some(Instant::now()))
             });
             memory = memory.max(restic.map_or(0.0, |(pid, _)| process::peak_rss(pid)));
@@ -376,6 +378,10 @@ impl<'a> Site<'a> {
 
 fn mount(option: &str) -> String {
     [MOUNT, "backup=off", option].join(",volume-label=shoal.protect.")
+}
+
+fn is_cluster_backup(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains("--stdin"))
 }
 
 fn is_protected(volume: &Value) -> bool {

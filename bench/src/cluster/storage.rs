@@ -232,7 +232,7 @@ impl<'a> Site<'a> {
     /// Adds a file of random data, and waits until the replica has it.
     async fn grow(&mut self, mebibytes: u64) -> Result<()> {
         self.shoal(&format!(
-            "exec db.1 dd if=/dev/urandom of=/data/ballast bs=1M count={mebibytes} conv=fsync"
+            "exec db.1 busybox dd if=/dev/urandom of=/data/ballast bs=1M count={mebibytes} conv=fsync"
         ))?;
 
         let written = Instant::now();

@@ -181,9 +181,13 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let options = Options::parse();
+    let compares_builds = matches!(
+        options.case[..],
+        [cluster::Case::Router | cluster::Case::Storage]
+    );
     ensure!(
-        !options.cluster || options.baseline.is_none() || options.case == [cluster::Case::Router],
-        "--cluster with --baseline needs --case router"
+        !options.cluster || options.baseline.is_none() || compares_builds,
+        "--cluster with --baseline needs --case router or --case storage"
     );
     ensure!(
         nix::unistd::geteuid().is_root(),

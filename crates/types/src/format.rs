@@ -71,8 +71,10 @@ impl FeatureLevel {
     pub const HOSTING: Self = Self(7);
     /// Nodes handle backups, and the snapshots and replicas of protected volumes.
     pub const STORAGE: Self = Self(8);
+    /// Nodes handle one-off tasks, stored variables, previews, maintenance pages and kept logs.
+    pub const WORKFLOWS: Self = Self(9);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::STORAGE;
+    pub const CURRENT: Self = Self::WORKFLOWS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -44,6 +44,7 @@ pub mod output;
 mod platform;
 mod plugin;
 pub mod probe;
+mod project;
 mod prune;
 mod recover;
 mod remote;
@@ -108,7 +109,8 @@ fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
 }
 
 fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
-    let cli: Cli = typed(matches)?;
+    let mut cli: Cli = typed(matches)?;
+    project::selection::apply(&mut cli.command, matches)?;
     let global = &cli.global;
     let target = Target {
         host: global.host.as_deref(),
@@ -160,6 +162,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Network(command) => network::run(session, command).await,
         TopCommand::Node(command) => node::run(session, command).await,
         TopCommand::Plugin(command) => plugin::run(session, command).await,
+        TopCommand::Project(args) => Box::pin(project::run(session, args)).await,
         TopCommand::Route(command) => route::run(session, command).await,
         TopCommand::Router(command) => router::run(session, command).await,
         TopCommand::Secret(command) => object::run_secret(session, command).await,

@@ -15,6 +15,7 @@ mod manual;
 mod monitoring;
 mod networks;
 mod nodes;
+mod project;
 mod routing;
 mod services;
 mod storage;

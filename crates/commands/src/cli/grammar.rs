@@ -103,6 +103,8 @@ pub(crate) enum TopCommand {
     /// Manage volume plugins
     #[command(subcommand)]
     Plugin(crate::plugin::PluginCommand),
+    /// Work with the deployed project of the working directory
+    Project(crate::project::ProjectArgs),
     /// Show the routes from host names to services
     #[command(subcommand)]
     Route(RouteCommand),

@@ -9,7 +9,10 @@ const INDENT: usize = 14;
 
 /// The title and the commands of each group, in the order of the help page.
 const GROUPS: [(&str, &str); 7] = [
-    ("Common", "deploy status top web run ps logs exec build"),
+    (
+        "Common",
+        "deploy project status top web run ps logs exec build",
+    ),
     (
         "Application",
         "config network route secret service stack volume",

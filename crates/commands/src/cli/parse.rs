@@ -79,7 +79,7 @@ fn descend<'a>(root: &'a Command, words: &[OsString]) -> (&'a Command, String, u
     while let Some(word) = words.get(at).map(|word| word.to_string_lossy()) {
         at += 1;
         if word.starts_with('-') {
-            at += usize::from(path == "shoal" && needs_value(root, &word));
+            at += usize::from(needs_value(current, &word));
             continue;
         }
         let Some(sub) = current.find_subcommand(word.as_ref()) else {

@@ -8,7 +8,7 @@ use super::{
     grammar::Cli,
     groups::{WIDTH, with_groups},
 };
-use crate::{opts, service};
+use crate::{opts, project, service};
 
 const LEAF_HELP: &str = "Usage:  {usage}\n\n{about}\n\n{all-args}{after-help}\n";
 
@@ -43,6 +43,11 @@ fn shape_selected(command: Command, path: &str, is_selected: &dyn Fn(&Command) -
         .filter(|sub| is_selected(sub))
         .map(|sub| sub.get_name().to_owned())
         .collect();
+    let command = if path.starts_with("shoal project") {
+        project::selection::with_flags(command)
+    } else {
+        command
+    };
     let command = with_help(with_usage(with_object_kind(command, path), path));
     let longs = command.get_arguments().filter_map(Arg::get_long);
     let mut longs: Vec<String> = longs.map(str::to_owned).collect();
@@ -201,7 +206,15 @@ pub(crate) fn below(command: &Command) -> Vec<&Command> {
 /// Whether a command's flags end at its first positional argument, because the rest is the container's command.
 pub(crate) fn ends_flags(path: &str) -> bool {
     let path = path.replacen("shoal container ", "shoal ", 1);
-    let commands = ["create", "exec", "run", "service create", "top"];
+    let commands = [
+        "create",
+        "exec",
+        "project exec",
+        "project run",
+        "run",
+        "service create",
+        "top",
+    ];
     commands
         .iter()
         .any(|command| path.strip_prefix("shoal ") == Some(command))

@@ -64,8 +64,8 @@ impl Reach {
         match matches.subcommand() {
             // On a fallback, `exec` accepts only the containers of tasks.
             Some((
-                "alert" | "audit" | "config" | "deploy" | "exec" | "node" | "route" | "router"
-                | "secret" | "service" | "stack" | "status" | "token" | "web",
+                "alert" | "audit" | "config" | "deploy" | "exec" | "node" | "project" | "route"
+                | "router" | "secret" | "service" | "stack" | "status" | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {

@@ -68,7 +68,7 @@ const VERSION: &str = "3.13";
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The files and options that a project is loaded from.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Sources {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(
@@ -92,16 +92,17 @@ pub(crate) struct Sources {
     pub(crate) keeps_name_variable: bool,
 }
 
-#[cfg(test)]
 impl Sources {
-    pub(crate) fn of(file: &Path) -> Self {
+    pub(crate) fn files(compose_file: Vec<String>) -> Self {
         Self {
-            compose_file: vec![file.to_string_lossy().into_owned()],
-            env_file: Vec::new(),
-            profile: Vec::new(),
-            is_project: false,
-            keeps_name_variable: false,
+            compose_file,
+            ..Self::default()
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(file: &Path) -> Self {
+        Self::files(vec![file.to_string_lossy().into_owned()])
     }
 }
 

@@ -1,0 +1,96 @@
+//! `shoal project …`: the daily jobs on a deployed project, with its short service names.
+
+pub(crate) mod selection;
+
+use clap::{Args, Subcommand};
+use shoal_api_types::wire::Service;
+
+use crate::{
+    error::{CliError, Result},
+    session::Session,
+    spelling::nearest,
+    stack::convert::Stack,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct ProjectArgs {
+    /// The name of the stack, which [`selection`] sets before the daemon is chosen.
+    #[arg(skip)]
+    name: String,
+    #[command(subcommand)]
+    command: ProjectCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ProjectCommand {}
+
+pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
+    let name = args.name;
+    let project = &Project { session, name };
+    match &args.command {}
+}
+
+/// The stack that a command works on.
+pub(crate) struct Project<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) name: String,
+}
+
+impl Project<'_> {
+    pub(crate) fn stack(&self) -> Stack<'_> {
+        Stack(&self.name)
+    }
+
+    /// Returns the stack's services, sorted by name. Fails if there are none.
+    pub(crate) async fn services(&self) -> Result<Vec<Service>> {
+        let filters = self.stack().filters();
+        let mut services = self.session.api.services(&filters, false).await?;
+        if services.is_empty() {
+            return Err(self.not_deployed());
+        }
+
+        services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        Ok(services)
+    }
+
+    /// Returns the service that the Compose file calls `short`.
+    pub(crate) async fn service(&self, short: &str) -> Result<Service> {
+        self.find(&self.services().await?, short).cloned()
+    }
+
+    /// Like [`Self::service`], without a request. The full name is accepted too.
+    pub(crate) fn find<'s>(&self, services: &'s [Service], short: &str) -> Result<&'s Service> {
+        let named = |name: &str| services.iter().find(|service| service.spec.name == name);
+        if let Some(service) = named(&self.stack().scope(short)).or_else(|| named(short)) {
+            return Ok(service);
+        }
+
+        let names: Vec<&str> = services
+            .iter()
+            .map(|service| self.short_name(&service.spec.name))
+            .collect();
+        let hint = match nearest(short, names.iter().copied()) {
+            Some(near) => format!("Did you mean {near}?"),
+            None => format!("Its services are: {}", names.join(", ")),
+        };
+        Err(CliError::message(format!(
+            "project {} has no service {short:?}\n{hint}",
+            self.name
+        )))
+    }
+
+    /// Removes the stack's prefix from the name of one of its objects.
+    pub(crate) fn short_name<'n>(&self, name: &'n str) -> &'n str {
+        let rest = name.strip_prefix(self.name.as_str());
+        rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+    }
+
+    pub(crate) fn not_deployed(&self) -> CliError {
+        let message = format!(
+            "project {} is not deployed on {}: run shoal deploy, or select another project with --env or --project-name",
+            self.name,
+            self.session.api.endpoint()
+        );
+        CliError::not_found("stack", &self.name, message)
+    }
+}

@@ -1,0 +1,1 @@
+//! `shoal project`, environments and previews.

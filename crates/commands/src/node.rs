@@ -1,6 +1,8 @@
 //! `shoal node …`.
 
 pub(crate) mod add;
+mod health;
+mod reboot;
 mod remove;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -37,6 +39,8 @@ pub(crate) enum NodeCommand {
     Promote(Nodes),
     /// List the tasks on one or more nodes (the current node by default)
     Ps(PsArgs),
+    /// Reboot servers over SSH, one at a time
+    Reboot(reboot::RebootArgs),
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
@@ -102,6 +106,7 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
+        NodeCommand::Reboot(args) => Box::pin(reboot::run(session, &args)).await,
         NodeCommand::Rm(args) => remove::run(session, &args.nodes, args.force).await,
         NodeCommand::Update(args) => {
             let mut node = api.edit_node(&args.node).await?;

@@ -243,6 +243,17 @@ impl Server {
         self.sh("rm -rf /var/lib/shoal /run/shoal.pid /usr/local/bin/shoal");
     }
 
+    /// Installs a `systemctl` that can reboot this server. Call it after Shoal is installed.
+    #[track_caller]
+    pub fn simulate_systemd(&self) {
+        self.sh("rm -f /usr/bin/systemctl; mkdir -p /run/systemd/system");
+        self.write(
+            "/usr/bin/systemctl",
+            include_str!("../testdata/systemctl.sh"),
+        );
+        self.sh("chmod 755 /usr/bin/systemctl");
+    }
+
     /// Creates or replaces a file on the server.
     #[track_caller]
     pub fn write(&self, path: &str, text: &str) {

@@ -32,7 +32,7 @@ pub(crate) struct Ssh {
     /// The control socket of the shared connection. Without one, each command opens its own connection.
     control: Option<PathBuf>,
     /// Whether `ssh` may prompt for a password or a host key.
-    pub(super) is_interactive: bool,
+    pub(crate) is_interactive: bool,
 }
 
 impl Ssh {

@@ -9,6 +9,7 @@ mod joining;
 mod joining_slow;
 mod many_agents_slow;
 mod packages;
+mod reboot_slow;
 mod refusals;
 mod release_downloads;
 mod released;

@@ -388,7 +388,7 @@ async fn upgrade(
     let mut order: Vec<usize> = (0..servers.len())
         .filter(|at| members[*at].is_some())
         .collect();
-    order.sort_by_key(|at| members[*at].and_then(plan::upgrade_order));
+    order.sort_by_key(|at| members[*at].and_then(super::health::restart_order));
     for at in order {
         let server = &servers[at];
         server.install(false).await?;

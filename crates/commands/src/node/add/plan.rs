@@ -1,6 +1,6 @@
-//! Decides the role of each new node, and the order in which members are upgraded. This module is pure.
+//! Decides the role of each new node. This module is pure.
 
-use shoal_api_types::wire::{LocalNodeState, Node, NodeRole, NodeState, Reachability, SwarmInfo};
+use shoal_api_types::wire::{LocalNodeState, Node, SwarmInfo};
 
 /// The number of managers that tolerates one failure.
 const MANAGERS: usize = 3;
@@ -52,18 +52,6 @@ pub(super) fn roles(managers: usize, count: usize, role: Option<Role>) -> Vec<Ro
     (0..count).map(role).collect()
 }
 
-/// Sorts workers first and the leader last, so that an upgrade causes only one election.
-pub(super) fn upgrade_order(node: &Node) -> Option<bool> {
-    node.manager_status.as_ref().map(|manager| manager.leader)
-}
-
-/// Whether the node runs tasks and, if it is a manager, votes.
-pub(super) fn is_healthy(node: &Node) -> bool {
-    let votes = node.manager_status.as_ref();
-    let votes = votes.is_some_and(|manager| manager.reachability == Reachability::Reachable);
-    node.status.state == NodeState::Ready && (votes || node.spec.role != NodeRole::Manager)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -98,18 +86,6 @@ mod tests {
     fn an_explicit_role_applies_to_all_except_the_first_manager() {
         assert_eq!(roles(0, 3, Some(Worker)), [Manager, Worker, Worker]);
         assert_eq!(roles(3, 2, Some(Manager)), [Manager, Manager]);
-    }
-
-    #[test]
-    fn the_leader_is_upgraded_last() {
-        let mut nodes: Vec<Node> = typed(json!([
-            {"ID": "leader", "ManagerStatus": {"Leader": true}},
-            {"ID": "follower", "ManagerStatus": {"Reachability": "reachable"}},
-            {"ID": "worker"},
-        ]));
-        nodes.sort_by_key(upgrade_order);
-        let order: Vec<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
-        assert_eq!(order, ["worker", "follower", "leader"]);
     }
 
     #[test]

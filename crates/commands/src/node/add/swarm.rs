@@ -17,10 +17,10 @@ use tokio::time::{Instant, sleep};
 use super::{
     addresses::is_private,
     network::{CLUSTER_PORT, Host, Network, VXLAN_PORT},
-    plan::{self, Role},
+    plan::Role,
     server::Server,
 };
-use crate::error::Result;
+use crate::{error::Result, node::health::is_healthy};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// A daemon repeats a pending join at least every ten seconds.
@@ -170,7 +170,7 @@ impl Swarm {
                     format!("it is {}: {}", info.local_node_state, info.error)
                 }
                 Ok(info) => match self.api.node(&info.node_id).await {
-                    Ok(node) if plan::is_healthy(&node) => return Ok(()),
+                    Ok(node) if is_healthy(&node) => return Ok(()),
                     Ok(node) if node.status.state == NodeState::Ready => {
                         "its manager is unreachable".to_owned()
                     }

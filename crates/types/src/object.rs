@@ -4,6 +4,7 @@ pub(crate) mod alert;
 mod backup;
 pub(crate) mod certificate;
 pub(crate) mod deployment;
+mod history;
 mod homes;
 mod meta;
 pub(crate) mod named;
@@ -45,6 +46,7 @@ pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use backup::{
     BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup, RecoveryFile,
 };
+pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
 pub use recovery::Recovery;

@@ -10,4 +10,4 @@ mod server;
 mod terminal;
 mod views;
 
-pub use self::server::{Body, LocalServer, Site, is_page_path};
+pub use self::server::{Body, LocalServer, Site, is_page_path, without_colors};

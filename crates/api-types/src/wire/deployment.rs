@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     common::{Version, object},
+    history::{DeploymentDetails, MigrationOutput},
     service::ServiceSpec,
     time::Time,
 };
@@ -49,6 +50,8 @@ object! {
         user: String = "User" omitempty;
         /// For a rollback, the ID of the record that it restores.
         restore: String = "Restore" omitempty;
+        /// Adds the deployment to the history.
+        details: Option<DeploymentDetails> = "Details" omitempty;
     }
 
     /// The body of `POST /swarm/leases/ID/release`.
@@ -56,6 +59,11 @@ object! {
         outcome: DeploymentOutcome = "Outcome";
         /// The names of the services to record, in the order of deployment.
         services: Vec<String> = "Services" omitempty;
+        /// Why the deployment failed. An unfinished one without an error counts as interrupted.
+        error: String = "Error" omitempty;
+        /// What watching the error rate has shown.
+        verdict: String = "Verdict" omitempty;
+        migrations: Vec<MigrationOutput> = "Migrations" omitempty;
     }
 
     LeaseReleased {

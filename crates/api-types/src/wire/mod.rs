@@ -18,6 +18,7 @@ mod error;
 mod event;
 mod failover;
 mod files;
+mod history;
 mod image;
 pub mod json;
 mod log;
@@ -53,6 +54,7 @@ pub use self::{
     event::*,
     failover::*,
     files::*,
+    history::*,
     image::*,
     log::*,
     network::*,

@@ -71,6 +71,15 @@ macro_rules! states {
 }
 
 states! {
+    /// The result of a deployment. After `undone`, the services are as they were before it.
+    DeploymentResult {
+        Running = "running",
+        Deployed = "deployed",
+        Undone = "undone",
+        Failed = "failed",
+        Interrupted = "interrupted",
+    }
+
     /// The observed or desired state of a task. Only the overview reports `lost`.
     TaskState {
         New = "new",

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use shoal_api_types::{
     client::Client,
-    wire::{self, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, Version},
+    wire::{
+        self, DeploymentDetails, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, Version,
+    },
 };
 use shoal_types::object::LeaseState;
 use tokio::time::{sleep, timeout};
@@ -38,11 +40,13 @@ impl<'a> Lease<'a> {
         stack: &'a Stack<'a>,
         history: &'a History,
         restored: Option<&Record>,
+        user: String,
+        details: DeploymentDetails,
     ) -> Result<Self> {
-        let user = std::env::var("USER").or_else(|_| std::env::var("USERNAME"));
         let spec = LeaseSpec {
             name: stack.0.to_owned(),
-            user: user.unwrap_or_default(),
+            user,
+            details: Some(details),
             restore: restored.map(|record| record.id.clone()).unwrap_or_default(),
         };
 
@@ -93,10 +97,14 @@ impl<'a> Lease<'a> {
 
     /// Records the services `names` and releases the lease. Returns the deployment's number, or
     /// `None` if it could not be recorded.
-    pub(super) async fn commit(self, names: &[String]) -> Result<Option<u64>> {
+    pub(super) async fn commit(
+        self,
+        names: &[String],
+        report: LeaseRelease,
+    ) -> Result<Option<u64>> {
         if self.history.uses_configs {
             let number = configs::record(self.api, self.stack, self.history, names).await;
-            self.release(DeploymentOutcome::Deployed).await;
+            self.release(LeaseRelease::default()).await;
             return Ok(number
                 .inspect_err(|error| output::note(error.to_string()))
                 .ok());
@@ -105,20 +113,17 @@ impl<'a> Lease<'a> {
         let body = LeaseRelease {
             outcome: DeploymentOutcome::Deployed,
             services: names.to_vec(),
+            ..report
         };
         retry(async |_| Ok(self.api.release_lease(&self.id, &body).await?.number)).await
     }
 
     /// Releases the lease without a record. If that fails, the lease expires.
-    pub(super) async fn release(self, outcome: DeploymentOutcome) {
+    pub(super) async fn release(self, body: LeaseRelease) {
         let request = async {
             if self.history.uses_configs {
                 return configs::remove(self.api, &self.id).await;
             }
-            let body = LeaseRelease {
-                outcome,
-                services: Vec::new(),
-            };
             self.api.release_lease(&self.id, &body).await?;
             Ok(())
         };
@@ -156,4 +161,19 @@ pub(super) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack
     Err(CliError::message(format!(
         "{holder} is deploying {stack} now; try again when that deployment has ended"
     )))
+}
+
+/// Returns the name of the person who runs this command, or who has started its CI job.
+pub(super) fn local_user() -> String {
+    let variables = [
+        "GITHUB_ACTOR",
+        "GITLAB_USER_LOGIN",
+        "SUDO_USER",
+        "USER",
+        "USERNAME",
+    ];
+    let mut names = variables
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok());
+    names.find(|name| !name.is_empty()).unwrap_or_default()
 }

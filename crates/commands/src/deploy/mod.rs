@@ -16,8 +16,10 @@ mod history;
 mod host_paths;
 mod images;
 mod isolation;
+mod journal;
 mod labels;
 mod lease;
+mod migrations;
 mod one_shot;
 mod paths;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod prepare;
 mod probe;
 mod proxies;
 mod pull_policy;
+mod restore;
 mod rollback;
 mod service_list;
 mod snapshots;
@@ -42,7 +45,10 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use futures_util::FutureExt as _;
 
-use self::{history::History, prepare::Prepared, transaction::Transaction};
+use self::{
+    history::History, journal::Origin, prepare::Prepared, restore::Restore,
+    transaction::Transaction,
+};
 use crate::{
     error::{CliError, Result},
     output,
@@ -122,6 +128,8 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
 async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result {
     let (api, name) = (&session.api, loaded.name.clone());
     check_new_name(&name)?;
+    // The user may continue to work during the build.
+    let commit = journal::commit(&loaded.directory).await;
     let Prepared {
         mut deployment,
         mut existing,
@@ -181,6 +189,10 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         planned: &existing.services,
         history: &retry(async |_| History::read(api, stack).await).await?,
         restored: None,
+        origin: Origin {
+            commit,
+            ..Origin::default()
+        },
         names: lasting.map(|spec| spec.name.clone()).collect(),
         quiet: args.quiet,
     };
@@ -195,17 +207,8 @@ async fn roll_back(
 ) -> Result {
     let api = &session.api;
     prepare::cluster(api).await?;
-    let now = transaction::snapshot(api, stack).await?;
-    let history = History::read(api, stack).await?;
-    let mut record = history.target(number, &now.services)?.clone();
-
-    let mut notes = Vec::new();
-    for spec in &mut record.services {
-        notes.extend(rollback::replace_removed_files(api, spec).await?);
-    }
-    let (mut plan, names) = rollback::plan(&record, &history, &now);
-    notes.extend(groups::check_rollback(api, &plan).await?);
-    plan.notes.extend(notes);
+    let restore = Box::pin(Restore::plan(api, stack, number)).await?;
+    let Restore { record, plan, .. } = &restore;
 
     output::line(format!(
         "Returning to deployment {} from {}. Migrations are not undone.",
@@ -216,16 +219,12 @@ async fn roll_back(
         return Ok(());
     }
 
-    let transaction = Transaction {
-        submitter: submitter(session, args),
+    let transaction = restore.transaction(
+        submitter(session, args),
         stack,
-        plan: &plan,
-        planned: &now.services,
-        history: &history,
-        restored: Some(&record),
-        names,
-        quiet: args.quiet,
-    };
+        Origin::default(),
+        args.quiet,
+    );
     apply(&transaction, args).await
 }
 

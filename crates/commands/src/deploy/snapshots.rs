@@ -15,7 +15,7 @@ pub(super) fn add(plan: &mut Plan, volumes: &[String]) {
     }
 }
 
-fn may_migrate(step: &Step) -> bool {
+pub(super) fn may_migrate(step: &Step) -> bool {
     match step {
         Step::PreStart(_) => true,
         Step::Submit(submission) if submission.spec.mode.is_job() => {

@@ -3,16 +3,21 @@
 //! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
 //! has received, and lists the deployment as a problem until another one succeeds.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    cell::RefCell,
+    io::{self, IsTerminal as _},
+};
 
 use shoal_api_types::{
     client::Client,
-    wire::{DeploymentOutcome, ErrorCode, Service},
+    wire::{DeploymentOutcome, ErrorCode, LeaseRelease, MigrationOutput, Service},
 };
 
 use super::{
     history::{History, Record},
-    lease::Lease,
+    journal::{Mask, Origin},
+    lease::{Lease, local_user},
+    migrations::Recorder,
     undo::{Snapshot, undo},
 };
 use crate::{
@@ -40,6 +45,7 @@ pub(super) struct Transaction<'a> {
     /// The services to record and to undo, in the order of deployment. Services that run once are
     /// not among them.
     pub(super) names: Vec<String>,
+    pub(super) origin: Origin<'a>,
     pub(super) quiet: bool,
 }
 
@@ -52,16 +58,42 @@ impl From<CliError> for Failure {
     }
 }
 
+/// What the history gets at the end. It outlives a plan that is dropped after a signal.
+#[derive(Default)]
+struct Report {
+    /// The error that has caused an undo.
+    cause: RefCell<Option<String>>,
+    verdict: RefCell<String>,
+    migrations: RefCell<Vec<MigrationOutput>>,
+}
+
 impl Transaction<'_> {
     /// Runs `check` after a success. Signals stay caught, so they are handled during it too.
     pub(super) async fn run(&self, check: impl Future<Output = Result>) -> Result {
-        let lease =
-            Lease::acquire(self.submitter.api, self.stack, self.history, self.restored).await?;
-        let (api, mut signals) = (lease.client(), catch_signals());
+        let (mask, report) = (Mask::of(self.plan, self.planned), Report::default());
+        let details = self.origin.details(self.plan, &mask);
+        let user = self.origin.user.clone().unwrap_or_else(local_user);
+        let lease = Lease::acquire(
+            self.submitter.api,
+            self.stack,
+            self.history,
+            self.restored,
+            user,
+            details,
+        )
+        .await?;
+
+        let api = lease.client();
+        let mut signals = if let Some(on_start) = self.origin.on_start {
+            on_start();
+            Signals::catch(&[])
+        } else {
+            catch_signals()
+        };
 
         // Each request is atomic, so the plan may be dropped at any await.
         let result = tokio::select! {
-            result = Box::pin(self.apply(&api)) => result,
+            result = Box::pin(self.apply(&api, &report)) => result,
             error = lease.hold() => Err(error.into()),
             signal = signals.next() => {
                 output::note(format!("\nInterrupted. {}", self.next_steps()));
@@ -69,12 +101,19 @@ impl Transaction<'_> {
             }
         };
         if let Err(Failure(error, outcome)) = result {
-            lease.release(outcome).await;
+            let cause = report.cause.take().unwrap_or_else(|| error.to_string());
+            let body = LeaseRelease {
+                outcome,
+                error: mask.text(&cause),
+                migrations: report.migrations.take(),
+                ..LeaseRelease::default()
+            };
+            lease.release(body).await;
             return Err(error);
         }
 
         let finish = async {
-            self.commit(lease).await?;
+            self.commit(lease, &report).await?;
             check.await
         };
         tokio::select! {
@@ -83,7 +122,7 @@ impl Transaction<'_> {
         }
     }
 
-    async fn apply(&self, api: &Client) -> Result<(), Failure> {
+    async fn apply(&self, api: &Client, report: &Report) -> Result<(), Failure> {
         let before = snapshot(api, self.stack).await?;
         let is_planned = |service: &Service| {
             let mut planned = self.planned.iter();
@@ -94,7 +133,7 @@ impl Transaction<'_> {
             return Err(CliError::message(message).into());
         }
 
-        let Err(error) = self.execute(api, self.plan).await else {
+        let Err(error) = self.execute(api, self.plan, &before, report).await else {
             return Ok(());
         };
         if error.is_silent() || error.code() == Some(ErrorCode::LeaseLost) {
@@ -105,6 +144,7 @@ impl Transaction<'_> {
             return Err(error.wrap("", next).into());
         }
 
+        report.cause.replace(Some(error.to_string()));
         // Report it now, because the undo may take minutes.
         output::note(format!("\n{error}\n"));
         let (outcome, result) = self.undo(api, &before).await.map_err(|error| {
@@ -117,7 +157,13 @@ impl Transaction<'_> {
         Err(Failure(CliError::Message(message), outcome))
     }
 
-    async fn execute(&self, api: &Client, plan: &Plan) -> Result {
+    async fn execute(
+        &self,
+        api: &Client,
+        plan: &Plan,
+        before: &Snapshot,
+        report: &Report,
+    ) -> Result {
         let confined = self.restored.map_or("", |record| &record.confined);
         let submitter = Submitter {
             api,
@@ -133,8 +179,15 @@ impl Transaction<'_> {
         let unchanged: Vec<&Service> = unchanged.collect();
         retry(async |_| submitter.renew_credentials(&unchanged).await).await?;
 
-        plan.execute(&mut Rollout::watched(submitter, self.stack, self.quiet))
-            .await
+        let recorder = Recorder {
+            rollout: Rollout::watched(submitter, self.stack, self.quiet),
+            api,
+            earlier: &before.tasks,
+            mask: Mask::of(self.plan, self.planned),
+            outputs: &report.migrations,
+            quiet: self.quiet,
+        };
+        Box::pin(recorder.execute(plan)).await
     }
 
     /// Restores `before`, and returns the outcome with a sentence about it.
@@ -151,7 +204,7 @@ impl Transaction<'_> {
             ));
         };
 
-        self.execute(api, &plan).await?;
+        self.execute(api, &plan, &now, &Report::default()).await?;
         let result = if plan.steps.is_empty() {
             "No service was changed."
         } else {
@@ -160,9 +213,14 @@ impl Transaction<'_> {
         Ok((DeploymentOutcome::Undone, result))
     }
 
-    async fn commit(&self, lease: Lease<'_>) -> Result {
+    async fn commit(&self, lease: Lease<'_>, report: &Report) -> Result {
         let stack = self.stack.0;
-        let number = lease.commit(&self.names).await.map_err(|error| {
+        let body = LeaseRelease {
+            verdict: report.verdict.take(),
+            migrations: report.migrations.take(),
+            ..LeaseRelease::default()
+        };
+        let number = lease.commit(&self.names, body).await.map_err(|error| {
             error.wrap(
                 "failed to record the deployment: ",
                 "\nRun shoal deploy again.",

@@ -1,5 +1,6 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
+mod history;
 pub(crate) mod selection;
 
 use clap::{Args, Subcommand};
@@ -22,12 +23,17 @@ pub(crate) struct ProjectArgs {
 }
 
 #[derive(Debug, Subcommand)]
-enum ProjectCommand {}
+enum ProjectCommand {
+    /// List the deployments, or show the changes and migration output of one
+    History(history::HistoryArgs),
+}
 
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
     let project = &Project { session, name };
-    match &args.command {}
+    match &args.command {
+        ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
+    }
 }
 
 /// The stack that a command works on.

@@ -38,7 +38,7 @@ impl Control {
                 sent => sent.map_err(|error| self.explained(error))?,
             };
 
-            if let (LeaseRequest::Release(_), Some(lease)) = (&request, state.get(id)) {
+            if let (LeaseRequest::Release(..), Some(lease)) = (&request, state.get(id)) {
                 self.maintain_records(&lease.name).await;
             }
             return Ok(());

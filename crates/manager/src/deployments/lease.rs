@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
-    object::{Deployer, Deployment, DeploymentState, Kind, Lease, LeaseId, LeaseState, kind},
+    object::{
+        Deployer, Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind,
+    },
     spec::{STACK_LABEL, stack_of},
 };
 
 use super::{
     configs,
+    history::{self, LEASE_BUDGET, RECORD_BUDGET, Report},
     records::{records, union},
 };
 use crate::control::ControlError;
@@ -22,9 +25,11 @@ pub enum LeaseRequest {
         holder: Deployer,
         /// For a rollback, the ID of the record that it restores.
         restore: Option<String>,
+        /// The client's part of the entry in the history. Older clients send none.
+        entry: Option<Box<HistoryEntry>>,
     },
     Renew,
-    Release(Outcome),
+    Release(Outcome, Report),
 }
 
 /// How a deployment ended.
@@ -54,16 +59,31 @@ pub(crate) fn decide(
             stack,
             holder,
             restore,
+            entry,
         } => {
             let body = LeaseState {
                 holder: holder.clone(),
                 renewed_at: Some(now),
                 ..marks(state, stack, restore.as_deref())?
             };
-            acquire(state, Lease::new(id, stack, body), now)
+            let mut lease = Lease::new(id, stack, body);
+
+            let old = state.get_by_name::<kind::Lease>(stack);
+            let mut entries = old.map(|old| history::abandoned(old)).unwrap_or_default();
+            if let Some(entry) = entry.as_deref().cloned() {
+                entries.push(history::begin(
+                    state,
+                    &lease,
+                    entry,
+                    restore.as_deref(),
+                    now,
+                ));
+            }
+            lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
+            acquire(state, lease, now)
         }
         LeaseRequest::Renew => Ok(vec![set_renewal(held()?, Some(now))]),
-        LeaseRequest::Release(outcome) => Ok(release(state, held()?, outcome, now)),
+        LeaseRequest::Release(outcome, report) => Ok(release(state, held()?, outcome, report, now)),
     }
 }
 
@@ -121,36 +141,77 @@ fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change
     Ok(changes)
 }
 
-fn release(state: &State, lease: &Lease, outcome: &Outcome, now: Timestamp) -> Vec<Change> {
-    let stays = match outcome {
+fn release(
+    state: &State,
+    lease: &Lease,
+    outcome: &Outcome,
+    report: &Report,
+    now: Timestamp,
+) -> Vec<Change> {
+    let newest = records(state, &lease.name).pop();
+    let created = new_record(lease, newest.as_deref(), outcome, now);
+    let number = created.as_ref().map(|record| record.body.number);
+    let earlier = history::recorded(state, &lease.name);
+    let mut entries = history::end(&earlier, lease, outcome, report, number, now);
+
+    // A record that is still a config cannot take the entries.
+    let updated = newest.filter(|record| !entries.is_empty() && state.get(record.id).is_some());
+    let record = created
+        .or_else(|| updated.as_deref().cloned())
+        .map(|mut record| {
+            let all = [earlier, std::mem::take(&mut entries)].concat();
+            record.extensions.history = history::trimmed(all, RECORD_BUDGET);
+            match number {
+                Some(_) => Change::create_named(record),
+                None => Change::update_named(record.meta.version, record.into()),
+            }
+        });
+
+    let is_partial = match outcome {
         Outcome::Deployed(_) => false,
         Outcome::Undone => lease.body.follows_unfinished,
         Outcome::Unfinished => lease.body.is_partial(),
     };
-    if stays {
-        return vec![set_renewal(lease, None)];
+    let mut changes = if is_partial || !entries.is_empty() {
+        let mut kept = lease.clone();
+        kept.extensions.history = history::trimmed(entries, LEASE_BUDGET);
+        if !is_partial {
+            // The lease stays only for its entries.
+            kept.body = LeaseState::default();
+        }
+        vec![set_renewal(&kept, None)]
+    } else {
+        remove(lease)
+    };
+    changes.extend(record);
+    changes
+}
+
+/// Returns the record of a successful deployment whose services differ from the `newest` record.
+fn new_record(
+    lease: &Lease,
+    newest: Option<&Deployment>,
+    outcome: &Outcome,
+    now: Timestamp,
+) -> Option<Deployment> {
+    let Outcome::Deployed(Some(record)) = outcome else {
+        return None;
+    };
+    if newest.is_some_and(|newest| newest.body.services == record.services) {
+        return None;
     }
 
-    let mut changes = remove(lease);
-    let newest = records(state, &lease.name).pop();
-    if let Outcome::Deployed(Some(record)) = outcome
-        && newest
-            .as_ref()
-            .is_none_or(|newest| newest.body.services != record.services)
-    {
-        let body = DeploymentState {
-            number: newest.map_or(1, |newest| newest.body.number.saturating_add(1)),
-            deployed_at: now,
-            deployer: lease.body.holder.clone(),
-            ..(**record).clone()
-        };
-        // The record has the ID of the lease, so that a repeated release finds it.
-        let name = configs::record_name(&lease.name, body.number);
-        let mut record = Deployment::new(lease.id.erase().into(), name, body);
-        record.labels.clone_from(&lease.labels);
-        changes.push(Change::create_named(record));
-    }
-    changes
+    let body = DeploymentState {
+        number: newest.map_or(1, |newest| newest.body.number.saturating_add(1)),
+        deployed_at: now,
+        deployer: lease.body.holder.clone(),
+        ..(**record).clone()
+    };
+    // The record has the ID of the lease, so that a repeated release finds it.
+    let name = configs::record_name(&lease.name, body.number);
+    let mut record = Deployment::new(lease.id.erase().into(), name, body);
+    record.labels.clone_from(&lease.labels);
+    Some(record)
 }
 
 fn set_renewal(lease: &Lease, at: Option<Timestamp>) -> Change {

@@ -9,16 +9,18 @@
 //! until another deployment finishes.
 
 pub mod configs;
+mod history;
 mod lease;
 mod records;
 #[cfg(test)]
 mod tests;
 
+pub use self::{
+    history::{Report, history},
+    lease::{LeaseRequest, Outcome},
+    records::{record_of, records},
+};
 pub(crate) use self::{
     lease::decide,
     records::{images, maintenance},
-};
-pub use self::{
-    lease::{LeaseRequest, Outcome},
-    records::{record_of, records},
 };

@@ -79,11 +79,13 @@ pub(crate) fn images(state: &State) -> impl Iterator<Item = &str> {
         .chain(lists.flat_map(|list| list.split_whitespace()))
 }
 
-/// Returns the commands that remove the oldest records of `stack`, and migrate those that are
-/// configs. They are independent, and together they could exceed the size of a log entry.
+/// Returns the commands that remove the oldest records of `stack` and outdated copies of its
+/// history, and migrate the records that are configs. They are independent, and together they could
+/// exceed the size of a log entry.
 pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
-    let mut commands = Vec::new();
+    let (mut commands, mut has_newer_history) = (Vec::new(), false);
     for (age, record) in records(state, stack).into_iter().rev().enumerate() {
+        let has_history = !record.extensions.history.is_empty();
         let is_config = state.get(record.id).is_none();
         let kind = if is_config {
             Kind::Config
@@ -98,7 +100,15 @@ pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
                 removal,
                 Change::create_named(Arc::unwrap_or_clone(record)),
             ]);
+        } else if has_history && has_newer_history {
+            let mut record = Arc::unwrap_or_clone(record);
+            record.extensions.history.clear();
+            commands.push(vec![Change::update_named(
+                record.meta.version,
+                record.into(),
+            )]);
         }
+        has_newer_history |= has_history;
     }
     commands
 }

@@ -3,7 +3,10 @@ use std::time::Duration;
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Confined, Id, Timestamp, Version,
-    object::{Config, Deployer, File, LeaseId, LeaseState, kind},
+    object::{
+        Config, Deployer, File, HistoryEntry, HistoryResult, LeaseId, LeaseState, SourceCommit,
+        kind,
+    },
     spec::{Mount, MountKind, STACK_LABEL, ServiceMode},
 };
 
@@ -15,6 +18,9 @@ struct Cluster {
     state: State,
     now: Timestamp,
     ids: u8,
+    /// What the client reports for the history.
+    entry: Option<HistoryEntry>,
+    report: Report,
 }
 
 impl Cluster {
@@ -54,6 +60,7 @@ impl Cluster {
                 stack,
                 holder,
                 restore,
+                entry: self.entry.clone().map(Box::new),
             },
         )?;
         Ok(id)
@@ -64,8 +71,30 @@ impl Cluster {
         if writes {
             self.apply(vec![use_lease(id)]).unwrap();
         }
-        self.request(id, LeaseRequest::Release(outcome)).unwrap();
+        self.request(id, LeaseRequest::Release(outcome, self.report.clone()))
+            .unwrap();
         assert!(self.apply(vec![use_lease(id)]).is_err());
+    }
+
+    fn check_out(&mut self, hash: &str) {
+        self.entry.get_or_insert_default().commit = Some(SourceCommit {
+            hash: hash.to_owned(),
+            ..SourceCommit::default()
+        });
+    }
+
+    fn history(&self) -> Vec<String> {
+        let line = |entry: HistoryEntry| {
+            let hash = entry.commit.unwrap_or_default().hash;
+            format!(
+                "{}.{} {:?} {hash}",
+                entry.number, entry.attempt, entry.result
+            )
+        };
+        history(&self.state, "shop", self.now)
+            .into_iter()
+            .map(line)
+            .collect()
     }
 
     fn config(&mut self, name: &str, labels: &[(&str, &str)]) -> Config {
@@ -117,7 +146,10 @@ fn writes_are_rejected_after_another_deployment_has_taken_over() {
     assert!(cluster.request(first, LeaseRequest::Renew).is_err());
     assert!(
         cluster
-            .request(first, LeaseRequest::Release(deployed("1")))
+            .request(
+                first,
+                LeaseRequest::Release(deployed("1"), Report::default())
+            )
             .is_err()
     );
     cluster.apply(vec![use_lease(second), write]).unwrap();
@@ -222,7 +254,7 @@ fn a_lease_keeps_the_marks_of_the_services_and_of_the_restored_record() {
     cluster
         .request(
             first,
-            LeaseRequest::Release(Outcome::Deployed(Some(record))),
+            LeaseRequest::Release(Outcome::Deployed(Some(record)), Report::default()),
         )
         .unwrap();
 
@@ -278,4 +310,63 @@ fn a_record_keeps_the_images_that_its_services_mount() {
     let record = record_of(&[&spec], "[]".to_owned());
     cluster.deploy(true, Outcome::Deployed(Some(Box::new(record))));
     assert!(images(&cluster.state).any(|image| image == "assets:1"));
+}
+
+#[test]
+fn the_history_lists_every_outcome_with_its_commit() {
+    let mut cluster = Cluster::default();
+    cluster.check_out("a");
+    cluster.deploy(true, Outcome::Undone);
+    assert_eq!(cluster.history(), ["0.1 Undone a"]);
+    cluster.deploy(true, deployed("1"));
+    cluster.deploy(false, deployed("1"));
+
+    cluster.check_out("b");
+    cluster.acquire(None).unwrap();
+    assert_eq!(cluster.history()[2], "1.1 Running b");
+    cluster.now = cluster.now.after(LeaseState::EXPIRY);
+    assert_eq!(cluster.history()[2], "1.1 Interrupted b");
+    cluster.report.error.0.push_str("no image");
+    cluster.deploy(true, Outcome::Unfinished);
+    cluster.deploy(true, deployed("2"));
+
+    let first = records(&cluster.state, "shop")[0].id.to_string();
+    cluster.acquire(Some(first)).unwrap();
+    assert_eq!(
+        cluster.history(),
+        [
+            "0.1 Undone a",
+            "1.0 Deployed a",
+            "1.1 Interrupted b",
+            "1.2 Failed b",
+            "2.0 Deployed b",
+            "2.1 Running a"
+        ]
+    );
+}
+
+#[test]
+fn the_history_is_bounded_and_keeps_the_live_entry() {
+    let mut cluster = Cluster::default();
+    cluster.check_out("a");
+    for number in 1..=8 {
+        cluster.deploy(true, deployed(&number.to_string()));
+    }
+    assert_eq!(cluster.history().len(), 8);
+
+    cluster.report.error.0 = "x".repeat(4096);
+    for _ in 0..110 {
+        cluster.deploy(true, Outcome::Undone);
+    }
+    let records = records(&cluster.state, "shop");
+    let stored: Vec<_> = records
+        .iter()
+        .flat_map(|record| &record.extensions.history)
+        .collect();
+    assert_eq!(stored.len(), 100);
+    assert_eq!(
+        (stored[0].number, stored[0].result),
+        (8, HistoryResult::Deployed)
+    );
+    assert_eq!(stored.iter().filter(|entry| !entry.is_abridged).count(), 64);
 }

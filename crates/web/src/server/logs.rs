@@ -151,7 +151,8 @@ fn parse(line: &str, stderr: bool) -> LogLine {
     }
 }
 
-fn without_colors(text: &str) -> String {
+/// Removes the escape sequences that select colours.
+pub fn without_colors(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let mut plain = parts.next().unwrap_or("").to_owned();
     for part in parts {

@@ -15,6 +15,7 @@ mod tests;
 
 pub use self::{
     local::LocalServer,
+    logs::without_colors,
     response::Body,
     site::{Site, is_page_path},
 };

@@ -12,6 +12,12 @@ impl Client {
         call.query("stack", stack).decode()
     }
 
+    /// Fails with status 404 if the manager or the leader is too old.
+    pub fn deployment_history(&self, stack: &str) -> Call<wire::DeploymentHistory> {
+        let call = self.get(&["swarm", "deployments", "history"]);
+        call.query("stack", stack).decode()
+    }
+
     /// Fails with status 409 while another deployment holds the stack's lease.
     pub fn create_lease(&self, spec: &wire::LeaseSpec) -> Call<wire::Created> {
         let call = self.post(&["swarm", "leases", "create"]);

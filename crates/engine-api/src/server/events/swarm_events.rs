@@ -138,6 +138,10 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             ) {
                 return None;
             }
+            // A deployment is updated only with the stack's history.
+            if matches!((before, after), (Some(_), Some(AnyNamed::Deployment(_)))) {
+                return None;
+            }
             // An alert is updated only with the progress of its deliveries.
             if matches!((before, after), (Some(_), Some(AnyNamed::Alert(_)))) {
                 return None;

@@ -170,6 +170,10 @@ fn deployments() -> Vec<Operation> {
             )
             .required::<String>("stack", "The name of the stack.")
             .returns(200, json::<wire::Deployments>()),
+        Operation::new("GET /swarm/deployments/history", "getDeploymentHistory")
+            .doc("Returns a stack's deployments, including those that failed.")
+            .required::<String>("stack", "The name of the stack.")
+            .returns(200, json::<wire::DeploymentHistory>()),
         Operation::new("POST /swarm/leases/create", "createLease")
             .doc("Acquires a stack's lease. The status is 409 while the lease is held.")
             .accepts(json::<wire::LeaseSpec>())

@@ -14,7 +14,7 @@ use shoal_types::{
     spec::{STACK_LABEL, stack_of},
 };
 
-use super::{deployment_record::check_names, services};
+use super::{deployment_history, deployment_record::check_names, services};
 use crate::{
     convert,
     server::{
@@ -73,7 +73,8 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
     }
 
     let lease = state.get_by_name::<kind::Lease>(stack)?;
-    Some(wire::Lease {
+    let is_open = lease.body.renewed_at.is_some() || lease.body.is_partial();
+    is_open.then(|| wire::Lease {
         version: convert::version(&lease.meta),
         holder: lease.body.holder.to_string(),
         is_partial: lease.body.is_partial(),
@@ -97,6 +98,7 @@ pub(crate) async fn acquire(
             token: caller.token_name().unwrap_or_default().to_owned(),
         },
         restore: Some(spec.restore).filter(|id| !id.is_empty()),
+        entry: spec.details.map(deployment_history::entry).map(Box::new),
     };
     backend.manager()?.change_lease(id, request).await?;
     let id = id.to_string();
@@ -142,7 +144,10 @@ pub(crate) async fn release(
     };
     let is_recorded = matches!(outcome, Outcome::Deployed(Some(_)));
     manager
-        .change_lease(lease.id, LeaseRequest::Release(outcome))
+        .change_lease(
+            lease.id,
+            LeaseRequest::Release(outcome, deployment_history::report(&body)),
+        )
         .await?;
 
     let newest = deployments::records(&manager.local_state(), &lease.name).pop();
@@ -186,7 +191,7 @@ fn find<'a>(state: &'a State, caller: &Caller, id: &str) -> ApiResult<&'a Lease>
     lease.map(AsRef::as_ref).ok_or_else(ApiError::lease_lost)
 }
 
-fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResult<()> {
+pub(super) fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResult<()> {
     if stack.is_empty() {
         let message = format!("invalid {field}: the name of a stack is required");
         return Err(ApiError::bad_request(message).with_field(field));

@@ -6,6 +6,7 @@ mod backups;
 mod build;
 mod configs;
 mod containers;
+mod deployment_history;
 mod deployment_record;
 mod deployments;
 mod dry_run;

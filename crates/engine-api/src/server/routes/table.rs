@@ -8,7 +8,7 @@ use shoal_types::object::kind;
 use super::{
     alerts, audit, backups, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    deployments, dry_run, failover, feature_gate, host_paths,
+    deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, recovery, registry_auth, services, swarm,
     swarm_router, swarm_volumes, system, tasks, tokens, usage, volume_snapshots, volumes,
@@ -158,6 +158,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/host-paths/check"                Node,        Admin   => host_paths::check;
 
         GET    "/swarm/deployments"               Cluster,     Deploy(Filtered) => deployments::list;
+        GET    "/swarm/deployments/history"       Cluster,     Read(Filtered) => deployment_history::list;
         POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;
         POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
         POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;

@@ -103,6 +103,7 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
     let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
     api.send_json("releaseLease", &[lease], outcome);
     assert!(api.call("listDeployments", &[STACK])["Records"][0].is_object());
+    assert!(api.call("getDeploymentHistory", &[STACK])["Entries"][0].is_object());
 }
 
 fn archives(api: &mut Client<'_>) {

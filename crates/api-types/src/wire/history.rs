@@ -1,0 +1,112 @@
+//! The history of a stack's deployments.
+
+use shoal_types::object::Deployer;
+
+use super::{DeploymentResult, common::object, time::Time};
+
+object! {
+    /// The response of `GET /swarm/deployments/history?stack=NAME`.
+    DeploymentHistory {
+        /// Newest first.
+        entries: Vec<DeploymentEntry> = "Entries";
+        /// A deployment has changed the stack and has not finished, so no entry is live.
+        is_partial: bool = "Partial";
+        /// The services whose containers were changed or removed after the live deployment.
+        modified: Vec<String> = "Modified" omitempty;
+    }
+
+    DeploymentEntry {
+        /// The number, such as `7`. Later deployments that recorded no new version of the services
+        /// are `7.1`, `7.2` and so on.
+        id: String = "ID";
+        started_at: Time = "StartedAt";
+        ended_at: Time = "EndedAt" omitempty;
+        /// The user name that the client reported.
+        user: String = "User" omitempty;
+        /// The name of the client's access token.
+        token: String = "Token" omitempty;
+        commit: Option<DeploymentCommit> = "Commit" omitempty;
+        /// Why the stack was deployed without its source.
+        cause: String = "Cause" omitempty;
+        /// For a rollback, the number of the deployment that it restored.
+        restored: Option<u64> = "Restored" omitempty;
+        result: DeploymentResult = "Result";
+        is_live: bool = "Live";
+        /// A rollback can return to this deployment.
+        is_restorable: bool = "Restorable";
+        /// The lines of the plan.
+        changes: Vec<String> = "Changes";
+        error: String = "Error" omitempty;
+        /// What watching the error rate has shown.
+        verdict: String = "Verdict" omitempty;
+        migrations: Vec<MigrationOutput> = "Migrations";
+        /// The changes, the error and the output are not stored.
+        is_abridged: bool = "Abridged" omitempty;
+    }
+
+    /// The Git commit that the client reported.
+    DeploymentCommit {
+        hash: String = "Hash";
+        subject: String = "Subject";
+        author: String = "Author";
+        /// The project's directory had uncommitted changes.
+        is_dirty: bool = "Dirty";
+    }
+
+    MigrationOutput {
+        service: String = "Service";
+        /// The end of its standard output and standard error.
+        output: String = "Output";
+    }
+
+    /// Describes a deployment for the history. Long texts are shortened.
+    DeploymentDetails {
+        commit: Option<DeploymentCommit> = "Commit" omitempty;
+        /// If it is set, the deployment keeps the commit of the live one.
+        cause: String = "Cause" omitempty;
+        changes: Vec<String> = "Changes" omitempty;
+    }
+}
+
+impl DeploymentEntry {
+    pub fn deployer(&self) -> String {
+        let (user, token) = (self.user.clone(), self.token.clone());
+        Deployer { user, token }.to_string()
+    }
+
+    /// Describes the deployment in one line.
+    pub fn title(&self) -> String {
+        match (self.restored, self.cause.as_str(), &self.commit) {
+            (Some(number), "", _) => format!("Rollback to {number}"),
+            (Some(number), cause, _) => format!("Rollback to {number} ({cause})"),
+            (None, "", Some(commit)) => commit.subject.clone(),
+            (None, "", None) => {
+                let mut steps = self.changes.iter().filter(|line| !line.starts_with(' '));
+                match (steps.next_back(), steps.count()) {
+                    (None, _) => String::new(),
+                    (Some(step), 0) => step.clone(),
+                    (Some(step), more) => format!("{step}, and {more} more"),
+                }
+            }
+            (None, cause, _) => cause.to_owned(),
+        }
+    }
+}
+
+impl DeploymentCommit {
+    /// Abbreviates the hash as `git describe --dirty` does.
+    pub fn short(&self) -> String {
+        let suffix = if self.is_dirty { "-dirty" } else { "" };
+        format!("{:.7}{suffix}", self.hash)
+    }
+}
+
+impl DeploymentResult {
+    /// Describes the result for people.
+    pub fn label(&self) -> &str {
+        match self {
+            Self::Undone => "failed, undone",
+            other => other.as_str(),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Describes a deployment for the stack's history.
+
+use std::{cmp::Reverse, path::Path, process::Stdio, time::Duration};
+
+use shoal_api_types::wire::{DeploymentCommit, DeploymentDetails, Service};
+use tokio::{process::Command, time::timeout};
+
+use crate::stack::step::{Plan, Step};
+
+const GIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What has started a deployment.
+#[derive(Default)]
+pub(crate) struct Origin<'a> {
+    pub(super) commit: Option<DeploymentCommit>,
+    pub(super) cause: String,
+    /// Replaces the name of the user who runs this process.
+    pub(super) user: Option<String>,
+    /// Set by the web page, and called when the lease is held. Its server handles the signals.
+    pub(super) on_start: Option<&'a dyn Fn()>,
+}
+
+impl Origin<'_> {
+    /// For a deployment without the project's source. It keeps the commit of the live one.
+    pub(crate) fn caused_by(cause: impl Into<String>) -> Self {
+        Self {
+            cause: cause.into(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn details(&self, plan: &Plan, mask: &Mask) -> DeploymentDetails {
+        let mut lines = plan.lines();
+        lines.retain(|line| !plan.notes.contains(line));
+        DeploymentDetails {
+            commit: self.commit.clone(),
+            cause: self.cause.clone(),
+            changes: lines.iter().map(|line| mask.change(line)).collect(),
+        }
+    }
+}
+
+/// Returns the commit that is checked out in `directory`, if Git is installed and knows one.
+pub(super) async fn commit(directory: &Path) -> Option<DeploymentCommit> {
+    let (log, status) = tokio::join!(
+        git(
+            directory,
+            &["log", "-1", "--no-show-signature", "--format=%H%n%an%n%s"]
+        ),
+        git(directory, &["status", "--porcelain", "--", "."]),
+    );
+
+    let log = log?;
+    let mut fields = log
+        .lines()
+        .map(|line| line.chars().take(1000).collect::<String>());
+    Some(DeploymentCommit {
+        hash: fields.next()?,
+        author: fields.next()?,
+        subject: fields.next().unwrap_or_default(),
+        is_dirty: status.is_none_or(|changes| !changes.is_empty()),
+    })
+}
+
+async fn git(directory: &Path, args: &[&str]) -> Option<String> {
+    let mut command = Command::new("git");
+    command.args(["--no-optional-locks", "-c", "core.fsmonitor=false", "-C"]);
+    command
+        .arg(directory)
+        .args(args)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let output = timeout(GIT_TIMEOUT, command.output()).await.ok()?.ok()?;
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Replaces the values of the services' variables with `${NAME}`.
+pub(super) struct Mask(Vec<(String, String)>);
+
+impl Mask {
+    pub(super) fn of(plan: &Plan, existing: &[Service]) -> Self {
+        let submitted = plan.steps.iter().filter_map(|step| match step {
+            Step::Submit(submission) => Some(&submission.spec),
+            _ => None,
+        });
+        let specs = submitted.chain(existing.iter().map(|service| &service.spec));
+        let containers = specs.filter_map(|spec| spec.task_template.container_spec.as_ref());
+        Self::new(
+            containers
+                .flat_map(|container| &container.env)
+                .map(String::as_str),
+        )
+    }
+
+    fn new<'a>(variables: impl Iterator<Item = &'a str>) -> Self {
+        // Short values, such as `1` or `postgres`, also occur in unrelated text.
+        let is_hidden = |(name, value): &(&str, &str)| {
+            let is_credential = has_word(name, &["pass", "secret", "token", "key"]);
+            value.len() >= if is_credential { 6 } else { 12 }
+        };
+        let pairs = variables
+            .filter_map(|entry| entry.split_once('='))
+            .filter(is_hidden);
+        let mut pairs: Vec<_> = pairs
+            .map(|(name, value)| (value.to_owned(), format!("${{{name}}}")))
+            .collect();
+        pairs.sort_by_key(|(value, _)| Reverse(value.len()));
+        Self(pairs)
+    }
+
+    pub(super) fn text(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, (value, name)| {
+            text.replace(value, name)
+        })
+    }
+
+    /// Commands and options may hold interpolated values that no service has as a variable.
+    fn change(&self, line: &str) -> String {
+        const FREE_TEXT: [&str; 7] = [
+            "command",
+            "args",
+            "entrypoint",
+            "test",
+            "options",
+            "opts",
+            "label",
+        ];
+        match line.split_once(": ") {
+            Some((key, _)) if has_word(key, &FREE_TEXT) => format!("{key}: changed"),
+            Some((key, value)) if !has_word(key, &["image", "route"]) => {
+                format!("{key}: {}", self.text(value))
+            }
+            _ => line.to_owned(),
+        }
+    }
+}
+
+fn has_word(text: &str, words: &[&str]) -> bool {
+    let text = text.to_lowercase();
+    words.iter().any(|word| text.contains(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_gets_no_values_of_variables() {
+        let variables = ["DB_PASSWORD=hunter2", "URL=db://app:hunter2@db", "DEBUG=1"];
+        let mask = Mask::new(variables.into_iter());
+
+        assert_eq!(
+            mask.text("1 try at db://app:hunter2@db with hunter2"),
+            "1 try at ${URL} with ${DB_PASSWORD}"
+        );
+        for (line, stored) in [
+            ("Update service web", "Update service web"),
+            ("  command: a -> a --password other", "  command: changed"),
+            ("  user: a -> hunter2", "  user: a -> ${DB_PASSWORD}"),
+            ("  image: web:1 -> web:2", "  image: web:1 -> web:2"),
+        ] {
+            assert_eq!(mask.change(line), stored);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! `shoal project history`.
+
+use clap::Args;
+use jiff::Timestamp;
+use shoal_api_types::wire::{DeploymentCommit, DeploymentEntry, json};
+
+use super::Project;
+use crate::{
+    error::{CliError, Result},
+    opts::TableFormat,
+    output::{self, Columns, Row, human, printable, table},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct HistoryArgs {
+    #[command(flatten)]
+    format: TableFormat,
+    /// Show this deployment's changes and migration output
+    #[arg(value_name = "NUMBER")]
+    number: Option<String>,
+}
+
+const COLUMNS: Columns = Columns {
+    kind: "*formatter.deploymentContext",
+    titles: &[
+        ("Number", "NUMBER"),
+        ("Status", "RESULT"),
+        ("Result", "RESULT"),
+        ("Live", "LIVE"),
+        ("Restorable", "RESTORABLE"),
+        ("Restored", "RESTORED"),
+        ("Started", "STARTED"),
+        ("StartedAt", "STARTED AT"),
+        ("Deployer", "DEPLOYED BY"),
+        ("Revision", "COMMIT"),
+        ("Commit", "COMMIT"),
+        ("Dirty", "DIRTY"),
+        ("Author", "AUTHOR"),
+        ("Subject", "SUBJECT"),
+        ("Description", "DESCRIPTION"),
+        ("Changes", "CHANGES"),
+        ("Verdict", "VERDICT"),
+        ("Error", "ERROR"),
+        ("Migrations", "MIGRATIONS"),
+    ],
+    table: "{{.Number}}\t{{.Status}}\t{{.Started}}\t{{.Deployer}}\t{{.Revision}}\t{{.Author}}\t{{.Description}}",
+};
+
+pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
+    let name = &project.name;
+    let history = match project.session.api.deployment_history(name).await {
+        Err(error) if error.is_not_found() => {
+            return Err(CliError::message(
+                "the cluster's managers are too old to keep a history: upgrade them",
+            ));
+        }
+        history => history?,
+    };
+    if history.entries.is_empty() {
+        project.services().await?;
+        output::note(format!(
+            "{name} has no history, because only shoal deploy records one."
+        ));
+    }
+
+    if let Some(number) = &args.number {
+        let entry = history.entries.iter().find(|entry| entry.id == *number);
+        let entry = entry.ok_or_else(|| {
+            CliError::message(format!(
+                "{name} has no deployment {number:?}. List them with: shoal project history"
+            ))
+        })?;
+        if args.format.is_empty() {
+            output::line(printable::lines(&details(entry)))?;
+        } else {
+            table::print(&args.format, false, &COLUMNS, &[row(entry)])?;
+        }
+    } else {
+        let rows: Vec<Row> = history.entries.iter().map(row).collect();
+        table::print(&args.format, false, &COLUMNS, &rows)?;
+    }
+
+    if history.is_partial {
+        output::note(
+            "WARNING: a deployment has not finished, so the services may run different versions",
+        );
+    }
+    if !history.modified.is_empty() {
+        let services: Vec<&str> = history
+            .modified
+            .iter()
+            .map(|service| project.short_name(service))
+            .collect();
+        output::note(format!(
+            "WARNING: changed or removed since the live deployment: {}",
+            services.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+fn status(entry: &DeploymentEntry) -> &str {
+    if entry.is_live {
+        "live"
+    } else {
+        entry.result.label()
+    }
+}
+
+fn row(entry: &DeploymentEntry) -> Row {
+    let commit = entry.commit.clone().unwrap_or_default();
+    Row::default()
+        .with("Number", &entry.id)
+        .with("Status", status(entry))
+        .with("Result", &entry.result)
+        .with_value("Live", entry.is_live)
+        .with_value("Restorable", entry.is_restorable)
+        .with_value("Restored", entry.restored)
+        .with(
+            "Started",
+            human::ago(entry.started_at.to_jiff(), Timestamp::now()),
+        )
+        .with("StartedAt", entry.started_at)
+        .with("Deployer", entry.deployer())
+        .with("Revision", commit.short())
+        .with("Commit", commit.hash)
+        .with_value("Dirty", commit.is_dirty)
+        .with("Author", commit.author)
+        .with("Subject", commit.subject)
+        .with("Description", entry.title())
+        .with_value("Changes", entry.changes.clone())
+        .with("Verdict", &entry.verdict)
+        .with("Error", &entry.error)
+        .with_value("Migrations", json::to_value(&entry.migrations))
+}
+
+fn details(entry: &DeploymentEntry) -> String {
+    let mut text = format!("Deployment:  {}", entry.id);
+    let mut field = |name: &str, value: &str| text.push_str(&format!("\n{name:13}{value}"));
+    field("Result:", status(entry));
+    if entry.restored.is_some() || !entry.cause.is_empty() {
+        field("Reason:", &entry.title());
+    }
+    for (name, time) in [("Started:", entry.started_at), ("Ended:", entry.ended_at)] {
+        if let Some(time) = time.to_jiff() {
+            field(name, &time.strftime("%F %T UTC").to_string());
+        }
+    }
+    if !entry.verdict.is_empty() {
+        field("Error rate:", &entry.verdict);
+    }
+    field("Deployed by:", &entry.deployer());
+    if let Some(DeploymentCommit {
+        hash,
+        subject,
+        author,
+        is_dirty,
+    }) = &entry.commit
+    {
+        let changes = if *is_dirty {
+            ", with uncommitted changes"
+        } else {
+            ""
+        };
+        field("Commit:", &format!("{hash}{changes}"));
+        field("Author:", author);
+        field("Subject:", subject);
+    }
+    if entry.is_abridged {
+        return text + "\n\nIts changes and output are not stored.";
+    }
+
+    let mut section = |title: &str, body: &str| {
+        let body = if body.is_empty() { "(none)" } else { body };
+        text.push_str(&format!("\n\n{title}:\n  {}", body.replace('\n', "\n  ")));
+    };
+    section("Changes", &entry.changes.join("\n"));
+    if !entry.error.is_empty() {
+        section("Error", &entry.error);
+    }
+    for migration in &entry.migrations {
+        section(
+            &format!("Output of {}", migration.service),
+            &migration.output,
+        );
+    }
+    text
+}

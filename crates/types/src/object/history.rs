@@ -1,0 +1,57 @@
+//! The history of a stack's deployments, including those that failed.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Deployer, Sensitive};
+use crate::Timestamp;
+
+/// One deployment. It is stored as JSON in an extension field, so it can gain fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HistoryEntry {
+    /// The number of its record, or else of the newest record at that time.
+    pub number: u64,
+    /// 0 if the deployment has a record. Otherwise it counts the entries since that record.
+    pub attempt: u64,
+    pub started_at: Timestamp,
+    pub ended_at: Option<Timestamp>,
+    pub deployer: Deployer,
+    pub commit: Option<SourceCommit>,
+    /// Why the stack was deployed without its source, such as `env set DEBUG`.
+    pub cause: String,
+    /// For a rollback, the number of the record that it restored.
+    pub restored: Option<u64>,
+    /// The lines of the plan.
+    pub changes: String,
+    pub result: HistoryResult,
+    pub error: Sensitive,
+    /// What watching the error rate has shown.
+    pub verdict: String,
+    /// The end of each migration's output, with the name of its service.
+    pub migrations: Vec<(String, Sensitive)>,
+    /// The changes, the error and the output were removed to save space.
+    pub is_abridged: bool,
+}
+
+/// The Git commit that the client reported. It is not verified.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceCommit {
+    pub hash: String,
+    pub subject: String,
+    pub author: String,
+    pub is_dirty: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryResult {
+    #[default]
+    Running,
+    Deployed,
+    /// It failed, and the services are as they were before.
+    Undone,
+    /// It failed, and nothing was undone.
+    Failed,
+    #[serde(other)]
+    Interrupted,
+}

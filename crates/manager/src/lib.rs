@@ -49,6 +49,7 @@ mod testing;
 pub mod time_zone;
 mod transfer;
 mod usage;
+pub mod variables;
 mod volume_usage;
 mod volumes;
 

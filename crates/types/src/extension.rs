@@ -262,6 +262,8 @@ extensions! {
         95 => replication: Option<Box<crate::object::Replication>>, level STORAGE;
         /// The version of the newest spec that `protect` accounts for. No older spec can weaken it.
         120 => protect_version: u64, level STORAGE;
+        /// The secret holds the value of this variable of its stack.
+        135 => variable: Option<Box<crate::variable::Variable>>, level WORKFLOWS;
         /// The deployments of a stack, in its newest record and its lease. No node acts on them.
         157 => history: Vec<crate::object::HistoryEntry>, level EXTENSIONS;
     }

@@ -27,6 +27,7 @@ pub mod text;
 mod time;
 mod tunnel;
 pub mod units;
+pub mod variable;
 pub mod wire;
 
 pub use allow::{Allow, Confined, ParseAllowError};

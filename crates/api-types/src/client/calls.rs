@@ -15,6 +15,7 @@ mod swarm;
 mod system;
 mod tokens;
 mod usage;
+mod variables;
 mod volumes;
 
 use futures_util::{FutureExt, future};

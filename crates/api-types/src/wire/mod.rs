@@ -40,6 +40,7 @@ mod task;
 mod time;
 mod token;
 mod usage;
+mod variable;
 mod volume;
 mod whole;
 
@@ -74,6 +75,7 @@ pub use self::{
     time::*,
     token::*,
     usage::*,
+    variable::*,
     volume::*,
     whole::whole,
 };

@@ -7,6 +7,7 @@ use shoal_types::{
 };
 
 use super::{error::ControlError, handle::Control, router::uses_secret, router_listener, routes};
+use crate::variables::Decision;
 
 impl Control {
     pub async fn create_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
@@ -38,6 +39,14 @@ impl Control {
         router_listener::validate_replacement(&state, &new)?;
         let sent = self.send(Change::replace_named(version, old, new)).await;
         sent.map_err(|error| self.explained(error))
+    }
+
+    pub async fn change_variables(&self, decision: Decision) -> Result<(), ControlError> {
+        if !decision.changes.is_empty() {
+            let sent = self.send(decision.changes).await;
+            sent.map_err(|error| self.explained(error))?;
+        }
+        Ok(())
     }
 
     pub async fn remove_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {

@@ -39,6 +39,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     networks(state, spec)?;
     ingress(state, id, spec)?;
     files(state, spec)?;
+    crate::variables::validate(state, id, spec)?;
     port_conflicts(state, id, spec)?;
     autoscale::validate(state, spec)?;
     super::protect::validate(state, id, spec)?;

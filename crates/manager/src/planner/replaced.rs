@@ -49,6 +49,11 @@ pub(super) fn removals(state: &State) -> Vec<Change> {
     for record in state.list::<kind::Deployment>() {
         unused.retain(|(_, id)| !record.body.files.contains(id));
     }
+    for secret in state.list::<kind::Secret>() {
+        if secret.extensions.replaced && crate::variables::is_restorable(state, secret) {
+            unused.remove(&(Kind::Secret, secret.id.erase()));
+        }
+    }
     let remove = |(kind, id)| Change::remove_named(kind, id);
     unused.into_iter().map(remove).collect()
 }

@@ -79,6 +79,12 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
     }
     volumes_without_home(state).hash(hasher);
     ids::<kind::Secret>(state, hasher);
+    // Unsetting a variable, or changing its settings, keeps its secret.
+    for secret in state.list::<kind::Secret>() {
+        if secret.extensions.variable.is_some() {
+            secret.meta.version.0.hash(hasher);
+        }
+    }
     ids::<kind::Config>(state, hasher);
     ids::<kind::Token>(state, hasher);
     ids::<kind::Alert>(state, hasher);

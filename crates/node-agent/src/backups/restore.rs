@@ -12,7 +12,7 @@ use shoal_types::{
 use tokio::time;
 
 use super::{actions::Worker, blocking, delete, failed};
-use crate::task::{blueprint::blueprint, container_id, files};
+use crate::task::{blueprint::blueprint, container_id, files, variables};
 
 const SPACE_CHECK: Duration = Duration::from_millis(100);
 
@@ -123,7 +123,8 @@ impl Worker {
             .lease(&container.desired.image_id, original.as_str());
         let image = image.await.map_err(failed)?;
 
-        let blueprint = blueprint(task, Some(&image), &node).map_err(failed)?;
+        let mut blueprint = blueprint(task, Some(&image), &node).map_err(failed)?;
+        variables::expand(&mut blueprint.spec.env, task, &set).map_err(failed)?;
         if !blueprint
             .volumes()
             .any(|used| volumes.iter().any(|from| from.volume == used.name))

@@ -7,10 +7,14 @@ use shoal_types::{
     object::{NodeDescription, Task},
     project_files::MODES_LABEL,
     spec::FileReference,
+    variable,
     wire::Assignments,
 };
 
-use super::payload::{PayloadError, expand_payload};
+use super::{
+    payload::{PayloadError, expand_payload},
+    variables::{self, VariableError},
+};
 
 /// Where secrets with a relative target appear, as in Docker.
 const SECRETS: &str = "/run/secrets";
@@ -37,6 +41,8 @@ pub(crate) enum FilesError {
         #[source]
         source: PayloadError,
     },
+    #[error(transparent)]
+    Variable(#[from] VariableError),
 }
 
 /// Returns the files of `task`, with their contents from `set` and their templates expanded.
@@ -63,6 +69,9 @@ pub(crate) fn files(
         let templated = found.is_some_and(|config| config.body.templated);
         origins.push(("config", &reference.name, &reference.target, templated));
     }
+    let mut env = spec.env.clone();
+    variables::expand(&mut env, task, set)?;
+
     // A template sees the unexpanded contents of other templates.
     let mut filled = Vec::new();
     for (at, (kind, name, _, _)) in origins.iter().enumerate().filter(|(_, origin)| origin.3) {
@@ -71,7 +80,9 @@ pub(crate) fn files(
             let found = known.find(|(other, _)| other.0 == kind && other.2 == target);
             found.map(|(_, file)| file.data.as_slice())
         };
-        let data = expand_payload(&files[at].data, task, node, other);
+        let mut task = task.clone();
+        task.spec.container.env.clone_from(&env);
+        let data = expand_payload(&files[at].data, &task, node, other);
         let data = data.map_err(|source| FilesError::Template {
             kind,
             name: (*name).clone(),
@@ -82,6 +93,12 @@ pub(crate) fn files(
     for (at, data) in filled {
         files[at].data = data;
     }
+
+    let mut origins = origins.iter();
+    files.retain(|_| {
+        let origin = origins.next();
+        !origin.is_some_and(|origin| origin.0 == "secret" && origin.2.starts_with(variable::TARGET))
+    });
     Ok(files)
 }
 

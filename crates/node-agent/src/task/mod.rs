@@ -15,6 +15,7 @@ pub(crate) mod readiness;
 pub(crate) mod requests;
 pub(crate) mod resources;
 pub(crate) mod shared_network;
+pub(crate) mod variables;
 pub(crate) mod worker;
 
 use sha2::{Digest, Sha256};

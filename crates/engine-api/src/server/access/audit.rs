@@ -127,6 +127,7 @@ fn is_action(route: &Route) -> bool {
         route.path,
         "/audit"
             | "/swarm/check"
+            | "/swarm/variables/check"
             | "/host-paths/check"
             | "/swarm/leases/{id}/renew"
             | "/containers/{id}/wait"
@@ -183,6 +184,7 @@ async fn new_name(route: &Route, request: &mut Request) -> ApiResult<String> {
         "/containers/create" => "name",
         "/images/create" => "fromImage",
         "/build" => "t",
+        "/swarm/variables/update" => "stack",
         path if path.ends_with("/create") && path != "/plugins/create" => {
             // These handlers buffer the body too.
             let bytes = body::read(std::mem::take(request.body_mut())).await?;

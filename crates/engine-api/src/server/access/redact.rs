@@ -6,6 +6,9 @@ use crate::wire;
 pub(crate) fn service(caller: &Caller, mut service: wire::Service) -> wire::Service {
     for spec in service.previous_spec.iter_mut().chain([&mut service.spec]) {
         task_spec(caller, &mut spec.task_template);
+        if !caller.sees_secrets() {
+            spec.labels.remove(shoal_types::variable::USES_LABEL);
+        }
     }
     service
 }

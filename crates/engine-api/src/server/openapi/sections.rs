@@ -184,6 +184,20 @@ fn deployments() -> Vec<Operation> {
             .doc("Ends a deployment. The outcome `deployed` records the named services.")
             .accepts(json::<wire::LeaseRelease>())
             .returns(200, json::<wire::LeaseReleased>()),
+        Operation::new("GET /swarm/variables", "listVariables")
+            .doc("Returns a stack's variables. The status is 501 while a node is too old for them.")
+            .required::<String>("stack", "The name of the stack.")
+            .returns(200, json::<Vec<wire::Variable>>()),
+        Operation::new("POST /swarm/variables/check", "checkVariables")
+            .doc("Returns the variables that an update would result in, and stores nothing.")
+            .required::<String>("stack", "The name of the stack.")
+            .accepts(json::<wire::VariableUpdate>())
+            .returns(200, json::<Vec<wire::Variable>>()),
+        Operation::new("POST /swarm/variables/update", "updateVariables")
+            .doc("Applies all changes or none. Services get them with their next deployment.")
+            .required::<String>("stack", "The name of the stack.")
+            .accepts(json::<wire::VariableUpdate>())
+            .returns(200, json::<Vec<wire::Variable>>()),
         Operation::new("POST /project-files", "storeProjectFiles")
             .doc(
                 "Stores a project's files as an image, and returns its ID. The archive must be \

@@ -35,6 +35,7 @@ pub(super) mod table;
 mod tasks;
 mod tokens;
 mod usage;
+mod variables;
 mod volume_protection;
 mod volume_snapshots;
 mod volumes;

@@ -68,8 +68,11 @@ pub(super) fn select<'a, K: Resource>(
     filters: &Filters,
     caller: &Caller,
 ) -> Vec<K::Inspect> {
+    // `stack rm` must not find the variables, which may be the only key to the volumes it keeps.
+    let lists_variables = !filters.get("name").is_empty();
     let objects = objects.filter(|object| {
         !object.extensions.replaced
+            && (lists_variables || object.extensions.variable.is_none())
             && filters.exact("names", &object.name)
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
@@ -139,6 +142,7 @@ pub(crate) async fn update<K: Resource>(
     if let Some(confinement) = confinement {
         confinement.owned(K::KIND, &id, &old.labels)?;
     }
+    refuse_variable::<K>(old)?;
     if old.extensions.replaced {
         let (kind, id) = (K::KIND, old.id.to_string());
         return Err(ControlError::OutOfSequence { kind, id }.into());
@@ -162,7 +166,18 @@ pub(crate) async fn remove<K: Resource>(
 ) -> ApiResult<StatusCode> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
-    let object = K::erase(find::named::<K>(&state, &id)?.clone());
-    manager.remove_named(object).await?;
+    let object = find::named::<K>(&state, &id)?;
+    refuse_variable::<K>(object)?;
+    manager.remove_named(K::erase(object.clone())).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn refuse_variable<K: NamedKind>(object: &Named<K>) -> ApiResult<()> {
+    let Some(variable) = &object.extensions.variable else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(format!(
+        "this secret holds the variable {}: change it with shoal project env",
+        variable.name
+    )))
 }

@@ -11,7 +11,8 @@ use super::{
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, recovery, registry_auth, services, swarm,
-    swarm_router, swarm_volumes, system, tasks, tokens, usage, volume_snapshots, volumes,
+    swarm_router, swarm_volumes, system, tasks, tokens, usage, variables, volume_snapshots,
+    volumes,
 };
 use crate::server::{
     access::{
@@ -162,6 +163,9 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;
         POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
         POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;
+        GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
+        POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;
+        POST   "/swarm/variables/update"          Cluster,     Deploy(Filtered) => variables::update;
 
         GET    "/swarm/volumes"                both(feature_gate::data), Inspect => swarm_volumes::list;
         GET    "/swarm/volumes/{name}"         Leader,                   Inspect => swarm_volumes::inspect;

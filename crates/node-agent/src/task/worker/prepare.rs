@@ -23,6 +23,7 @@ use crate::task::{
     blueprint, confined,
     files::{self, FilesError},
     pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
+    variables,
 };
 
 /// The delay before the holders of a cluster image are asked again doubles from the minimum to the maximum.
@@ -91,6 +92,8 @@ impl Worker {
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let mut blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
+        // The secrets were there for the files, so they are missing only if the task is stopping.
+        variables::expand(&mut blueprint.spec.env, task, &set).map_err(StepError::transient)?;
         // As the default runtime, NVIDIA's adds the reserved GPUs itself.
         if self.context.engine.defaults().runtimes.default != "nvidia" {
             let gpus = crate::gpus::devices(&task.generic, &node.extensions.cdi_devices);

@@ -1,0 +1,165 @@
+//! The stored variables of a stack. See [`shoal_manager::variables`].
+
+use http::StatusCode;
+use shoal_manager::{
+    State,
+    variables::{self, Action, Decision},
+};
+use shoal_types::{
+    Allow, SecretId,
+    format::FeatureLevel,
+    object::{Secret, kind},
+    spec::stack_of,
+    variable::{self, Variable},
+};
+
+use super::deployments::check_stack;
+use crate::{
+    convert,
+    server::{
+        access::auth::Caller,
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
+};
+
+type Variables = Json<Vec<wire::Variable>>;
+
+pub(crate) async fn list(backend: Backend, caller: Caller, query: Query) -> ApiResult<Variables> {
+    let (stack, state) = (query.text("stack"), backend.manager()?.state().await?);
+    admit(&state, &caller, stack)?;
+    Ok(show(
+        &state,
+        &caller,
+        stack,
+        &variables::current(&state, stack),
+    ))
+}
+
+pub(crate) async fn check(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    Json(body): Json<wire::VariableUpdate>,
+) -> ApiResult<Variables> {
+    let (stack, state) = (query.text("stack"), backend.manager()?.state().await?);
+    let decision = decide(&state, &caller, stack, body)?;
+    Ok(show(&state, &caller, stack, &decision.variables))
+}
+
+pub(crate) async fn update(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    Json(body): Json<wire::VariableUpdate>,
+) -> ApiResult<Variables> {
+    let manager = backend.manager()?;
+    let (stack, state) = (query.text("stack"), manager.state().await?);
+    let decision = decide(&state, &caller, stack, body)?;
+    if let Some(confinement) = caller.confinement() {
+        decision.authorize(&state, confinement)?;
+    }
+
+    let control = manager.storage().ok_or_else(ApiError::not_a_manager)?;
+    control.change_variables(decision).await?;
+    let state = manager.state().await?;
+    Ok(show(
+        &state,
+        &caller,
+        stack,
+        &variables::current(&state, stack),
+    ))
+}
+
+fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
+    check_stack(caller, "stack", stack)?;
+    let admitted = state.admit(FeatureLevel::WORKFLOWS);
+    admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
+    Ok(())
+}
+
+fn decide(
+    state: &State,
+    caller: &Caller,
+    stack: &str,
+    body: wire::VariableUpdate,
+) -> ApiResult<Decision> {
+    admit(state, caller, stack)?;
+
+    let mut requests = Vec::new();
+    for wire::VariableChange {
+        spec,
+        value,
+        restore,
+    } in body.changes
+    {
+        let action = match (value, restore.parse::<SecretId>()) {
+            (value, _) if restore.is_empty() => value.map_or(Action::Unset, Action::Set),
+            (None, Ok(id)) => Action::Restore(id),
+            _ => {
+                let message = "invalid Restore: expected an ID of the variable, and no Value";
+                return Err(ApiError::bad_request(message).with_field("Restore"));
+            }
+        };
+        let settings = Variable {
+            name: spec.name,
+            service: spec.service,
+            file: spec.file,
+            overrides: spec.overrides,
+            is_plain: spec.is_plain,
+            inputs: spec.inputs,
+            confined: caller.confinement().map(|token| token.allow.to_vec()),
+        };
+        requests.push((settings, action));
+    }
+
+    let mut new_id = || SecretId::from_random(rand::random());
+    Ok(variables::decide(state, stack, requests, &mut new_id)?)
+}
+
+fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Variables {
+    let ordinary = state.list::<kind::Secret>().filter(|other| {
+        other.extensions.variable.is_none()
+            && !other.extensions.replaced
+            && stack_of(&other.labels) == Some(stack)
+    });
+    let ordinary: Vec<_> = ordinary.collect();
+
+    let one = |secret: &Secret| {
+        let settings = secret.extensions.variable.as_deref()?.clone();
+        let value = variable::value(&secret.body)?;
+        let copies = ordinary.iter().filter(|other| other.body == secret.body);
+        Some(wire::Variable {
+            id: secret.id.to_string(),
+            secret_name: secret.name.clone(),
+            updated_at: convert::updated(&secret.meta),
+            is_empty: value.is_empty(),
+            value: is_readable(&settings, caller).then(|| value.to_owned()),
+            copies: copies.map(|other| other.id.to_string()).collect(),
+            spec: wire::VariableSpec {
+                name: settings.name,
+                service: settings.service,
+                file: settings.file,
+                overrides: settings.overrides,
+                is_plain: settings.is_plain,
+                inputs: settings.inputs,
+            },
+        })
+    };
+    Json(secrets.iter().filter_map(one).collect())
+}
+
+/// A deployment may put a plain value into an image name or a host path. So a token's value is
+/// hidden from the callers that may do more than that token.
+fn is_readable(variable: &Variable, caller: &Caller) -> bool {
+    let has_callers_access = |author: &[Allow]| {
+        let is_covered = |needed: &Allow| author.iter().any(|allow| allow.covers(needed));
+        caller
+            .confinement()
+            .is_some_and(|token| token.allow.iter().all(is_covered))
+    };
+    variable.is_plain && variable.confined.as_deref().is_none_or(has_callers_access)
+}

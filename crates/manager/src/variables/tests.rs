@@ -1,0 +1,119 @@
+use shoal_raft_store::Command;
+use shoal_types::{
+    Timestamp, Version,
+    spec::{FileReference, ServiceMode},
+};
+
+use super::*;
+use crate::testing;
+
+fn apply(state: &mut State, changes: Vec<Change>) {
+    let (version, at) = (Version(state.version().0 + 1), Timestamp::EPOCH);
+    state.apply(version, &Command { at, changes }).unwrap();
+}
+
+fn cluster() -> State {
+    let mut state = State::default();
+    apply(&mut state, testing::cluster_changes());
+    state
+}
+
+fn settings(is_token: bool) -> Variable {
+    Variable {
+        name: "A".to_owned(),
+        confined: is_token.then(Vec::new),
+        ..Variable::default()
+    }
+}
+
+fn set(value: &str) -> Action {
+    Action::Set(Sensitive(value.to_owned()))
+}
+
+fn request(
+    state: &State,
+    stack: &str,
+    variable: Variable,
+    action: Action,
+) -> Result<Decision, ControlError> {
+    let id = SecretId::from_random([u8::try_from(state.version().0).unwrap(); 17]);
+    decide(state, stack, vec![(variable, action)], &mut || id)
+}
+
+fn change(state: &mut State, variable: Variable, action: Action) -> Option<Secret> {
+    let changes = request(state, "shop", variable, action).unwrap().changes;
+    if !changes.is_empty() {
+        apply(state, changes);
+    }
+    current(state, "shop").pop()
+}
+
+#[test]
+fn only_another_value_gets_another_secret() {
+    let mut state = cluster();
+    let first = change(&mut state, settings(false), set("")).unwrap();
+
+    assert_eq!(change(&mut state, settings(true), set("")).unwrap(), first);
+    assert_ne!(
+        change(&mut state, settings(false), set("2")).unwrap().id,
+        first.id
+    );
+    assert_eq!(change(&mut state, settings(false), Action::Unset), None);
+}
+
+#[test]
+fn restoring_neither_reveals_approves_nor_moves_a_value() {
+    let mut state = cluster();
+    let first = change(&mut state, settings(true), set("1")).unwrap();
+    change(&mut state, settings(false), set("2"));
+    assert!(request(&state, "blog", settings(false), Action::Restore(first.id)).is_err());
+
+    let plain = Variable {
+        is_plain: true,
+        ..settings(false)
+    };
+    let restored = change(&mut state, plain, Action::Restore(first.id)).unwrap();
+    assert_eq!(
+        (restored.id, restored.extensions),
+        (first.id, first.extensions)
+    );
+}
+
+#[test]
+fn a_tokens_value_stays_out_of_privileged_services() {
+    let mut state = cluster();
+    let secret = change(&mut state, settings(true), set("1")).unwrap();
+    let mut spec = testing::service_spec("shop_web", ServiceMode::Global);
+    spec.labels.clone_from(&secret.labels);
+    spec.task.container.secrets.push(FileReference {
+        id: secret.id,
+        name: secret.name,
+        target: variable::target("A"),
+        uid: String::new(),
+        gid: String::new(),
+        mode: 0,
+    });
+    validate(&state, None, &spec).unwrap();
+
+    spec.task.host_network = true;
+    assert!(validate(&state, None, &spec).is_err());
+    change(&mut state, settings(false), set("1"));
+    validate(&state, None, &spec).unwrap();
+
+    let (id, spec) = (testing::service_id(1), Box::new(spec));
+    apply(&mut state, vec![Change::CreateService { id, spec }]);
+    let decision = request(&state, "shop", settings(true), Action::Unset).unwrap();
+    let token = Confinement {
+        stack: "shop",
+        allow: &[],
+    };
+    assert!(decision.authorize(&state, token).is_err());
+}
+
+#[test]
+fn invalid_values_are_refused_without_being_quoted() {
+    for value in ["hunter2\0".to_owned(), "hunter2".repeat(MAX_VALUE)] {
+        let error = request(&cluster(), "shop", settings(false), set(&value)).unwrap_err();
+        assert!(!error.to_string().contains("hunter2"));
+    }
+}

@@ -118,6 +118,10 @@ pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
     let (kind, line) = classify(output);
     let (target, path) = (&repository.target, &repository.path);
     let summary = match kind {
+        // restic can exit before it has relayed the reason that ssh gave.
+        FailureKind::Unreachable if line.contains("unable to start the sftp session") => format!(
+            "cannot reach the backup target {target}, or it refuses the login, or it does not have the pinned SSH host key"
+        ),
         FailureKind::Unreachable => format!("cannot reach the backup target {target}"),
         FailureKind::Denied if line.contains("x509: ") => {
             format!("the certificate of the backup target {target} is not trusted")

@@ -188,13 +188,24 @@ impl Files {
                 keep_kinds: rules.keep_kinds,
                 is_restore: false,
             };
-            let _owner = root
+            let as_root = root
                 .remap
                 .as_ref()
                 .map(IdMap::create_files_as_root)
                 .transpose()
                 .map_err(EngineError::failed)?;
-            unpack(root, into, archive, rules)?;
+            let unpacked = unpack(root, into, archive, rules);
+            drop(as_root);
+
+            // This follows the writes, because the last pass of a move can start during them.
+            let mounts = files.container.desired.blueprint.mounts.iter();
+            for mount in mounts.filter(|mount| mount.is_writable()) {
+                if let Some(name) = mount.volume_name() {
+                    let marked = files.engine.volumes().mark_written(name);
+                    marked.map_err(EngineError::failed)?;
+                }
+            }
+            unpacked?;
             flush(root, layer).map_err(|error| {
                 EngineError::Failed(format!("failed to flush the copied files: {error}"))
             })

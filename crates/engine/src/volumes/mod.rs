@@ -394,6 +394,16 @@ impl Volumes {
         self.dir.join(name).join(UNTOUCHED).exists()
     }
 
+    /// Records a write that no running container made, so that a move does not miss or discard it.
+    pub(crate) fn mark_written(&self, name: &str) -> Result<(), VolumeError> {
+        let _changing = self.changing.lock();
+        if self.is_untouched(name) {
+            self.mark_touched(name)?;
+            self.notify(name);
+        }
+        Ok(())
+    }
+
     /// Records that the copy has data of its own, so that no move replaces or deletes it.
     fn mark_touched(&self, name: &str) -> Result<(), RecordError> {
         let marker = self.dir.join(name).join(UNTOUCHED);

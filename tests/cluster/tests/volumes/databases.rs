@@ -325,6 +325,16 @@ fn a_manager_can_administer_volumes_on_other_nodes() {
     listed("node1|ready|app|node1, node2 (outdated)");
     assert_eq!(cluster.wait_running(0, "app", 1)[0].node, "node1");
 
+    // A file that is copied into the stopped task makes the old copy worth keeping.
+    let source = cluster.host(1);
+    let (stopped, file) = (shoal(source, "ps --latest --quiet"), source.path("late"));
+    std::fs::write(&file, "late").unwrap();
+    let data = shoal(source, "volume inspect --format {{.Mountpoint}} data");
+    let marker = std::path::Path::new(data.trim()).with_file_name("untouched");
+    assert!(marker.exists());
+    shoal(source, &format!("cp {file} {}:/data", stopped.trim()));
+    assert!(!marker.exists());
+
     shoal(host, "service scale --detach app=0");
     wait_for(
         "the release",

@@ -12,6 +12,7 @@
     reason = "Docker's JSON has maps of empty objects where it means sets"
 )]
 
+pub mod channel;
 pub mod client;
 pub mod convert;
 mod keys;

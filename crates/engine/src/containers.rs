@@ -11,7 +11,7 @@ use crate::{
     container::make,
     engine::Engine,
     error::EngineError,
-    owner::{Command, Ended, Owner, WaitFor},
+    owner::{Command, Ended, Foreground, Owner, WaitFor},
     row::Row,
     snapshot::Snapshot,
     standalone::{Desired, Observed, Status, entry::Entry},
@@ -126,6 +126,11 @@ impl Engine {
             Command::Remove { force, volumes } => self.remove(entry, force, volumes).await,
             Command::Update(update) => self.update(entry, *update).await,
         }
+    }
+
+    /// See [`Owner::foreground`].
+    pub fn foreground(&self, id: ContainerId) -> Option<Box<dyn Foreground>> {
+        self.owner(id)?.foreground()
     }
 
     /// Starts waiting immediately. The future completes when `condition` holds.

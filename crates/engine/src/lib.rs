@@ -36,6 +36,7 @@ mod row;
 mod sampling;
 mod shutdown;
 mod snapshot;
+pub mod sockets;
 mod spawn;
 pub mod standalone;
 mod startup;
@@ -61,7 +62,7 @@ pub use self::{
     log_drivers::LogSource,
     logs::LogRecord,
     machine::Machine,
-    owner::{Command, Ended, Owner, Stage, Update, WaitFor},
+    owner::{Command, Ended, Foreground, Owner, Stage, Update, WaitFor},
     shutdown::Ending,
     snapshot::Snapshot,
     standalone::{

@@ -35,6 +35,19 @@ pub trait Owner: Send + Sync {
 
     /// Starts waiting immediately. The future returns the exit code.
     fn wait(self: Arc<Self>, condition: WaitFor) -> BoxFuture<'static, i32>;
+
+    /// Hands a one-off command to its client. Returns `None` for other containers and later clients.
+    fn foreground(self: Arc<Self>) -> Option<Box<dyn Foreground>> {
+        None
+    }
+}
+
+/// A client's hold on the container of a one-off command. Dropping it stops the container.
+pub trait Foreground: Send + Sync {
+    /// Resolves when the program has started, or has failed to.
+    fn start(&self) -> BoxFuture<'_, ()>;
+
+    fn ended(&self) -> BoxFuture<'static, Ended>;
 }
 
 /// The progress of a managed container, which determines the resources that it still needs.

@@ -1,4 +1,5 @@
-//! Removes the services and networks of a `shoal doctor --containers` whose client was killed.
+//! Removes the services and networks of a `shoal doctor --containers` whose client was killed, and
+//! the jobs of one-off commands that have ended.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,7 +7,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_transport::clock;
 use shoal_types::{Timestamp, check};
 
-use crate::propose;
+use crate::{one_off, propose};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -18,7 +19,7 @@ pub(crate) async fn run(store: &Store) {
         for change in changes {
             // A network is in use until the tasks have ended. A later round removes it.
             if let Err(error) = store.propose(propose::command(vec![change])).await {
-                tracing::debug!(%error, "failed to remove an object of an abandoned check");
+                tracing::debug!(%error, "failed to remove a temporary object");
             }
         }
     }
@@ -30,7 +31,10 @@ fn plan(state: &State, now: Timestamp) -> Vec<Change> {
 
     let services = state
         .services()
-        .filter(|s| is_expired(&s.spec.name, &s.spec.labels, age(s.meta.created_at)))
+        .filter(|s| {
+            is_expired(&s.spec.name, &s.spec.labels, age(s.meta.created_at))
+                || one_off::cleanup::is_over(state, s, now)
+        })
         .map(|service| Change::RemoveService { id: service.id });
     let networks = state
         .networks()

@@ -33,6 +33,7 @@ pub mod images;
 mod init;
 mod liveness;
 mod manager;
+mod one_off;
 mod orchestrate;
 mod planner;
 mod private_images;
@@ -72,6 +73,7 @@ pub use liveness::LivenessConfig;
 pub use manager::{
     ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
+pub use one_off::{OneOffCommand, one_off_job};
 pub use orchestrate::is_outdated;
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 pub use recovery::{RecoveredVolume, RecoveryPlan, RecoveryRequest};

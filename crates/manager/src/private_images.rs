@@ -36,9 +36,20 @@ pub(crate) fn holds(node: &Node, image: &str) -> bool {
 
 /// Returns whether `service` may use `image` without asking its registry.
 pub(crate) fn is_granted(state: &State, service: ServiceId, image: &str) -> bool {
-    let image = image.to_owned();
-    let used = ImageUse { service, image };
-    state.nodes().any(|node| reports(node).contains(&used)) || is_prepared(state, &used)
+    let used = ImageUse {
+        service,
+        image: image.to_owned(),
+    };
+    state.nodes().any(|node| reports(node).contains(&used))
+        || is_prepared(state, &used)
+        || is_inherited(state, &used)
+}
+
+/// A one-off command has the grant of its service, whose credentials may have expired.
+fn is_inherited(state: &State, used: &ImageUse) -> bool {
+    let job = state.service(&used.service);
+    let mark = job.and_then(|job| job.spec.task.extensions.one_off.as_ref());
+    mark.is_some_and(|mark| is_granted(state, mark.service, &used.image))
 }
 
 /// A node makes the checks of a deploy token's image before the task becomes ready.
@@ -89,7 +100,9 @@ impl PrivateImages {
                     image: image.to_owned(),
                 };
                 let mut entry = Entry {
-                    is_granted: reported.contains(&used) || is_prepared(state, &used),
+                    is_granted: reported.contains(&used)
+                        || is_prepared(state, &used)
+                        || is_inherited(state, &used),
                     ..Entry::default()
                 };
                 if is_current {

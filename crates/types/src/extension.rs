@@ -230,6 +230,8 @@ extensions! {
         6 => discover_socket: bool, level OPERATIONS;
         /// The settings from the `shoal.container.*` labels.
         13 => options: crate::spec::ContainerOptions, level PROJECTS;
+        /// Set if the task runs a one-off command.
+        125 => one_off: Option<Box<crate::OneOff>>, level WORKFLOWS;
     }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).

@@ -18,6 +18,7 @@ mod id;
 pub mod image;
 pub mod metrics;
 pub mod object;
+mod one_off;
 pub mod project_files;
 mod shared;
 pub mod spec;
@@ -37,6 +38,7 @@ pub use id::{
     ServiceId, Slot, TaskId, Version,
 };
 pub use object::{ConfigId, SecretId};
+pub use one_off::OneOff;
 pub use shared::Shared;
 pub use task_state::{ContainerStatus, Desired, TaskState, TaskStatus};
 pub use time::Timestamp;

@@ -181,7 +181,15 @@ pub fn scope(text: &str) -> Scope {
 
 /// Returns the value of `expression`; `None` if it is not a supported placeholder.
 pub fn value(expression: &str, task: &Task, node: &NodeDescription) -> Option<String> {
-    Some(match Placeholder::parse(expression)? {
+    let placeholder = Placeholder::parse(expression)?;
+    match (&task.spec.extensions.one_off, &placeholder) {
+        (Some(original), Placeholder::ServiceId) => return Some(original.service.to_string()),
+        (Some(original), Placeholder::ServiceName) => return Some(original.service_name.clone()),
+        (Some(original), Placeholder::TaskSlot) => return Some(original.slot.clone()),
+        _ => {}
+    }
+
+    Some(match placeholder {
         Placeholder::ServiceId => task.service.to_string(),
         Placeholder::ServiceName => task.service_name.clone(),
         Placeholder::ServiceLabel(key) => task.service_labels.get(key).cloned().unwrap_or_default(),

@@ -6,6 +6,7 @@ mod containers;
 mod deployments;
 mod images;
 mod networks;
+mod one_off;
 mod overview;
 mod plugins;
 mod recovery;

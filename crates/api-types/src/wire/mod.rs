@@ -24,6 +24,7 @@ pub mod json;
 mod log;
 mod network;
 mod node;
+mod one_off;
 mod overview;
 mod plugin;
 mod recovery;
@@ -60,6 +61,7 @@ pub use self::{
     log::*,
     network::*,
     node::*,
+    one_off::*,
     overview::*,
     plugin::*,
     recovery::*,

@@ -28,6 +28,7 @@ pub(crate) use self::{
     attached::follow_window,
     life::{RemoveArgs, prune},
     list::{COLUMNS, PsArgs, row},
+    relay::Output,
     signals::{Signals, ended_by},
 };
 use crate::{

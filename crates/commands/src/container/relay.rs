@@ -136,7 +136,7 @@ impl Relay {
 }
 
 /// Writes a container's output to the standard streams.
-pub(super) struct Output {
+pub(crate) struct Output {
     out: File,
     error: File,
     /// `None` for the output of a terminal, which has no frames.
@@ -154,7 +154,7 @@ impl Output {
         self.flush().await
     }
 
-    pub(super) fn new(is_framed: bool) -> Result<Self> {
+    pub(crate) fn new(is_framed: bool) -> Result<Self> {
         Ok(Self {
             out: duplicate(io::stdout()).map_err(CliError::Output)?,
             error: duplicate(io::stderr()).map_err(CliError::Output)?,
@@ -165,7 +165,7 @@ impl Output {
     }
 
     /// Writes a chunk, which may end in the middle of a frame.
-    pub(super) async fn pass(&mut self, mut bytes: &[u8]) -> Result {
+    pub(crate) async fn pass(&mut self, mut bytes: &[u8]) -> Result {
         let Some(mut frames) = self.frames.take() else {
             return self.out.write_all(bytes).await.map_err(CliError::Output);
         };
@@ -197,7 +197,7 @@ impl Output {
     }
 
     /// Waits for the last write, whose error is only reported now.
-    async fn flush(&mut self) -> Result {
+    pub(crate) async fn flush(&mut self) -> Result {
         let flushed = match self.last {
             LogStream::Stderr => self.error.flush().await,
             _ => self.out.flush().await,

@@ -40,7 +40,7 @@ unsafe extern "system" {
 }
 
 /// Ctrl-C is the only signal.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::upper_case_acronyms, reason = "the name that Unix uses")]
 pub(crate) enum SignalName {
     SIGINT = 2,

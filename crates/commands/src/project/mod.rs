@@ -1,6 +1,8 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
+mod forward;
 mod history;
+mod run;
 pub(crate) mod selection;
 
 use clap::{Args, Subcommand};
@@ -24,6 +26,10 @@ pub(crate) struct ProjectArgs {
 
 #[derive(Debug, Subcommand)]
 enum ProjectCommand {
+    /// Forward local ports to a service
+    Forward(forward::ForwardArgs),
+    /// Run a one-off command in a new container of a service
+    Run(run::RunArgs),
     /// List the deployments, or show the changes and migration output of one
     History(history::HistoryArgs),
 }
@@ -32,6 +38,8 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
     let project = &Project { session, name };
     match &args.command {
+        ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
+        ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
     }
 }

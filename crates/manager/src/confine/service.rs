@@ -84,7 +84,8 @@ impl Confinement<'_> {
             swap: _,
             extensions,
         } = spec;
-        let (_image_origin, interface_sysctls, discover_socket, options) = extensions.all();
+        let (_image_origin, interface_sysctls, discover_socket, options, _one_off) =
+            extensions.all();
         self.options(state, options)?;
         self.gpus(state, None, spec)?;
         if *host_network {

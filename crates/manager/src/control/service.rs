@@ -29,6 +29,13 @@ impl Control {
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let stored = &state.existing_service(id)?.spec;
+        if stored.is_one_off() {
+            let message = format!(
+                "{} is a one-off command, which cannot be updated",
+                stored.name
+            );
+            return Err(ControlError::invalid("", message));
+        }
         if spec.name != stored.name {
             return Err(ControlError::NotSupported {
                 message: "renaming services is not supported".to_owned(),
@@ -89,7 +96,17 @@ impl Control {
     }
 
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
-        self.propose(Change::RemoveService { id }).await
+        // Its one-off commands would keep the stack's networks and secrets in use.
+        let state = self.store.state();
+        let jobs: Vec<ServiceId> = crate::one_off::jobs_of(&state, id)
+            .map(|job| job.id)
+            .collect();
+        let applied = self.propose(Change::RemoveService { id }).await?;
+        for id in jobs {
+            // The job may have ended meanwhile. Otherwise the leader's cleanup tries again.
+            let _ = self.propose(Change::RemoveService { id }).await;
+        }
+        Ok(applied)
     }
 }
 

@@ -74,7 +74,8 @@ impl Tracker {
         groups::check(&mut findings);
         deployments::check(&mut findings);
         routes::check(&mut findings);
-        for service in state.services() {
+        // The client of a one-off command reports its failure.
+        for service in state.services().filter(|s| !s.spec.is_one_off()) {
             services::check(&mut findings, &mut self.failures, service);
         }
         let found = std::mem::take(&mut findings.found);

@@ -65,7 +65,7 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
     for network in state.networks() {
         network.id.hash(hasher);
     }
-    for service in state.services() {
+    for service in state.services().filter(|s| !s.spec.is_one_off()) {
         let auth = &service.spec.task.container.registry_auth;
         let finished = finished_tasks(state, service).len();
         (service.id, service.spec_version.0, auth, finished).hash(hasher);

@@ -123,6 +123,24 @@ pub(super) fn is_stopping_before(other: &Task, task: &Task) -> bool {
         && (task.desired != Desired::Ready || other.service != task.service)
 }
 
+/// Returns whether `other` may be writing to the task's data, and either is a one-off command.
+fn is_rival(task: &Task, other: &Task) -> bool {
+    let is_related = match (
+        &task.spec.extensions.one_off,
+        &other.spec.extensions.one_off,
+    ) {
+        (None, None) => false,
+        (Some(own), None) => own.service_name == other.service_name,
+        (None, Some(theirs)) => {
+            other.is_single_writer() && theirs.service_name == task.service_name
+        }
+        (Some(own), Some(theirs)) => {
+            other.is_single_writer() && own.service_name == theirs.service_name
+        }
+    };
+    is_related && other.id != task.id && other.node.is_some() && !other.status.state.is_terminal()
+}
+
 /// Returns why a task of a service with a single writer cannot be assigned yet. Its predecessors include all tasks of a
 /// removed service of the same name.
 pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
@@ -130,6 +148,13 @@ pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
     if !service.spec.extensions.single_writer {
         return None;
     }
+    if let Some(other) = state.tasks().find(|other| is_rival(task, other)) {
+        return Some(format!(
+            "its data allows only one writer, and {} is still running",
+            other.service_name
+        ));
+    }
+
     let own = state.tasks_of(service.id);
     let own = own.filter(|other| other.slot == task.slot && !other.desired.wants_run());
     let former = state.tasks().filter(|other| {

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_engine::{
-    Command, EngineError, Owner, Registration, Stage, Update, WaitFor,
+    Command, Ended, EngineError, Foreground, Owner, Registration, Stage, Update, WaitFor,
     blueprint::MountPoint,
     clock,
     container::{make, signal, stop_signal},
@@ -17,12 +17,15 @@ use shoal_engine::{
     runtime::{self, ContainerState, OperationError, Phase, Runtime, Signal},
     standalone::{Desired, Observed},
 };
-use shoal_types::{ContainerId, object::Task, spec::RestartCondition, text::error_chain};
+use shoal_types::{
+    ContainerId, TaskState, object::Task, spec::RestartCondition, text::error_chain,
+};
 use tokio::time;
 
 use super::{Inner, describe};
 use crate::task::{
     blueprint, container_id, mounts,
+    one_off::{self, Client},
     requests::{Removal, Requests},
     worker::LocalStatus,
 };
@@ -95,6 +98,41 @@ impl Owner for TaskContainer {
                 .await;
             self.exit_code()
         })
+    }
+
+    fn foreground(self: Arc<Self>) -> Option<Box<dyn Foreground>> {
+        if self.task.spec.extensions.one_off.is_none()
+            || !self.requests.advance_client(Client::Attaching)
+        {
+            return None;
+        }
+        Some(Box::new(AttachedClient(self)))
+    }
+}
+
+struct AttachedClient(Arc<TaskContainer>);
+
+impl Foreground for AttachedClient {
+    fn start(&self) -> BoxFuture<'_, ()> {
+        self.0.requests.advance_client(Client::Attached);
+        Box::pin(
+            self.0
+                .until(|local| local.status.state >= TaskState::Running),
+        )
+    }
+
+    fn ended(&self) -> BoxFuture<'static, Ended> {
+        let container = self.0.clone();
+        Box::pin(async move {
+            container.until(has_ended).await;
+            one_off::outcome(&container.local.lock().status)
+        })
+    }
+}
+
+impl Drop for AttachedClient {
+    fn drop(&mut self) {
+        self.0.requests.advance_client(Client::Gone);
     }
 }
 

@@ -82,8 +82,11 @@ fn host_options(spec: &TaskSpec) -> HostOptions {
         cpu_quota,
     } = spec.extensions.options.clone();
     let share = |is_host| if is_host { Share::Host } else { Share::Own };
+    let one_off = spec.extensions.one_off.as_ref();
 
     let mut host = HostOptions {
+        stdin_once: one_off.is_some() && !spec.container.tty,
+        console_size: one_off.and_then(|mark| mark.console_size),
         privileged,
         pid: share(host_pid),
         ipc: share(host_ipc),

@@ -7,6 +7,7 @@ pub(crate) mod confined;
 pub(crate) mod files;
 pub(crate) mod machine;
 pub(crate) mod mounts;
+pub(crate) mod one_off;
 mod one_shot;
 pub(crate) mod payload;
 pub(crate) mod ports;

@@ -2,21 +2,17 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
+    fs::File,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     sync::Arc,
-    thread,
     time::Duration,
 };
 
-use nix::sched::{CloneFlags, setns};
-use shoal_engine::container::health::HealthStatus;
+use shoal_engine::{container::health::HealthStatus, sockets};
 use shoal_types::spec::TaskRoute;
 use tokio::{
-    net::{TcpSocket, TcpStream},
     sync::watch,
-    task::spawn_blocking,
     time::{self, Instant},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -147,7 +143,8 @@ async fn repeat<F>(
 async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotReady> {
     let port = route.port;
     let request = async {
-        let stream = connect(pid, (addr, port).into()).await?;
+        let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+        let stream = sockets::connect(namespace.into(), (addr, port).into()).await?;
         let Some(path) = &route.ready else {
             return Ok(None);
         };
@@ -159,52 +156,11 @@ async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotRea
         Ok(None) => Ok(()),
         Ok(Some((path, status))) => Err(NotReady::Status { port, path, status }),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            let listening = spawn_blocking(move || listening(pid)).await;
-            let listening = listening.unwrap_or_default();
+            let listening = sockets::listening(pid).await;
             Err(NotReady::Refused { port, listening })
         }
         Err(error) => Err(NotReady::Io { port, error }),
     }
-}
-
-async fn connect(pid: u32, addr: SocketAddr) -> io::Result<TcpStream> {
-    let (sender, socket) = tokio::sync::oneshot::channel();
-    // A new thread, because it stays in the container's namespace.
-    thread::Builder::new().spawn(move || {
-        let created = File::open(format!("/proc/{pid}/ns/net")).and_then(|namespace| {
-            setns(namespace, CloneFlags::CLONE_NEWNET)?;
-            TcpSocket::new_v4()
-        });
-        drop(sender.send(created));
-    })?;
-    socket.await.map_err(io::Error::other)??.connect(addr).await
-}
-
-/// Returns the TCP addresses that are listened on in the network namespace of `pid`, except that of Shoal's DNS server.
-fn listening(pid: u32) -> BTreeSet<SocketAddr> {
-    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
-    let lines = tables.iter().flatten().flat_map(|table| table.lines());
-    let all = lines.filter_map(parse_listener);
-    all.filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11))
-        .collect()
-}
-
-/// Parses a line of `/proc/net/tcp` or `tcp6`, where an address consists of 32-bit words in the host's byte order.
-fn parse_listener(line: &str) -> Option<SocketAddr> {
-    const LISTEN: &str = "0A";
-    let mut fields = line.split_whitespace();
-    let (addr, port) = fields.nth(1)?.split_once(':')?;
-    fields.nth(1).filter(|state| *state == LISTEN)?;
-    let mut bytes = Vec::new();
-    for start in (0..addr.len()).step_by(8) {
-        let word = u32::from_str_radix(addr.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ip: IpAddr = match <[u8; 4]>::try_from(bytes) {
-        Ok(octets) => octets.into(),
-        Err(bytes) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// Explains a refused connection to `port`, and names the fix.
@@ -229,8 +185,6 @@ fn advice(port: u16, listening: &BTreeSet<SocketAddr>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
 
     #[test]
@@ -247,15 +201,6 @@ mod tests {
             combined(Readiness::TimedOut(String::new())),
             [Some(Unhealthy); 4]
         );
-    }
-
-    #[test]
-    fn listeners_are_read_from_the_kernel() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        assert!(listening(std::process::id()).contains(&listener.local_addr().unwrap()));
-        let line = |state| format!("0: {}:1F90 {0}:0000 {state} 0:0", "0".repeat(32));
-        assert_eq!(parse_listener(&line("0A")), "[::]:8080".parse().ok());
-        assert_eq!(parse_listener(&line("01")), None);
     }
 
     #[test]

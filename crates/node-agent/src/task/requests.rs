@@ -2,7 +2,12 @@
 
 use std::sync::OnceLock;
 
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::{
+    sync::{Mutex, MutexGuard, Notify},
+    time::{Duration, Instant},
+};
+
+use super::one_off::{ATTACH_TIMEOUT, Client};
 
 /// A user's request to remove the container.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +21,8 @@ pub(crate) struct Requests {
     changed: Notify,
     removal: OnceLock<Removal>,
     signalling: Mutex<bool>,
+    client: parking_lot::Mutex<Client>,
+    attach_deadline: OnceLock<Instant>,
 }
 
 impl Requests {
@@ -36,6 +43,31 @@ impl Requests {
 
     pub(crate) fn removal(&self) -> Option<Removal> {
         self.removal.get().copied()
+    }
+
+    /// Returns the client of a one-off command, and for how much longer it is awaited. That time
+    /// begins when the container `is_prepared`.
+    pub(crate) fn client(&self, is_prepared: bool) -> (Client, Option<Duration>) {
+        let mut client = self.client.lock();
+        if *client != Client::Awaited || !is_prepared {
+            return (*client, None);
+        }
+
+        let now = Instant::now();
+        let deadline = *self.attach_deadline.get_or_init(|| now + ATTACH_TIMEOUT);
+        if now >= deadline {
+            *client = Client::Gone;
+        }
+        (*client, deadline.checked_duration_since(now))
+    }
+
+    /// Returns `false` if the client has reached that state before.
+    pub(crate) fn advance_client(&self, next: Client) -> bool {
+        let mut client = self.client.lock();
+        let advances = *client < next;
+        *client = next.max(*client);
+        self.wake();
+        advances
     }
 
     /// Held while a signal is sent and reported, so that the `kill` event precedes the `die` event.

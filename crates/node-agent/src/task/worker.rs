@@ -36,7 +36,7 @@ use tracing::warn;
 
 use self::owner::OwnerWatch;
 use super::{
-    blueprint, machine, one_shot, ports,
+    blueprint, machine, one_off, one_shot, ports,
     readiness::{Probe, Readiness},
     requests::Requests,
     shared_network,
@@ -212,11 +212,16 @@ impl Workload for Worker {
             return if is_running { self.stop() } else { forget }.into();
         };
         let state = self.state();
+        let mut timeout = None;
         let action = if self.requests.removal().is_some() && !self.local().is_removed {
             machine::remove(task.desired, state, container)
         } else if !state.is_terminal() && self.owner.as_ref().is_some_and(|owner| owner.has_exited)
         {
             shared_network::after_owner_exit(state, container)
+        } else if task.spec.extensions.one_off.is_some() {
+            let (client, time_left) = self.requests.client(state == TaskState::Starting);
+            timeout = time_left;
+            one_off::decide(task.desired, state, container, client)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
             let health = self.readiness().combine(health);
@@ -237,7 +242,7 @@ impl Workload for Worker {
                 machine::Action::Start => Step::Act(Action::Start),
                 machine::Action::Delete => Step::Act(Action::Delete),
                 machine::Action::Stop => self.stop(),
-                machine::Action::Wait | machine::Action::AwaitExit => Step::Wait { timeout: None },
+                machine::Action::Wait | machine::Action::AwaitExit => Step::Wait { timeout },
             },
         }
     }

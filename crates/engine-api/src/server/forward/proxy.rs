@@ -10,12 +10,15 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use shoal_types::NodeId;
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
 
 use crate::server::version::{ApiVersion, CLIENT_VERSION, COMMON};
 
 /// Set by a manager to ask the leader to forward the request to the named node.
 pub(in crate::server) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
+
+/// The buffer for each direction of an upgraded connection.
+const SPLICE_BUFFER: usize = 256 << 10;
 
 /// Headers that describe one connection (RFC 9110, 7.6.1) or the framing of a body.
 const HOP_BY_HOP: [HeaderName; 8] = [
@@ -95,7 +98,10 @@ async fn exchange(
 async fn splice(server: OnUpgrade, client: OnUpgrade) {
     if let Ok((server, client)) = tokio::try_join!(server, client) {
         let (mut server, mut client) = (TokioIo::new(server), TokioIo::new(client));
-        if let Err(error) = copy_bidirectional(&mut server, &mut client).await {
+        if let Err(error) =
+            copy_bidirectional_with_sizes(&mut server, &mut client, SPLICE_BUFFER, SPLICE_BUFFER)
+                .await
+        {
             tracing::debug!(%error, "failed to forward an upgraded connection");
         }
     }

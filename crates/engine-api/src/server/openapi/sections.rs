@@ -218,6 +218,19 @@ fn services() -> Vec<Operation> {
         Operation::new("POST /services/{id}/run", "runService")
             .doc("Starts a run of a scheduled job, and returns without waiting.")
             .returns(200, json::<wire::RunStarted>()),
+        Operation::new("POST /services/{id}/one-off", "createOneOff")
+            .doc("Prepares a container for a one-off command. A deploy token needs `--allow exec`.")
+            .accepts(json::<wire::OneOffRequest>())
+            .returns(200, json::<wire::OneOffCreated>()),
+        Operation::new("POST /containers/{id}/one-off", "startOneOff")
+            .doc("Runs a prepared one-off command for as long as the connection lasts.")
+            .header("Upgrade", "`shoal-channel`")
+            .returns(101, Body::Empty),
+        Operation::new("POST /containers/{id}/forward", "forwardPorts")
+            .doc("Carries TCP connections to a container. A deploy token needs `--allow exec`.")
+            .optional::<String>("ports", "Ports that must be open, separated by commas.")
+            .header("Upgrade", "`shoal-channel`")
+            .returns(101, Body::Empty),
         Operation::new("POST /services/{id}/registry-auth", "setRegistryAuth")
             .doc("Replaces a service's registry credentials without replacing its tasks.")
             .required::<u64>("version", "The service's `Version.Index`.")

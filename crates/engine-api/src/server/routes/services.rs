@@ -70,6 +70,7 @@ pub(crate) async fn list(
     let state = manager.state().await?;
     let services = state.services().filter(|service| {
         caller.sees(&service.spec.labels)
+            && !service.spec.is_one_off()
             && filters.prefix("id", service.id.as_str())
             && filters.prefix("name", &service.spec.name)
             && filters.labels("label", &service.spec.labels)

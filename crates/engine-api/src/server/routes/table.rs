@@ -10,9 +10,9 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, overview, plugins, recovery, registry_auth, services, swarm,
-    swarm_router, swarm_volumes, system, tasks, tokens, usage, variables, volume_snapshots,
-    volumes,
+    metrics, named, networks, nodes, one_off, overview, plugins, port_forward, recovery,
+    registry_auth, services, swarm, swarm_router, swarm_volumes, system, tasks, tokens, usage,
+    variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -85,6 +85,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         HEAD   "/containers/{id}/archive"         Container,   Exec(Container) => files::stat;
         PUT    "/containers/{id}/archive"         Container,   Exec(Container) => files::copy_in;
         POST   "/containers/{id}/exec"            Container,   Exec(Container) => exec::create_exec;
+        POST   "/containers/{id}/one-off"     Container, Exec(Container) => one_off::start;
+        POST   "/containers/{id}/forward"     Container, Exec(Container) => port_forward::forward;
         POST   "/exec/{id}/start"                 ExecProcess, Exec(ExecProcess) => streams::start_exec;
         POST   "/exec/{id}/resize"                ExecProcess, Exec(ExecProcess) => streams::resize_exec;
         GET    "/exec/{id}/json"                  ExecProcess, Exec(ExecProcess) => exec::inspect_exec;
@@ -222,6 +224,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/services/{id}"                   Cluster,     Deploy(Service) => services::remove;
         POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy(Service) => services::update;
         POST   "/services/{id}/run"     both(feature_gate::data),    Deploy(Service) => services::run;
+        POST   "/services/{id}/one-off"       both(one_off::gate), Exec(Service) => one_off::create;
         POST   "/services/{id}/registry-auth" both(registry_auth::forward), Deploy(Service) => registry_auth::set;
         GET    "/services/{id}/image-copies"      Cluster,     Inspect(Service) => cluster::copies;
         GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect(Service) => usage::service_usage;

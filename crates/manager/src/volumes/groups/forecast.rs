@@ -89,7 +89,7 @@ pub(crate) fn forecast(state: &State, names: &[String]) -> Vec<GroupForecast> {
         let own: Vec<_> = group
             .members
             .iter()
-            .filter(|m| stacks.contains(m.stack))
+            .filter(|m| stacks.contains(m.stack) && !m.user.service.spec.is_one_off())
             .collect();
         let mut forecast = describe(state, group, &own, &decision);
         (forecast.problem, forecast.warning) = judge(state, &own, &decision, &full);

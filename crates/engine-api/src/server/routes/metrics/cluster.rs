@@ -141,7 +141,7 @@ fn service_tasks(state: &State, out: &mut Exposition) {
 
     let help = "When a task in the service's history last failed or was rejected; 0 if none did.";
     let mut family = out.family("shoal_service_last_failure_timestamp_seconds", Gauge, help);
-    for service in state.services() {
+    for service in state.services().filter(|s| !s.spec.is_one_off()) {
         let statuses = state.tasks_of(service.id).map(|task| &task.status);
         let failed =
             statuses.filter(|s| matches!(s.state, TaskState::Failed | TaskState::Rejected));

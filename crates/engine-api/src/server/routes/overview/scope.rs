@@ -200,6 +200,7 @@ impl<'a> Scope<'a> {
         let services = state.services().filter(|service| {
             let mut tasks = state.tasks_of(service.id);
             selection.includes(service)
+                && !service.spec.is_one_off()
                 && selected.is_none_or(|selected| selected.id == service.id)
                 && node.is_none_or(|node| tasks.any(|task| task.node == Some(node.id)))
         });

@@ -1,0 +1,104 @@
+use std::time::Duration;
+
+use shoal_raft_store::Change;
+use shoal_types::{
+    Timestamp,
+    object::{NodeDescription, Task},
+    spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
+    template,
+};
+
+use super::*;
+use crate::{
+    ControlError,
+    draft::Draft,
+    testing::{cluster_changes, service_id, service_spec, task, task_id},
+};
+
+fn add(draft: &mut Draft, number: u32, spec: ServiceSpec) {
+    let (id, spec) = (service_id(number), Box::new(spec));
+    draft.push(Change::CreateService { id, spec }).unwrap();
+}
+
+/// Returns a cluster with a single writer that has no task.
+fn database() -> Draft {
+    let mut spec = service_spec("db", ServiceMode::Replicated { replicas: 1 });
+    spec.extensions.single_writer = true;
+    spec.task.container.mounts.push(Mount {
+        kind: MountKind::Volume {
+            name: "data".to_owned(),
+            no_copy: false,
+            labels: Default::default(),
+            driver_options: Default::default(),
+            subpath: String::new(),
+        },
+        target: "/data".into(),
+        read_only: false,
+    });
+
+    let mut draft = Draft::new(State::default(), Timestamp::EPOCH);
+    for change in cluster_changes() {
+        draft.push(change).unwrap();
+    }
+    add(&mut draft, 1, spec);
+    draft
+}
+
+fn job(draft: &Draft, words: &[&str]) -> Result<ServiceSpec, ControlError> {
+    let command = OneOffCommand {
+        command: words.iter().map(|&word| word.to_owned()).collect(),
+        ..OneOffCommand::default()
+    };
+    let service = draft.state.service(&service_id(1)).unwrap();
+    Ok(one_off_job(&draft.state, service, command, 7)?.0)
+}
+
+#[test]
+fn a_command_never_becomes_a_second_writer() {
+    let mut draft = database();
+    let alone = job(&draft, &[]).unwrap();
+    assert!(alone.extensions.single_writer && !alone.task.container.mounts[0].read_only);
+    assert_eq!(alone.extensions.volume_policy, Some(VolumePolicy::Follow));
+
+    draft
+        .push(Change::CreateTask(Box::new(task(1, 1))))
+        .unwrap();
+    assert!(job(&draft, &["ls"]).unwrap().task.container.mounts[0].read_only);
+    assert!(job(&draft, &[]).is_err());
+}
+
+#[test]
+fn templates_expand_as_in_the_first_replica() {
+    let task = Task::new(
+        task_id(1),
+        service_id(2),
+        job(&database(), &[]).unwrap().task,
+    );
+    let name = template::expand(
+        "{{.Service.Name}}-{{.Task.Slot}}",
+        &task,
+        &NodeDescription::default(),
+    );
+    assert_eq!(name.unwrap(), "db-1");
+}
+
+#[test]
+fn a_job_without_a_node_or_service_is_removed() {
+    let mut draft = database();
+    let spec = job(&draft, &[]).unwrap();
+    add(&mut draft, 2, spec);
+    let is_over = |draft: &Draft, number, seconds| {
+        let service = draft.state.service(&service_id(number)).unwrap();
+        cleanup::is_over(
+            &draft.state,
+            service,
+            service.meta.created_at.after(Duration::from_secs(seconds)),
+        )
+    };
+    assert!(!is_over(&draft, 2, 59) && is_over(&draft, 2, 60) && !is_over(&draft, 1, 60));
+
+    draft
+        .push(Change::RemoveService { id: service_id(1) })
+        .unwrap();
+    assert!(is_over(&draft, 2, 0));
+}

@@ -2,12 +2,16 @@
 //! crate uses `nix`, `rustix` or `std::os` outside its tests.
 
 mod file_info;
+#[cfg(target_os = "linux")]
+mod splice;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;
 
 pub(crate) use file_info::FileInfo;
+#[cfg(target_os = "linux")]
+pub(crate) use splice::{enlarge_pipe, splice_stdio};
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

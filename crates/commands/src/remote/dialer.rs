@@ -132,6 +132,11 @@ impl Dialer for SshDialer {
                 .stdout(Stdio::piped())
                 .stderr(Stdio::null());
             let child = command.spawn()?;
+            #[cfg(target_os = "linux")]
+            if let (Some(input), Some(output)) = (&child.stdin, &child.stdout) {
+                crate::platform::enlarge_pipe(input);
+                crate::platform::enlarge_pipe(output);
+            }
             Ok(Connection::new(Relay { child, _ssh: ssh }))
         })
     }

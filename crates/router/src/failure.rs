@@ -44,6 +44,8 @@ pub(crate) enum Failure {
     BadResponse,
     #[error("the service has no ready task")]
     NoBackend,
+    #[error("the service is down for maintenance")]
+    Maintenance,
     #[error("the router is at its connection limit")]
     Overloaded,
     #[error("timed out waiting for the service")]
@@ -64,7 +66,7 @@ impl Failure {
             Self::Unreachable | Self::Handshake | Self::Unanswered | Self::BadResponse => {
                 StatusCode::BAD_GATEWAY
             }
-            Self::NoBackend | Self::AuthUnavailable | Self::Overloaded => {
+            Self::NoBackend | Self::Maintenance | Self::AuthUnavailable | Self::Overloaded => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,

@@ -1,5 +1,6 @@
 //! The router's configuration. It names hosts and addresses, and knows no service or task.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -22,6 +23,9 @@ pub struct Table {
     /// The key that signs sticky cookies. All routers of a cluster use the same key.
     pub cookie_key: Secret,
     pub listener: Listener,
+    /// HTML for the router's own responses, by route ID and then by a name: `maintenance`, a
+    /// status, `4xx` or `5xx`.
+    pub pages: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// The settings that apply to a connection or request before a route is chosen.
@@ -85,6 +89,16 @@ pub struct Route {
     /// If set, this check replaces `auth`.
     pub forward_auth: Option<ForwardAuth>,
     pub rate: Option<Rate>,
+    pub maintenance: Option<Maintenance>,
+}
+
+/// Answers a route's requests with the maintenance page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// Plain text for the page, or empty.
+    pub message: String,
+    /// The clients that still reach the backends.
+    pub allow: Vec<Cidr>,
 }
 
 /// A server that admits a request by answering its head with a 2xx status.

@@ -39,6 +39,9 @@ pub struct Counts {
     pub responses: [u64; 5],
     /// The responses that needed no backend, such as redirects and denied requests.
     pub local: u64,
+    /// The other requests whose client left before the response.
+    #[serde(default)]
+    pub abandoned: u64,
     /// The times until the response head, by bucket. The last bucket has the times above all bounds.
     pub latency: [u64; BUCKETS],
     /// The sum of those times in microseconds.
@@ -50,6 +53,7 @@ pub struct Counts {
 pub(crate) struct Counters {
     responses: [AtomicU64; 5],
     local: AtomicU64,
+    abandoned: AtomicU64,
     latency: [AtomicU64; BUCKETS],
     latency_us: AtomicU64,
 }
@@ -60,6 +64,7 @@ impl Counters {
         Counts {
             responses: self.responses.each_ref().map(load),
             local: load(&self.local),
+            abandoned: load(&self.abandoned),
             latency: self.latency.each_ref().map(load),
             latency_us: load(&self.latency_us),
         }
@@ -85,6 +90,11 @@ impl Measurement {
         }
     }
 
+    /// Keeps the request out of the counters.
+    pub(crate) fn discard(&mut self) {
+        self.route = None;
+    }
+
     /// Selects the route that the request counts for.
     pub(crate) fn assign(&mut self, route: &Arc<Counters>) {
         if !self.route.as_ref().is_some_and(|r| Arc::ptr_eq(r, route)) {
@@ -104,6 +114,8 @@ impl Drop for Measurement {
         route.latency_us.fetch_add(micros, Relaxed);
         if !self.needs_backend {
             route.local.fetch_add(1, Relaxed);
+        } else if self.status == 499 {
+            route.abandoned.fetch_add(1, Relaxed);
         }
     }
 }

@@ -71,15 +71,35 @@ pub(crate) struct Group {
     pub(crate) path: String,
     pub(crate) lenient_path: Vec<u8>,
     pub(crate) members: Vec<Member>,
+    /// Whether visitors get the maintenance page.
+    pub(crate) is_closed: bool,
     spent_retry_tokens: AtomicU32,
 }
 
+/// Returns whether the routes of one host and path are closed for maintenance. If another owner's
+/// route takes requests, it gets all of them instead.
+fn close(members: &mut [Member]) -> bool {
+    let is_closed = |member: &Member| member.route.maintenance.is_some();
+    if !members
+        .iter()
+        .any(|member| !is_closed(member) && member.weight() > 0)
+    {
+        return members.iter().any(is_closed);
+    }
+
+    for member in members.iter_mut().filter(|member| is_closed(member)) {
+        member.route.weight = Some(0);
+    }
+    false
+}
+
 impl Group {
-    pub(crate) fn new(host: String, path: String, members: Vec<Member>) -> Self {
+    pub(crate) fn new(host: String, path: String, mut members: Vec<Member>) -> Self {
         Self {
             host,
             lenient_path: path::lenient(&path).unwrap_or_default(),
             path,
+            is_closed: close(&mut members),
             members,
             spent_retry_tokens: AtomicU32::new(0),
         }

@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod certificates;
 pub(crate) mod group;
 pub(crate) mod options;
+pub(crate) mod pages;
 pub(crate) mod path;
 pub(crate) mod rate;
 pub(crate) mod snapshot;

@@ -42,6 +42,7 @@ pub(crate) struct Snapshot {
     trusted_proxies: Vec<Cidr>,
     pub(crate) access_log: bool,
     pub(crate) listener: Listener,
+    pub(crate) pages: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Snapshot {
@@ -57,6 +58,7 @@ impl Snapshot {
             trusted_proxies: table.trusted_proxies,
             access_log: table.access_log,
             listener: table.listener,
+            pages: table.pages,
             ..Self::default()
         };
         let mut alpn = Vec::new();

@@ -13,10 +13,14 @@ use super::{checks, compress};
 use crate::access_log::Entry;
 use crate::client::body::RequestBody;
 use crate::client::registry::{Client, OpenRequest};
-use crate::client::request::Head;
+use crate::client::request::{Head, Location};
 use crate::client::upload::Upload;
 use crate::failure::Failure;
+use crate::routing::pages;
 use crate::traffic::Measurement;
+
+/// The seconds after which a client should try again during maintenance.
+const RETRY_AFTER: u32 = 60;
 
 /// Answers one request.
 pub(super) async fn handle(
@@ -49,9 +53,14 @@ pub(super) async fn handle(
     };
 
     let failure = result.as_ref().err().copied();
-    let mut reply = result.unwrap_or_else(|failure| refusal(&head, failure));
+    let mut reply =
+        result.unwrap_or_else(|failure| refusal(&session, &head, location.as_ref().ok(), failure));
     if let Some(options) = &trace.options {
         options.set_headers(&mut reply.headers, head.secure);
+        // The route's headers must not let a CDN keep the page after the maintenance.
+        if failure == Some(Failure::Maintenance) {
+            forbid_caching(&mut reply);
+        }
         if options.compress {
             reply = compress::apply(reply, &head.parts, &local.encoders);
         }
@@ -86,9 +95,51 @@ fn log_entry(session: &Session, head: &Head, host: &str) -> Option<Box<Entry>> {
     is_enabled.then(|| log.entry(head.client, method.as_str(), host, uri.path()))
 }
 
-fn refusal(head: &Head, failure: Failure) -> Reply {
-    let mut reply = Reply::text(head, failure.status(), format!("{failure}\n"));
+/// Looks up the route again, so that requests that succeed need not keep its pages.
+fn page(
+    session: &Session,
+    head: &Head,
+    location: &Location<'_>,
+    failure: Failure,
+) -> Option<Reply> {
+    let snapshot = session.local.snapshot();
+    let group = snapshot
+        .find(&location.host, &location.path, head.secure)
+        .ok()?;
+    let html = pages::render(&snapshot.pages, group, failure)?;
+
+    let mut reply = Reply::text(head, failure.status(), html);
+    let content_type = HeaderValue::from_static("text/html; charset=utf-8");
+    reply.headers.insert(header::CONTENT_TYPE, content_type);
+    forbid_caching(&mut reply);
+    Some(reply)
+}
+
+fn forbid_caching(reply: &mut Reply) {
+    reply
+        .headers
+        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
+#[cold]
+fn refusal(
+    session: &Session,
+    head: &Head,
+    location: Option<&Location<'_>>,
+    failure: Failure,
+) -> Reply {
+    // An overloaded router has no memory to spare for pages.
+    let location = location.filter(|_| failure != Failure::Overloaded);
+    let mut reply = location
+        .and_then(|location| page(session, head, location, failure))
+        .unwrap_or_else(|| Reply::text(head, failure.status(), format!("{failure}\n")));
+
     match failure {
+        Failure::Maintenance => {
+            reply
+                .headers
+                .insert(header::RETRY_AFTER, RETRY_AFTER.into());
+        }
         Failure::Unauthorized => {
             let challenge =
                 HeaderValue::from_static(r#"Basic realm="Restricted", charset="UTF-8""#);

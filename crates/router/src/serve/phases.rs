@@ -1,7 +1,7 @@
 //! The phases of a valid request, in order:
 //!
 //! 1. Find the routes of its host and path.
-//! 2. Check the client's address, scheme and rate ([`access`]).
+//! 2. Check the client's address, scheme and rate ([`access`]), and the routes' maintenance.
 //! 3. Check its login: a password, or the answer of another service ([`Logins`]).
 //! 4. Redirect it, or send it to a backend ([`Dispatch`]).
 //!
@@ -23,6 +23,7 @@ use crate::client::upload::Upload;
 use crate::failure::Failure;
 use crate::routing::group::{Group, Member};
 use crate::routing::options::ResponseOptions;
+use crate::routing::pages;
 use crate::traffic::Measurement;
 
 /// The facts that the phases collect for the metrics, the access log and the response.
@@ -96,6 +97,10 @@ impl Request<'_> {
 
         if access::check(group, head.client, head.secure)? == Access::NeedsHttps {
             return redirect(head, &location.host, true, &location.path).map(Step::Reply);
+        }
+        if group.is_closed && !pages::admits(group, head.client) {
+            self.trace.measurement.discard();
+            return Err(Failure::Maintenance);
         }
         if !std::mem::replace(&mut self.is_counted, true) {
             access::count(group, head.client, &session.local.shared.rates)?;

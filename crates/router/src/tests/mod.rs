@@ -9,6 +9,7 @@ mod harness;
 mod interop;
 mod limits;
 mod listener;
+mod maintenance;
 mod options;
 mod protocols;
 mod traffic;

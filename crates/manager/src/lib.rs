@@ -48,6 +48,7 @@ mod schedule;
 #[cfg(test)]
 mod testing;
 pub mod time_zone;
+mod traffic;
 mod transfer;
 mod usage;
 pub mod variables;
@@ -77,6 +78,7 @@ pub use one_off::{OneOffCommand, one_off_job};
 pub use orchestrate::is_outdated;
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 pub use recovery::{RecoveredVolume, RecoveryPlan, RecoveryRequest};
+pub use routing::maintenance_of;
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,

@@ -450,7 +450,7 @@ impl Planner {
                 let mut task = Box::new(Task {
                     service_name: service.spec.name.clone(),
                     slot,
-                    service_labels: service.spec.labels.clone(),
+                    service_labels: shoal_types::spec::pages::without(&service.spec.labels),
                     spec_version: service.spec_version,
                     desired,
                     status: TaskStatus {

@@ -84,6 +84,7 @@ async fn lead(store: &Store, hub: &Hub) {
         let (mut first, alive_at) = hub.sessions.decide_liveness(&state);
         let (sleep_changes, sleep_at) = hub.idle.lock().decide(&state, hub.clock.steady());
         first.extend(sleep_changes);
+        first.extend(crate::routing::end_orphaned_maintenance(&state));
         let now = hub.time.now(hub.clock, store);
         if hub.time.take_jump() {
             planner.forget_time();

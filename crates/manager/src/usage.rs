@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
     object::Task,
-    wire::{History, NodeUsage, RequestRates, Sample, TaskUsage, VolumeUsage},
+    wire::{History, NodeUsage, RequestRates, Responses, Sample, TaskUsage, VolumeUsage},
 };
 
-use crate::ReplicaProgress;
+use crate::{ReplicaProgress, traffic::RecentTraffic};
 
 /// A report expires after this many of its node's sampling intervals, or of default intervals if those are longer.
 const MAX_AGE_INTERVALS: u32 = 4;
@@ -21,6 +21,7 @@ pub struct ClusterUsage {
     volumes: Arc<BTreeMap<String, VolumeUsage>>,
     /// By volume. The leader measures these itself.
     pub(crate) replicas: BTreeMap<String, Vec<ReplicaProgress>>,
+    pub(crate) traffic: RecentTraffic,
 }
 
 /// A node's measurements, as the leader received them.
@@ -72,6 +73,7 @@ impl ClusterUsage {
 
     /// Drops the reports that are outdated at the monotonic time `now`.
     pub(crate) fn expire(&mut self, now: Timestamp) {
+        self.traffic.now = now;
         self.nodes.retain(|_, report| {
             let interval = report.usage.interval.max(NodeUsage::INTERVAL);
             let age = now.since(report.received_steady);
@@ -110,6 +112,15 @@ impl ClusterUsage {
     /// Returns `None` unless the task was running at its node's newest sample.
     pub fn task(&self, task: &Task) -> Option<&TaskUsage> {
         self.node(task.node?)?.usage.tasks.get(&task.id)
+    }
+
+    /// Returns the responses of `service` that the routers have reported in the last minute.
+    pub fn last_minute(&self, service: ServiceId) -> Responses {
+        let (samples, mut sum) = (self.traffic.samples(service), Responses::default());
+        for (_, sample) in samples.take_while(|(age, _)| *age < Duration::from_mins(1)) {
+            sum.merge(&sample.responses);
+        }
+        sum
     }
 
     /// Returns the sum of the requests that all routers report for `service`.

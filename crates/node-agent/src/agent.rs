@@ -221,7 +221,11 @@ impl Agent {
         let log = inner.router_log.clone();
         let router = Router::new(inner.engine.clone(), &config.volatile, log, reports);
         *inner.loops.lock() = vec![
-            tokio::spawn(router.run(inner.router_target.subscribe(), reads)),
+            tokio::spawn(router.run(
+                inner.router_target.subscribe(),
+                reads,
+                inner.requests.clone(),
+            )),
             tokio::spawn(volumes::watch(
                 inner.engine.clone(),
                 inner.assignments.subscribe(),
@@ -258,12 +262,12 @@ impl Agent {
     /// containers.
     pub fn join(&self, node: NodeId, dialer: Dialer, serve: Serve) {
         self.inner.is_suspended.store(false, Ordering::Relaxed);
-        let (engine, back) = (self.inner.engine.clone(), dialer.clone());
+        let (requests, back) = (self.inner.requests.clone(), dialer.clone());
         let images = self.image_server();
         let context = self.inner.context.clone();
         let on_request = move |ticket, open: Open| {
             let reply = reply::answer(
-                engine.clone(),
+                requests.clone(),
                 images.clone(),
                 context.clone(),
                 back.clone(),

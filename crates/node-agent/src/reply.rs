@@ -26,6 +26,7 @@ use tracing::debug;
 
 use crate::{
     images::ClusterImages,
+    router::Traffic,
     task::{container_id, worker::WorkerContext},
 };
 
@@ -52,7 +53,7 @@ pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 /// Connects to the manager that issued `ticket`, and serves `open`. There is no retry: a manager that still needs the
 /// stream requests it again.
 pub(crate) async fn answer(
-    engine: Engine,
+    requests: Traffic,
     images: PeerServer,
     context: Arc<WorkerContext>,
     dialer: Dialer,
@@ -60,6 +61,7 @@ pub(crate) async fn answer(
     ticket: u64,
     open: Open,
 ) {
+    let engine = context.engine.clone();
     match open {
         Open::Logs { task, options } => {
             if let Err(error) = send_logs(&engine, &dialer, ticket, task, options).await {
@@ -123,6 +125,12 @@ pub(crate) async fn answer(
                 debug!(error, "failed to send a usage history to the manager");
             }
         }
+        Open::Traffic => {
+            if let Err(error) = send_traffic(&dialer, ticket, &requests).await {
+                let error = error_chain(&error);
+                debug!(error, "failed to send the router's counters to the manager");
+            }
+        }
         Open::VolumeUsage(names) => {
             if let Err(error) = send_volume_usage(&engine, &dialer, ticket, names).await {
                 let error = error_chain(&error);
@@ -157,6 +165,16 @@ async fn send_history(dialer: &Dialer, ticket: u64, history: &History) -> Result
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<History, History, _>(stream);
     to_manager.send(history).await?;
+    // Closing first could discard the answer.
+    let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
+    Ok(())
+}
+
+async fn send_traffic(dialer: &Dialer, ticket: u64, requests: &Traffic) -> Result<(), ReplyError> {
+    let stream = dial_back(dialer, ticket).await?;
+    let (mut to_manager, mut from_manager) =
+        session::open::<wire::TrafficTotals, wire::TrafficTotals, _>(stream);
+    to_manager.send(&requests.totals().await).await?;
     // Closing first could discard the answer.
     let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
     Ok(())

@@ -6,6 +6,7 @@ mod log;
 mod networks;
 mod rates;
 mod table;
+mod tally;
 mod traffic;
 
 use std::{
@@ -118,6 +119,7 @@ impl Router {
         mut self,
         mut targets: watch::Receiver<Option<Target>>,
         mut reads: mpsc::Receiver<traffic::Read>,
+        requests: Traffic,
     ) {
         let mut reconciled = None;
         let (mut retry_at, mut activity_at) = (None, Instant::now());
@@ -133,6 +135,12 @@ impl Router {
                     .await
                     .map(|delay| Instant::now() + delay);
                 reconciled = Some(target.clone());
+                if target
+                    .router()
+                    .is_some_and(|router| requests.tally.lock().is_behind(router))
+                {
+                    self.count(&target, &requests).await;
+                }
             }
             self.acknowledge(&target);
             let sleepers = target.sleepers();
@@ -153,12 +161,19 @@ impl Router {
                     active = self.processes.take_active().await;
                 }
                 Some(reply) = reads.recv() => {
-                    let routes = self.processes.traffic().await;
+                    let counters = self.count(&target, &requests).await;
                     // The reader may have timed out.
-                    let _ = reply.send(routes.map(traffic::Counters::from_iter));
+                    let _ = reply.send(counters);
                 }
             }
         }
+    }
+
+    /// Reads the worker's counters, and adds them to the tally.
+    async fn count(&mut self, target: &Target, requests: &Traffic) -> Option<traffic::Counters> {
+        let counters: traffic::Counters = self.processes.traffic().await?.into_iter().collect();
+        requests.tally.lock().observe(target.router()?, &counters);
+        Some(counters)
     }
 
     /// Updates or stops the router, and reports its status. After a failure, returns the delay before the next attempt.

@@ -198,6 +198,7 @@ impl Session {
         let mut lease_requests = self.leases.requests.subscribe();
         let heartbeats = Arc::new(Notify::new());
         let mut reports = stream::pending().boxed();
+        let mut wants_traffic = false;
         loop {
             let applied = self.applied.borrow_and_update().clone();
             if applied != known {
@@ -226,6 +227,7 @@ impl Session {
                                 reports = usage.reports(heartbeats.clone());
                             }
                         }
+                        ManagerMessage::WantsTraffic => wants_traffic = true,
                         message => self.receive(message)?,
                     }
                     continue;
@@ -252,6 +254,16 @@ impl Session {
                 }
             };
             to_manager.send(&outgoing).await?;
+
+            if wants_traffic
+                && matches!(outgoing, AgentMessage::Usage(_))
+                && let Some(usage) = &self.usage
+            {
+                let report = usage.requests.traffic.take_report();
+                if !report.is_empty() {
+                    to_manager.send(&AgentMessage::Traffic(report)).await?;
+                }
+            }
         }
     }
 
@@ -306,7 +318,9 @@ impl Session {
             ManagerMessage::ServesImages => {
                 self.image_dialer.send_replace(Some(self.dialer.clone()));
             }
-            ManagerMessage::Welcome { .. } | ManagerMessage::WantsUsage => {}
+            ManagerMessage::Welcome { .. }
+            | ManagerMessage::WantsTraffic
+            | ManagerMessage::WantsUsage => {}
         }
         Ok(())
     }

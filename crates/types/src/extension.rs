@@ -198,6 +198,8 @@ extensions! {
         105 => protects_volumes: bool, level STORAGE;
         /// A deploy token stored the spec, so its mounts cannot weaken a volume's protection.
         119 => keeps_protection: bool, level STORAGE;
+        /// The labels have [pages](crate::spec::pages), which older nodes would ignore.
+        147 => has_pages: bool, level WORKFLOWS;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).

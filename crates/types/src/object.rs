@@ -6,6 +6,7 @@ pub(crate) mod certificate;
 pub(crate) mod deployment;
 mod history;
 mod homes;
+pub(crate) mod maintenance;
 mod meta;
 pub(crate) mod named;
 mod operation;
@@ -48,6 +49,7 @@ pub use backup::{
 };
 pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
+pub use maintenance::MaintenanceState;
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
 pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};

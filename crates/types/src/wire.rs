@@ -26,6 +26,7 @@ pub mod recovery;
 mod replica;
 pub(crate) mod router;
 mod snapshot;
+mod traffic;
 mod usage;
 mod volume;
 
@@ -45,6 +46,7 @@ pub use self::{
         RouterRemovals, RouterStatus,
     },
     snapshot::{SnapshotEvent, SnapshotKind, SnapshotRequest, VolumeSnapshot, check_snapshot_name},
+    traffic::{Responses, TrafficReport, TrafficTotals},
     usage::{
         History, HistoryPoint, MachineUsage, NodeUsage, Period, RequestRates, Sample, TaskUsage,
         VolumeUsage,
@@ -206,6 +208,8 @@ pub enum Open {
     Backup(Box<backup::Request>),
     /// The frames of [`recovery`], for the leader's own node. Needs feature level `STORAGE`.
     Recovery,
+    /// One [`TrafficTotals`]. Sent only to nodes that support feature level `WORKFLOWS`.
+    Traffic,
 }
 
 /// Selects the records of a task's output.
@@ -262,6 +266,8 @@ pub enum AgentMessage {
     Usage(Box<NodeUsage>),
     /// Sent only while the node's assignments have a lease, which needs feature level `STORAGE`.
     Lease(LeaseRequest),
+    /// Follows `Usage` if there were requests. Sent only after [`ManagerMessage::WantsTraffic`].
+    Traffic(TrafficReport),
 }
 
 /// From the dispatcher to an agent.
@@ -292,4 +298,7 @@ pub enum ManagerMessage {
     WantsUsage,
     /// Grants the [`LeaseRequest`] with this serial number for these volumes.
     Lease { serial: u64, volumes: Vec<String> },
+    /// This manager accepts [`AgentMessage::Traffic`]. It follows the first `Welcome` if the agent
+    /// supports the feature level `WORKFLOWS`.
+    WantsTraffic,
 }

@@ -4,6 +4,7 @@
 //! A field that cannot be stored is refused by name, so that no setting is silently lost.
 
 mod attachment;
+mod auto_rollback;
 mod client_diff;
 pub mod container;
 pub mod container_options;
@@ -23,6 +24,7 @@ mod validate;
 
 pub use self::{
     attachment::{Resolve, interface_sysctls, service_warnings},
+    auto_rollback::AutoRollback,
     error::{Result, SpecError, with_field},
     fields::{created, dns_name, duration, is_job, nanos, only_empty, signed, updated, version},
     mount::{mount, tmpfs_option},

@@ -6,14 +6,20 @@
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use shoal_types::{
-    spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy},
+    spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy, pages},
     units,
 };
 
-use super::error::{Result, SpecError};
+use super::{
+    auto_rollback::AutoRollback,
+    error::{Result, SpecError},
+};
 
 /// The start of every option's label.
 pub const PREFIX: &str = "shoal.";
+
+/// The error rate at which `shoal deploy` undoes a deployment; see [`AutoRollback`].
+pub const AUTO_ROLLBACK: &str = "shoal.auto-rollback";
 
 /// The bounds and targets of autoscaling.
 pub const AUTOSCALE: &str = Autoscale::LABEL;
@@ -50,6 +56,7 @@ pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 
 /// The labels that are options.
 const KNOWN: &[&str] = &[
+    AUTO_ROLLBACK,
     AUTOSCALE,
     COMPOSE,
     GROUP_NODE,
@@ -79,6 +86,11 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.autoscale = autoscale
         .transpose()
         .map_err(|error| invalid(AUTOSCALE, error))?;
+    auto_rollback(&spec.labels)?;
+    if let Some((name, reason)) = pages::fault(&spec.labels) {
+        return Err(invalid(&format!("{}{name}", pages::PREFIX), reason));
+    }
+    spec.extensions.has_pages = pages::of(&spec.labels).next().is_some();
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
     let compose = choice(&spec.labels, COMPOSE, &[("true", true), ("false", false)])?;
     spec.extensions.compose = compose.unwrap_or(false);
@@ -131,6 +143,17 @@ pub fn has_any(labels: &Labels) -> bool {
     KNOWN.iter().any(|label| labels.contains_key(*label))
 }
 
+/// Returns whether the labels have error pages, or ask for an automatic rollback.
+pub fn has_response_options(labels: &Labels) -> bool {
+    labels.contains_key(AUTO_ROLLBACK) || pages::of(labels).next().is_some()
+}
+
+pub fn auto_rollback(labels: &Labels) -> Result<Option<AutoRollback>> {
+    let text = labels.get(AUTO_ROLLBACK).filter(|text| *text != "false");
+    let rule = text.map(|text| text.parse::<AutoRollback>()).transpose();
+    rule.map_err(|error| invalid(AUTO_ROLLBACK, error))
+}
+
 /// Returns the labels that are routes, with their values.
 pub fn route_labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)> {
     labels
@@ -163,6 +186,7 @@ pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
             && *label != ServiceSpec::RESERVED_LABEL
             && !KNOWN.contains(&label.as_str())
             && !shoal_types::spec::ContainerOptions::is_label(label)
+            && !label.starts_with(pages::PREFIX)
             && Route::name_in(label).is_none()
     };
     labels.keys().filter(is_unknown).map(|label| {

@@ -40,6 +40,7 @@ mod system;
 mod task;
 mod time;
 mod token;
+mod traffic;
 mod usage;
 mod variable;
 mod volume;
@@ -76,6 +77,7 @@ pub use self::{
     task::*,
     time::*,
     token::*,
+    traffic::*,
     usage::*,
     variable::*,
     volume::*,

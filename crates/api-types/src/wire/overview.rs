@@ -8,6 +8,7 @@ use super::{
     service::{JobRun, UpdateStatus},
     state::{Availability, NodeState, Severity, TaskState},
     time::Time,
+    traffic::{Maintenance, Traffic},
     volume::SwarmVolume,
 };
 
@@ -134,6 +135,8 @@ object! {
         routes: Vec<Route> = "Routes" omitempty;
         volumes: Vec<SwarmVolume> = "Volumes" omitempty;
         runs: Vec<RunRow> = "Runs" omitempty;
+        /// The stacks of the selected services that are in maintenance.
+        maintenance: Vec<Maintenance> = "Maintenance" omitempty;
     }
 
     OverviewCounts {
@@ -177,6 +180,8 @@ object! {
         /// Absent until a task has been measured.
         used: Option<Amount> = "Used" omitempty;
         updated_at: Time = "UpdatedAt";
+        /// When the stack will be removed with its volumes.
+        expires_at: Time = "ExpiresAt" omitempty;
     }
 
     ServiceRow {
@@ -214,6 +219,8 @@ object! {
         requests: Option<f32> = "Requests" omitempty;
         /// The part of `Requests` with a status of 500 or above.
         errors: Option<f32> = "Errors" omitempty;
+        /// Absent if the service has had no request in the last minute.
+        traffic: Option<Traffic> = "Traffic" omitempty;
         /// The limits of one task; 0 means unlimited.
         limits: Amount = "Limits";
         updated_at: Time = "UpdatedAt";

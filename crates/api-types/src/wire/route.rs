@@ -51,6 +51,8 @@ object! {
         service: String = "Service";
         stack: String = "Stack" omitempty;
         state: RouteState = "State";
+        /// The stack is in maintenance, so `State` applies only to the allowed clients.
+        maintenance: bool = "Maintenance" omitempty;
         ready_tasks: u64 = "ReadyTasks";
         desired_tasks: u64 = "DesiredTasks";
         /// Absent for an `http://` route.

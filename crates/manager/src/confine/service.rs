@@ -45,6 +45,8 @@ impl Confinement<'_> {
             _group_with,
             _protects_volumes,
             _keeps_protection,
+            // They answer only for the service's own routes.
+            _has_pages,
         ) = extensions.all();
         let stored = state.service_named(name);
         if stored.is_some_and(|stored| self.owns(&stored.spec.labels)) {

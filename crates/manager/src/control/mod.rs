@@ -24,6 +24,7 @@ mod router_listener;
 mod routes;
 pub(crate) mod service;
 mod snapshot;
+mod traffic;
 pub(crate) mod usage;
 pub(crate) mod validate;
 mod volume;

@@ -190,6 +190,9 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     if level >= FeatureLevel::OPERATIONS {
         to_agent.send(&ManagerMessage::WantsUsage).await?;
     }
+    if level >= FeatureLevel::WORKFLOWS {
+        to_agent.send(&ManagerMessage::WantsTraffic).await?;
+    }
     Ok((session, period, level))
 }
 
@@ -310,6 +313,7 @@ async fn receive_messages<S: AsyncRead>(
             }
             AgentMessage::Lease(request) => hub.replicas.request_lease(session, request),
             AgentMessage::Usage(usage) => hub.note_usage(session.node, *usage),
+            AgentMessage::Traffic(report) => hub.note_traffic(report),
             AgentMessage::Wanted(services) => {
                 hub.idle.lock().note_wanted(services);
                 // This runs the leader's loop, which also decides sleep and wake.

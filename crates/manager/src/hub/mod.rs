@@ -15,7 +15,7 @@ use shoal_raft_store::State;
 use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
     NodeId,
-    wire::{Assignments, NodeUsage, Open, backup},
+    wire::{Assignments, NodeUsage, Open, TrafficReport, backup},
 };
 use tokio::sync::watch;
 
@@ -94,6 +94,11 @@ impl Hub {
             received_steady: self.clock.steady(),
         };
         self.usage.send_modify(|usage| usage.insert(node, report));
+    }
+
+    pub(crate) fn note_traffic(&self, report: TrafficReport) {
+        self.usage
+            .send_modify(|usage| usage.traffic.insert(report, self.clock.steady()));
     }
 
     /// Returns the recent reports of the nodes.

@@ -202,6 +202,14 @@ impl Sessions {
         applied.min().unwrap_or(Generation(u64::MAX))
     }
 
+    /// Returns the generation that `node` has applied in its current session.
+    pub(crate) fn applied_by(&self, node: NodeId) -> Generation {
+        let applied = self
+            .get(node)
+            .map(|session| session.progress.lock().up_to_date());
+        applied.unwrap_or_default()
+    }
+
     /// Returns the generation that all live router nodes have applied.
     pub(crate) fn applied_by_routers(&self, state: &State) -> Generation {
         self.routers(state).0

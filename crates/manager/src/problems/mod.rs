@@ -14,6 +14,7 @@ mod hosts;
 mod limits;
 pub(crate) mod problem;
 mod protection;
+mod responses;
 mod restore;
 mod routes;
 mod run;

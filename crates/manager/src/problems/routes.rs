@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
+    format::FeatureLevel,
     object::{Service, kind},
     spec::Route,
 };
@@ -12,9 +13,13 @@ use shoal_types::{
 use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
+    responses,
     tasks::{is_running, obstacle},
 };
-use crate::certify::{default_certificate, issued_certificate, own_certificate_expiry};
+use crate::{
+    certify::{default_certificate, issued_certificate, own_certificate_expiry},
+    routing::{Releases, maintenance_of},
+};
 
 /// The time that a route may take to get its first task or certificate.
 const DELAY: Duration = Duration::from_secs(30);
@@ -34,11 +39,19 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     // The services of a weighted route share a URL, and any route of a host can set its certificate.
     let mut urls: BTreeMap<String, (&Service, bool)> = BTreeMap::new();
     let mut hosts: BTreeMap<&str, (&Service, Option<&str>)> = BTreeMap::new();
+    let releases = state
+        .supports(FeatureLevel::WORKFLOWS)
+        .then(|| Releases::new(state));
     for service in state.routed_services() {
         let service: &Service = service;
-        check_responses(findings, service);
+        match &releases {
+            Some(releases) => responses::check(findings, releases, service),
+            None => check_rates(findings, service),
+        }
         let mut tasks = state.tasks_of(service.id);
-        let answers = service.extensions.asleep || tasks.any(|task| is_running(state, task));
+        let answers = service.extensions.asleep
+            || maintenance_of(state, service).is_some()
+            || tasks.any(|task| is_running(state, task));
         for route in &service.spec.extensions.routes {
             check_forward_auth(findings, service, route);
             if route.redirect.is_none() {
@@ -93,8 +106,8 @@ fn check_forward_auth(findings: &mut Findings<'_>, service: &Service, route: &Ro
     }
 }
 
-/// Reports a service whose tasks run, but answer almost every request with an error.
-fn check_responses(findings: &mut Findings<'_>, service: &Service) {
+/// Replaces [`responses::check`] while a node is too old to report more than its newest rates.
+fn check_rates(findings: &mut Findings<'_>, service: &Service) {
     let (state, name, kind) = (
         findings.state,
         &service.spec.name,

@@ -104,6 +104,8 @@ impl Import<'_> {
                 draft.push(Change::ImportService(Box::new(service)))?;
             }
         }
+        // The leader would end the maintenance of a stack that has no services yet.
+        self.copy::<kind::Maintenance>(draft, |_| {})?;
         for old in self.lost.tasks() {
             if draft.state.task(&old.id).is_none() {
                 let task = finished_task(draft.state.existing_service(old.service)?, old);

@@ -7,22 +7,24 @@ use shoal_raft_store::State;
 use shoal_types::{
     TaskState,
     object::{NodeState, Secret, Sensitive, Service, Task, kind},
-    spec::Route,
+    spec::{Route, pages},
     wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate},
 };
 
+use super::{maintenance::maintenance_of, release::Releases};
 use crate::certify;
 
 /// Returns the assignment without addresses. Entries that equal those of `previous` share their allocation, so that each
 /// session can compare them by pointer.
 pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> RouterAssignment {
+    let releases = Releases::new(state);
     let services = state.routed_services().map(|service| {
         let known = previous
             .services
             .binary_search_by_key(&service.id, |s| s.id);
         reuse(
             known.ok().map(|at| &previous.services[at]),
-            routed_service(state, service),
+            routed_service(state, service, releases.of(service)),
         )
     });
     // If any route of a host has its own certificate, all routes of the host use it.
@@ -74,7 +76,7 @@ fn secret<'a>(state: &'a State, name: &str) -> Option<&'a Secret> {
     state.get_by_name::<kind::Secret>(name).map(AsRef::as_ref)
 }
 
-fn routed_service(state: &State, service: &Service) -> RoutedService {
+fn routed_service(state: &State, service: &Service, release: u64) -> RoutedService {
     let assign = |route: &Route| {
         let tasks = state
             .tasks_of(service.id)
@@ -95,6 +97,13 @@ fn routed_service(state: &State, service: &Service) -> RoutedService {
         id: service.id,
         name: service.spec.name.clone(),
         routes: service.spec.extensions.routes.iter().map(assign).collect(),
+        release,
+        maintenance: maintenance_of(state, service).map(|found| found.body.clone()),
+        // An older release stored any label without a check.
+        pages: pages::of(&service.spec.labels)
+            .filter(|_| service.spec.extensions.has_pages)
+            .map(|(name, html)| (name.to_owned(), html.to_owned()))
+            .collect(),
     }
 }
 

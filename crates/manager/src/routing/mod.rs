@@ -2,8 +2,12 @@
 
 mod assignment;
 mod idle;
+mod maintenance;
+mod release;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::assignment::router_assignment;
-pub use self::idle::IdleServices;
+pub(crate) use self::{
+    assignment::router_assignment, maintenance::end_orphaned_maintenance, release::Releases,
+};
+pub use self::{idle::IdleServices, maintenance::maintenance_of};

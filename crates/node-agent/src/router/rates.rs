@@ -11,7 +11,7 @@ use super::traffic::{Counters, Traffic, key};
 /// Measures the requests between its calls.
 #[derive(Clone)]
 pub(crate) struct RequestMeter {
-    traffic: Traffic,
+    pub(crate) traffic: Traffic,
     previous: Option<(Instant, Counters)>,
 }
 

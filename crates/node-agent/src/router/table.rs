@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use shoal_router::table::{
-    Backend, Certificate, Challenge, Cidr, ForwardAuth, Listener, Rate, Route, Secret, Table,
+    Backend, Certificate, Challenge, Cidr, ForwardAuth, Listener, Maintenance, Rate, Route, Secret,
+    Table,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId,
@@ -70,9 +71,18 @@ impl Target {
             ..Table::default()
         };
         for service in &router.services {
+            if !service.pages.is_empty() {
+                table
+                    .pages
+                    .insert(service.id.to_string(), service.pages.clone());
+            }
             for assigned in &service.routes {
                 table.routes.push(Route {
                     forward_auth: self.forward_auth(router, &assigned.route.proxy),
+                    maintenance: service.maintenance.as_ref().map(|state| Maintenance {
+                        message: state.message.clone(),
+                        allow: cidrs(&state.allow),
+                    }),
                     ..route(service.id, assigned, self.backends(router, assigned))
                 });
             }
@@ -172,6 +182,7 @@ fn route(service: ServiceId, assigned: &RouteAssignment, backends: Vec<Backend>)
         hsts: proxy.hsts_header(),
         hide_password: proxy.hide_password,
         forward_auth: None,
+        maintenance: None,
         rate: proxy.rate.map(|rate| Rate {
             interval: rate.period / rate.requests.max(1),
             burst: proxy.burst.unwrap_or(rate.requests),
@@ -222,13 +233,12 @@ mod tests {
     fn assignment(route: spec::Route, backends: Vec<RouteBackend>) -> RouterAssignment {
         let users = None;
         let service = RoutedService {
-            id: ServiceId::from_random([1; 17]),
-            name: "web".to_owned(),
             routes: vec![RouteAssignment {
                 route,
                 users,
                 backends,
             }],
+            ..RoutedService::new(ServiceId::from_random([1; 17]), "web")
         };
         RouterAssignment {
             addresses: [(backend(1).network, Ipv4Addr::new(10, 0, 0, 99))].into(),

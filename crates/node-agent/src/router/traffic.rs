@@ -1,18 +1,19 @@
 //! Reads the router's request counters, for `/metrics` and for the reports to the leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use shoal_router::traffic::{Counts, RouteKey};
 use shoal_types::{
     metrics::{Histogram, RouteTraffic},
-    wire::{RouteAssignment, RoutedService},
+    wire::{RouteAssignment, RoutedService, TrafficReport, TrafficTotals},
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 
-use super::table::Target;
+use super::{table::Target, tally::Tally};
 
 /// An unresponsive router must not delay a scrape or a report.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +27,8 @@ pub(crate) type Read = oneshot::Sender<Option<Counters>>;
 #[derive(Clone)]
 pub(crate) struct Traffic {
     reads: mpsc::Sender<Read>,
+    /// The router's loop updates it with every reading.
+    pub(super) tally: Arc<Mutex<Tally>>,
     targets: watch::Receiver<Option<Target>>,
 }
 
@@ -33,7 +36,26 @@ impl Traffic {
     /// Returns the handle, and the requests that the router's loop must answer.
     pub(crate) fn new(targets: watch::Receiver<Option<Target>>) -> (Self, mpsc::Receiver<Read>) {
         let (reads, requests) = mpsc::channel(4);
-        (Self { reads, targets }, requests)
+        (
+            Self {
+                reads,
+                tally: Arc::default(),
+                targets,
+            },
+            requests,
+        )
+    }
+
+    /// Returns the current totals of every routed service, or none if no router answers.
+    pub(crate) async fn totals(&self) -> TrafficTotals {
+        let reading = self.read().await;
+        reading
+            .map(|_| self.tally.lock().totals())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn take_report(&self) -> TrafficReport {
+        self.tally.lock().take_report()
     }
 
     /// Returns the totals of every assigned route. The list is empty if no router answers.

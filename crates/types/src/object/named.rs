@@ -13,6 +13,7 @@ use super::{
     certificate::CertificateState,
     deployment::{DeploymentState, LeaseState},
     homes::HomesState,
+    maintenance::MaintenanceState,
     meta::Meta,
     token::TokenState,
     volume::VolumeState,
@@ -204,6 +205,8 @@ named_kinds! {
     BackupConfig(BackupSettings): "backup target", level STORAGE, check check_backup_config;
     /// The state of the backups of the volume with this name, or of the cluster.
     BackupRecord(BackupState): "backup", level STORAGE, check check_backup_record;
+    /// The routes of the stack with this name answer with the maintenance page.
+    Maintenance(MaintenanceState): "maintenance", level WORKFLOWS, check check_stack_object;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -216,9 +219,12 @@ impl Kind {
     /// So does the case of stacks, which are values of a label.
     pub fn name_key(self, name: &str) -> String {
         match self {
-            Self::Homes | Self::Volume | Self::Deployment | Self::Lease | Self::BackupRecord => {
-                name.to_owned()
-            }
+            Self::Homes
+            | Self::Volume
+            | Self::Deployment
+            | Self::Lease
+            | Self::BackupRecord
+            | Self::Maintenance => name.to_owned(),
             _ => name.to_lowercase(),
         }
     }

@@ -11,6 +11,7 @@ mod lan;
 mod log;
 mod name;
 mod network;
+pub mod pages;
 mod protect;
 mod route;
 mod schedule;

@@ -332,11 +332,10 @@ mod tests {
         extensions.router = entries.map(|entries| {
             let mut router = RouterAssignment::default();
             for (key, value) in entries {
-                router.services.push(Arc::new(RoutedService {
-                    id: ServiceId::from_random([*key; 17]),
-                    name: value.to_string(),
-                    routes: Vec::new(),
-                }));
+                router.services.push(Arc::new(RoutedService::new(
+                    ServiceId::from_random([*key; 17]),
+                    &value.to_string(),
+                )));
                 router.certificates.push(Arc::new(RouterCertificate {
                     host: format!("{key:03}.test"),
                     tls: HostTls {

@@ -8,6 +8,7 @@ use crate::{
     NetworkId, NodeId, ServiceId, TaskId,
     object::{
         certificate::{HostTls, Sensitive},
+        maintenance::MaintenanceState,
         router_settings::ListenerSettings,
     },
     spec::{Cidr, Route},
@@ -56,6 +57,28 @@ pub struct RoutedService {
     pub id: ServiceId,
     pub name: String,
     pub routes: Vec<RouteAssignment>,
+    /// Changes when another version starts to answer the requests.
+    #[serde(default)]
+    pub release: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<MaintenanceState>,
+    /// The HTML of the service's [pages](crate::spec::pages), by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pages: BTreeMap<String, String>,
+}
+
+impl RoutedService {
+    /// Returns a service without routes.
+    pub fn new(id: ServiceId, name: &str) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            routes: Vec::new(),
+            release: 0,
+            maintenance: None,
+            pages: BTreeMap::new(),
+        }
+    }
 }
 
 /// A route, and the tasks that take its requests.

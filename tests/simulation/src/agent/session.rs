@@ -181,6 +181,7 @@ impl World {
             ManagerMessage::Open { .. }
             | ManagerMessage::Lease { .. }
             | ManagerMessage::ServesImages
+            | ManagerMessage::WantsTraffic
             | ManagerMessage::WantsUsage => {}
         }
     }

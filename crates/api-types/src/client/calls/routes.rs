@@ -21,6 +21,27 @@ impl Client {
         self.post(&["swarm", "routes", "retry"]).query("host", host)
     }
 
+    /// Returns when the routers have the change. It replaces an earlier message and address list.
+    pub fn start_maintenance(
+        &self,
+        stack: &str,
+        spec: &wire::MaintenanceSpec,
+    ) -> Call<wire::MaintenanceChanged> {
+        self.post(&["swarm", "stacks", stack, "maintenance"])
+            .json(spec)
+            .decode()
+    }
+
+    pub fn end_maintenance(&self, stack: &str) -> Call<wire::MaintenanceChanged> {
+        self.delete(&["swarm", "stacks", stack, "maintenance"])
+            .decode()
+    }
+
+    /// Reads the current counters of all routers.
+    pub fn stack_responses(&self, stack: &str) -> Call<wire::StackResponses> {
+        self.get(&["swarm", "stacks", stack, "responses"]).decode()
+    }
+
     pub fn router(&self) -> Call<wire::Router> {
         self.get(&["swarm", "router"]).decode()
     }

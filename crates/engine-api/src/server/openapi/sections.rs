@@ -369,6 +369,16 @@ fn routes() -> Vec<Operation> {
             .doc("Ends the wait after a failed certificate order.")
             .required::<String>("host", "The host of one of the caller's routes.")
             .returns(204, Body::Empty),
+        Operation::new("POST /swarm/stacks/{name}/maintenance", "startMaintenance")
+            .doc("Answers a stack's routes with a 503 page. Waits until the routers do so.")
+            .accepts(json::<wire::MaintenanceSpec>())
+            .returns(200, json::<wire::MaintenanceChanged>()),
+        Operation::new("DELETE /swarm/stacks/{name}/maintenance", "endMaintenance")
+            .doc("Ends a stack's maintenance, and waits for the routers.")
+            .returns(200, json::<wire::MaintenanceChanged>()),
+        Operation::new("GET /swarm/stacks/{name}/responses", "getStackResponses")
+            .doc("Reads each router's counts of a stack's requests and errors.")
+            .returns(200, json::<wire::StackResponses>()),
         Operation::new("GET /swarm/router", "getRouter")
             .doc("Returns the router's settings and nodes.")
             .returns(200, json::<wire::Router>()),

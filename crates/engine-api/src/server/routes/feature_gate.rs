@@ -81,6 +81,15 @@ pub(crate) async fn hosting(
     leader.send().await
 }
 
+/// Forwards a request that always needs [`FeatureLevel::WORKFLOWS`].
+pub(crate) async fn workflows(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::WORKFLOWS)?;
+    leader.send().await
+}
+
 /// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
 pub(crate) async fn route_list(
     backend: Backend,
@@ -142,6 +151,9 @@ pub(super) fn check_options(backend: &Backend, spec: &[u8]) -> ApiResult<()> {
 
 /// Requires the level of the routes if the spec has route labels that its service does not have yet.
 pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if options::has_response_options(&spec.labels) {
+        return require(backend, FeatureLevel::WORKFLOWS);
+    }
     if options::route_labels(&spec.labels).next().is_none() {
         return Ok(());
     }

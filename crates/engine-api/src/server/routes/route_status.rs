@@ -68,6 +68,7 @@ pub(super) fn route(
         } else {
             RouteState::Ready
         },
+        maintenance: shoal_manager::maintenance_of(state, service).is_some(),
         ready_tasks: counts.running_tasks,
         desired_tasks: counts.desired_tasks,
         certificate,

@@ -10,9 +10,9 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, one_off, overview, plugins, port_forward, recovery,
-    registry_auth, services, swarm, swarm_router, swarm_volumes, system, tasks, tokens, usage,
-    variables, volume_snapshots, volumes,
+    maintenance, metrics, named, networks, nodes, one_off, overview, plugins, port_forward,
+    recovery, registry_auth, services, swarm, swarm_router, swarm_volumes, system, tasks, tokens,
+    traffic, usage, variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -192,6 +192,10 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
         POST   "/swarm/router/update" both(feature_gate::router_settings), Admin => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
+
+        POST   "/swarm/stacks/{name}/maintenance" both(feature_gate::workflows), Deploy(Filtered) => maintenance::start;
+        DELETE "/swarm/stacks/{name}/maintenance" both(feature_gate::workflows), Deploy(Filtered) => maintenance::end;
+        GET    "/swarm/stacks/{name}/responses"   both(feature_gate::workflows), Deploy(Filtered) => traffic::responses;
 
         GET    "/swarm/alerts"           both(feature_gate::operations), Read  => alerts::list;
         POST   "/swarm/alerts/create"    both(alerts::gate),             Admin => alerts::create;

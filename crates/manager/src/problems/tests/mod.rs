@@ -3,5 +3,6 @@ mod kinds;
 mod properties;
 mod protection;
 mod recovery;
+mod responses;
 mod time;
 mod world;

@@ -11,6 +11,7 @@ use shoal_types::{
 use super::scope::{Scope, Summary, add, amount, concerns_node, condition_with, used_by};
 use crate::{
     convert,
+    server::routes::traffic,
     wire::{self, Amount, Condition},
 };
 
@@ -85,6 +86,7 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         used: summary.used,
         requests: rates.map(|rates| rates.requests),
         errors: rates.map(|rates| rates.errors),
+        traffic: traffic::last_minute(scope.usage, service.id),
         limits: Amount {
             nano_cpus: spec.task.limits.nano_cpus,
             memory_bytes: spec.task.limits.memory_bytes,

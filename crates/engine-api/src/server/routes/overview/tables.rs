@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     convert,
-    server::routes::{route_status, volume_protection::VolumeFacts},
+    server::routes::{maintenance, route_status, volume_protection::VolumeFacts},
     wire::{self, Condition, OverviewTable},
 };
 
@@ -32,6 +32,7 @@ pub(super) fn overview(
 ) -> wire::Overview {
     let mut shown = wire::Overview {
         counts: counts(scope),
+        maintenance: in_maintenance(scope),
         ..wire::Overview::default()
     };
     let first_page = paging.first_page();
@@ -54,6 +55,14 @@ pub(super) fn overview(
         }
     }
     shown
+}
+
+fn in_maintenance(scope: &Scope<'_>) -> Vec<wire::Maintenance> {
+    let services = scope.services.iter();
+    let found =
+        services.filter_map(|summary| shoal_manager::maintenance_of(scope.state, summary.service));
+    let by_stack: BTreeMap<_, _> = found.map(|found| (&found.name, found)).collect();
+    by_stack.into_values().map(maintenance::show).collect()
 }
 
 fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
@@ -135,6 +144,14 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
         row.desired_tasks += desired;
         add(&mut row.used, summary.used);
         row.updated_at = row.updated_at.max(convert::updated(&summary.service.meta));
+    }
+    for record in scope.state.list::<shoal_types::object::kind::StackRecord>() {
+        if let Some(row) = by_name.get_mut(record.name.as_str())
+            && let Some(expiry) = &record.body.expiry
+            && shoal_manager::stacks::is_current(scope.state, record)
+        {
+            row.expires_at = expiry.counted_at.after(expiry.remaining).into();
+        }
     }
     let all: Vec<wire::StackRow> = by_name.into_values().collect();
     let keys = all.iter().map(|row| SortKey {

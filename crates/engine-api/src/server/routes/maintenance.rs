@@ -1,0 +1,196 @@
+//! Starts and ends the maintenance of a stack.
+
+use std::collections::BTreeSet;
+
+use axum::extract::Path;
+use shoal_manager::{State, maintenance_of};
+use shoal_types::{
+    Id,
+    object::{Maintenance, MaintenanceState, NodeState, Service, kind},
+    spec::{Cidr, Route, STACK_LABEL, pages},
+};
+
+use super::{deployments::check_stack, traffic::services_of};
+use crate::{
+    server::{
+        access::auth::Caller,
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+    },
+    swarm::Control,
+    wire,
+};
+
+const MAX_MESSAGE: usize = 1000;
+const MAX_ALLOWED: usize = 100;
+
+pub(crate) async fn start(
+    backend: Backend,
+    caller: Caller,
+    Path(stack): Path<String>,
+    Json(spec): Json<wire::MaintenanceSpec>,
+) -> ApiResult<Json<wire::MaintenanceChanged>> {
+    check_stack(&caller, "name", &stack)?;
+    let body = parse(spec)?;
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    let mut changed = describe(&state, &stack)?;
+    if changed.urls.is_empty() {
+        return Err(ApiError::bad_request(format!(
+            "stack {stack} has no routes, and maintenance does not cover published ports: add x-routes to a service"
+        )));
+    }
+
+    let services = services_of(&state, &stack);
+    changed.warnings = services
+        .iter()
+        .flat_map(|service| gaps(&state, service, &body))
+        .collect();
+    if let Some(old) = state.get_by_name::<kind::Maintenance>(&stack) {
+        let new = Maintenance {
+            body,
+            ..Maintenance::clone(old)
+        };
+        manager.update_named(old.meta.version, new.into()).await?;
+    } else {
+        let mut new = Maintenance::new(Id::from_random(rand::random()), &stack, body);
+        new.labels.insert(STACK_LABEL.to_owned(), stack);
+        manager.create_named(new.into()).await?;
+    }
+    confirm(&*manager, changed).await
+}
+
+pub(crate) async fn end(
+    backend: Backend,
+    caller: Caller,
+    Path(stack): Path<String>,
+) -> ApiResult<Json<wire::MaintenanceChanged>> {
+    check_stack(&caller, "name", &stack)?;
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    let changed = describe(&state, &stack)?;
+
+    if let Some(old) = state.get_by_name::<kind::Maintenance>(&stack) {
+        manager.remove_named(Maintenance::clone(old).into()).await?;
+    }
+    confirm(&*manager, changed).await
+}
+
+pub(super) fn show(maintenance: &Maintenance) -> wire::Maintenance {
+    wire::Maintenance {
+        stack: maintenance.name.clone(),
+        since: maintenance.meta.created_at.into(),
+        message: maintenance.body.message.clone(),
+        allow: maintenance
+            .body
+            .allow
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+    }
+}
+
+fn parse(spec: wire::MaintenanceSpec) -> ApiResult<MaintenanceState> {
+    let invalid = |field: &str, fix: String| {
+        ApiError::bad_request(format!("invalid {}: {fix}", field.to_lowercase())).with_field(field)
+    };
+    let wire::MaintenanceSpec { message, allow } = spec;
+    if message.chars().count() > MAX_MESSAGE
+        || message.contains(|c: char| c.is_control() && c != '\n')
+    {
+        return Err(invalid(
+            "Message",
+            format!("use at most {MAX_MESSAGE} printable characters"),
+        ));
+    }
+    if allow.len() > MAX_ALLOWED {
+        return Err(invalid(
+            "Allow",
+            format!("use at most {MAX_ALLOWED} addresses or ranges"),
+        ));
+    }
+
+    let allow: Result<Vec<Cidr>, _> = allow.iter().map(|text| text.parse::<Cidr>()).collect();
+    let allow = allow.map_err(|error| invalid("Allow", error.to_string()))?;
+    Ok(MaintenanceState { message, allow })
+}
+
+fn describe(state: &State, stack: &str) -> ApiResult<wire::MaintenanceChanged> {
+    let services = services_of(state, stack);
+    let was_on = state.get_by_name::<kind::Maintenance>(stack).is_some();
+    if services.is_empty() && !was_on {
+        return Err(ApiError::not_found("stack", stack));
+    }
+
+    let routes = services
+        .iter()
+        .flat_map(|service| &service.spec.extensions.routes);
+    let urls: BTreeSet<String> = routes.map(Route::url).collect();
+    Ok(wire::MaintenanceChanged {
+        was_on,
+        urls: urls.into_iter().collect(),
+        ..wire::MaintenanceChanged::default()
+    })
+}
+
+/// Describes the ways in which visitors of `service` miss the page or its message.
+fn gaps(state: &State, service: &Service, body: &MaintenanceState) -> Vec<String> {
+    let (spec, mut gaps) = (&service.spec, Vec::new());
+    let name = &spec.name;
+    for port in service.endpoint.iter().flat_map(|endpoint| &endpoint.ports) {
+        let number = if port.published == 0 {
+            port.target
+        } else {
+            port.published
+        };
+        gaps.push(format!(
+            "port {number}/{} of {name} stays open: maintenance does not cover published ports",
+            port.protocol
+        ));
+    }
+
+    for route in &spec.extensions.routes {
+        let is_shared = state.routes().any(|(owner, other)| {
+            (&other.host, &other.path) == (&route.host, &route.path)
+                && other.weight != Some(0)
+                && owner.spec.labels.get(STACK_LABEL) != spec.labels.get(STACK_LABEL)
+                && maintenance_of(state, owner).is_none()
+        });
+        if is_shared {
+            gaps.push(format!(
+                "{} shows no maintenance page: a service outside the stack shares it by weight, and gets all its requests",
+                route.url()
+            ));
+        }
+    }
+
+    let hides_message = pages::of(&spec.labels)
+        .any(|(page, html)| page == pages::MAINTENANCE && !html.contains(pages::PLACEHOLDER));
+    if hides_message && !body.message.is_empty() {
+        gaps.push(format!(
+            "the maintenance page of {name} does not show the message: add {} to it",
+            pages::PLACEHOLDER
+        ));
+    }
+    gaps
+}
+
+/// Waits for the routers, also if nothing has changed: an earlier request may have timed out.
+async fn confirm(
+    manager: &dyn Control,
+    mut changed: wire::MaintenanceChanged,
+) -> ApiResult<Json<wire::MaintenanceChanged>> {
+    let leader = manager.storage().ok_or_else(ApiError::not_the_leader)?;
+    for node in leader.await_routers().await {
+        let name = &node.description.hostname;
+        if node.status.state == NodeState::Down {
+            changed.warnings.push(format!(
+                "node {name} is down. If its router still runs, it answers as before until the node reconnects"
+            ));
+        } else {
+            changed.unconfirmed.push(name.clone());
+        }
+    }
+    Ok(Json(changed))
+}

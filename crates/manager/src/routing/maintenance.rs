@@ -1,0 +1,28 @@
+//! Finds the maintenance of a service, and ends that of a removed stack.
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    object::{Kind, Maintenance, Service, kind},
+    spec::stack_of,
+};
+
+/// Returns the maintenance of the service's stack.
+pub fn maintenance_of<'a>(state: &'a State, service: &Service) -> Option<&'a Maintenance> {
+    let found = state.get_by_name::<kind::Maintenance>(stack_of(&service.spec.labels)?);
+    found.map(AsRef::as_ref)
+}
+
+/// Removes the maintenance of each stack that has no services. A lease keeps it, because a
+/// deployment may remove the only service before it creates another.
+pub(crate) fn end_orphaned_maintenance(state: &State) -> Vec<Change> {
+    let orphans = state.list::<kind::Maintenance>().filter(|maintenance| {
+        let (stack, mut services) = (maintenance.name.as_str(), state.services());
+        state
+            .get_by_name::<kind::Lease>(stack)
+            .is_none_or(|lease| !lease.body.is_partial())
+            && !services.any(|service| stack_of(&service.spec.labels) == Some(stack))
+    });
+    orphans
+        .map(|orphan| Change::remove_named(Kind::Maintenance, orphan.id.erase()))
+        .collect()
+}

@@ -1,0 +1,14 @@
+//! The maintenance mode of a stack.
+
+use serde::{Deserialize, Serialize};
+
+use crate::spec::Cidr;
+
+/// The body of a [`Maintenance`](super::Maintenance).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenanceState {
+    /// Plain text for visitors, or empty.
+    pub message: String,
+    /// The clients that still reach the services.
+    pub allow: Vec<Cidr>,
+}

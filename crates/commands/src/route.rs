@@ -86,6 +86,7 @@ fn row(route: &Route, now: Timestamp) -> Row {
         url => (url.to_owned(), String::new()),
     };
     let status = match route.state {
+        _ if route.maintenance => "maintenance",
         RouteState::Ready => "ready",
         RouteState::Asleep => "asleep",
         RouteState::Waiting => "waiting",

@@ -4,13 +4,14 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, ClientError, Filters},
-    wire::{Info, LocalNodeState, OverviewCounts, OverviewQuery, Problem, Severity},
+    wire::{Info, LocalNodeState, Maintenance, OverviewCounts, OverviewQuery, Problem, Severity},
 };
 
 use crate::{
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, human, printable, table},
+    project::maintenance::effect,
     session::Session,
 };
 
@@ -84,7 +85,8 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         stack: stack.to_owned(),
         ..OverviewQuery::default()
     };
-    let counts = api.overview(&query).await.map_err(explain)?.counts;
+    let overview = api.overview(&query).await.map_err(explain)?;
+    let counts = overview.counts;
     if counts.services == 0 && !stack.is_empty() {
         let message = format!("nothing found in stack: {stack}");
         return Err(CliError::not_found("stack", stack, message));
@@ -98,7 +100,33 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
             plural(counts.volumes_without_backups, "volume")
         ));
     }
-    Ok((problems, format!("{prefix}{}.", totals(&counts))))
+
+    let mut summary = format!("{prefix}{}", totals(&counts));
+    if shows_hints && !overview.maintenance.is_empty() {
+        for maintenance in &overview.maintenance {
+            output::line(describe(
+                &notice(maintenance),
+                output::columns(),
+                Timestamp::now(),
+            ))?;
+        }
+        let stacks = plural(overview.maintenance.len() as u64, "stack");
+        summary = format!("{summary}, {stacks} in maintenance");
+    }
+    Ok((problems, summary + "."))
+}
+
+/// Maintenance is printed like a problem. It is intended, so it does not change the exit status.
+fn notice(maintenance: &Maintenance) -> Problem {
+    Problem {
+        severity: "notice".into(),
+        object_type: "stack".to_owned(),
+        object: maintenance.stack.clone(),
+        since: maintenance.since,
+        message: format!("is in maintenance. {}", effect(&maintenance.allow)),
+        command: format!("shoal project -p {} maintenance off", maintenance.stack),
+        ..Problem::default()
+    }
 }
 
 /// Returns `3/3 nodes ready, 2 services, 5/6 tasks running`.

@@ -108,7 +108,7 @@ fn copy_traefik_labels(service: &mut Service, cluster: Cluster) -> Option<String
     }
 }
 
-fn has_routes(service: &Service) -> bool {
+pub(super) fn has_routes(service: &Service) -> bool {
     let mut labels = options::route_labels(&service.deploy.labels);
     service.routes != Default::default() || labels.next().is_some()
 }

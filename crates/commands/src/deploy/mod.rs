@@ -31,6 +31,7 @@ mod proxies;
 mod pull_policy;
 mod restore;
 mod rollback;
+mod route_keys;
 mod service_list;
 mod snapshots;
 #[cfg(test)]
@@ -39,6 +40,7 @@ mod transaction;
 mod undo;
 mod upgraded;
 pub(crate) mod urls;
+mod watch;
 
 use std::io::{self, IsTerminal as _};
 

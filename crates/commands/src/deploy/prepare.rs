@@ -11,7 +11,8 @@ use shoal_api_types::{
 
 use super::{
     DeployArgs, adapt, addresses, anonymous, defaults, file_modes, groups, images, isolation,
-    labels, one_shot, paths, platforms::Architectures, pull_policy, submitter, upgraded,
+    labels, one_shot, paths, platforms::Architectures, pull_policy, route_keys, submitter,
+    upgraded,
 };
 use crate::{
     error::{CliError, Result},
@@ -52,6 +53,7 @@ pub(super) async fn run<'a>(
         });
 
     labels::apply(&mut loaded, cluster);
+    route_keys::apply(&mut loaded, cluster);
     pull_policy::check(&mut loaded);
     adapt::services(&mut loaded);
     let facts = match reached {
@@ -81,6 +83,7 @@ pub(super) async fn run<'a>(
         ));
     }
     reached?;
+    route_keys::check_support(api, &stack, &desired).await?;
 
     // The cluster's objections come before the builds, which may take minutes.
     let mut deployment = Deployment {

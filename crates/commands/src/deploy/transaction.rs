@@ -19,6 +19,7 @@ use super::{
     lease::{Lease, local_user},
     migrations::Recorder,
     undo::{Snapshot, undo},
+    watch,
 };
 use crate::{
     container::{Signals, ended_by},
@@ -133,7 +134,11 @@ impl Transaction<'_> {
             return Err(CliError::message(message).into());
         }
 
-        let Err(error) = self.execute(api, self.plan, &before, report).await else {
+        let rollout = async {
+            self.execute(api, self.plan, &before, report).await?;
+            Box::pin(self.watch(api, report)).await
+        };
+        let Err(error) = rollout.await else {
             return Ok(());
         };
         if error.is_silent() || error.code() == Some(ErrorCode::LeaseLost) {
@@ -190,6 +195,24 @@ impl Transaction<'_> {
         Box::pin(recorder.execute(plan)).await
     }
 
+    /// Fails if the new version exceeds the error rate of `x-auto-rollback`.
+    async fn watch(&self, api: &Client, report: &Report) -> Result {
+        let rules = watch::rules(self.planned, self.plan, &self.names);
+        let mut steps = self.plan.steps.iter();
+        let is_new = self.history.unfinished.is_some()
+            || steps.any(|step| matches!(step, Step::Submit(_) | Step::Remove(_)));
+        if rules.is_empty() || !is_new || self.restored.is_some() {
+            return Ok(());
+        }
+        if self.planned.is_empty() {
+            return output::line("The error rate is not watched: there is no version to return to");
+        }
+
+        let findings = watch::run(api, self.stack, rules).await?;
+        report.verdict.replace(findings.join("; "));
+        Ok(())
+    }
+
     /// Restores `before`, and returns the outcome with a sentence about it.
     async fn undo(
         &self,
@@ -205,6 +228,13 @@ impl Transaction<'_> {
         };
 
         self.execute(api, &plan, &now, &Report::default()).await?;
+        if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
+            output::note(format!(
+                "WARNING: the changes of an earlier, unfinished deployment are still live. To undo them, run: shoal deploy --rollback {}",
+                last.number
+            ));
+        }
+
         let result = if plan.steps.is_empty() {
             "No service was changed."
         } else {

@@ -205,6 +205,9 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
     {
         return Some("To order the certificate again now, run: shoal router update".to_owned());
     }
+    if route.maintenance && answers.iter().any(|(_, a)| matches!(a, Answer::Connected)) {
+        return Some("Not verified: this machine gets the maintenance page.".to_owned());
+    }
     if let Some((address, _)) = answers.iter().find(|(_, a)| matches!(a, Answer::Login)) {
         return Some(format!(
             "Not verified: {} denies access or redirects, as a login proxy does, and is not a \
@@ -248,7 +251,12 @@ pub(crate) fn summary(route: &Route) -> String {
         Some(CertificateState::Expired) => ", certificate expired",
         Some(CertificateState::Failed | CertificateState::Pending) => ", no certificate",
     };
-    tasks + certificate
+    let maintenance = if route.maintenance {
+        ", in maintenance"
+    } else {
+        ""
+    };
+    tasks + certificate + maintenance
 }
 
 /// Requests a route's URL at each address of its host. Returns `None` for a wildcard.
@@ -275,6 +283,7 @@ async fn visit(route: &Route, router: &Router) -> Option<Vec<(SocketAddr, Answer
                 Answer::NoRoute | Answer::NoCertificate if route.state == RouteState::Waiting => {
                     return (address, Answer::Connected);
                 }
+                Answer::Status(503) if route.maintenance => return (address, Answer::Connected),
                 Answer::NoRoute | Answer::NoCertificate => ROUTER_ATTEMPTS,
                 Answer::NoConnection(error) | Answer::NoResponse(error)
                     if error.kind() != ErrorKind::TimedOut =>

@@ -2,6 +2,7 @@
 
 mod forward;
 mod history;
+pub(crate) mod maintenance;
 mod run;
 pub(crate) mod selection;
 
@@ -32,6 +33,8 @@ enum ProjectCommand {
     Run(run::RunArgs),
     /// List the deployments, or show the changes and migration output of one
     History(history::HistoryArgs),
+    /// Turn the maintenance page on or off
+    Maintenance(maintenance::MaintenanceArgs),
 }
 
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
@@ -41,6 +44,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
+        ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
     }
 }
 

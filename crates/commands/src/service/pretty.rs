@@ -70,7 +70,12 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
     let mut page = Page(String::new());
     page.line("ID:\t\t", &service.id);
     page.line("Name:\t\t", &spec.name);
-    page.map("Labels:", &spec.labels, "=", " ");
+    page.map(
+        "Labels:",
+        &shoal_types::spec::pages::without(&spec.labels),
+        "=",
+        " ",
+    );
     page.line(
         "Service Mode:\t",
         human::capitalized(list::mode(&spec.mode)),

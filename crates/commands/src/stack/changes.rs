@@ -160,6 +160,7 @@ fn with_network_names(mut spec: ServiceSpec, networks: &[NetworkInspect]) -> Ser
 fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
     order::keep(&old, &mut new);
     let mut out = route_changes(&old, &new);
+    out.extend(response_changes(&old, &new));
     match [&old, &new].map(is_compose) {
         [false, true] => out.push("switches to Compose's rules for volumes and names".to_owned()),
         [true, false] => out.push("switches to Swarm's rules for volumes and names".to_owned()),
@@ -167,8 +168,10 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
     }
 
     let [old, new] = [old, new].map(|mut spec| {
-        spec.labels
-            .retain(|label, _| Route::name_in(label).is_none());
+        spec.labels.retain(|label, _| {
+            Route::name_in(label).is_none() && !label.starts_with(pages::PREFIX)
+        });
+        spec.labels.remove(options::AUTO_ROLLBACK);
         spec.labels.remove(IMAGE);
         spec.labels.remove(options::COMPOSE);
         spec.labels.remove(pre_start::LABEL);
@@ -205,6 +208,28 @@ fn route_changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
         );
     }
     lines
+}
+
+/// Lists the changes of the error pages, without their content, and of the automatic rollback.
+fn response_changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let labels: BTreeSet<&String> = old.labels.keys().chain(new.labels.keys()).collect();
+    let changed = labels
+        .into_iter()
+        .filter(|label| old.labels.get(*label) != new.labels.get(*label));
+    let lines = changed.filter_map(|label| {
+        let value = new.labels.get(label).map(String::as_str);
+        if label == options::AUTO_ROLLBACK {
+            return Some(format!("x-auto-rollback: {}", value.unwrap_or("false")));
+        }
+        let change = value.map_or("removed", |_| "new content");
+        Some(format!(
+            "x-error-pages.{}: {change}",
+            label.strip_prefix(pages::PREFIX)?
+        ))
+    });
+    lines
+        .map(|line| printable::one_line(&line).into_owned())
+        .collect()
 }
 
 /// Removes zero values, which mean the same as absent fields.

@@ -155,6 +155,12 @@ fn visit(
             let message = "has no effect: put the routes in the service's x-routes";
             warnings.add(&entry.key, message, entry.line);
         }
+        if matches!(entry.key.as_str(), "x-auto-rollback" | "x-error-pages")
+            && (!is_project || path.contains('.'))
+        {
+            let message = "has no effect: only shoal deploy reads it, at the top level of the file";
+            warnings.add(&entry.key, message, entry.line);
+        }
         if entry.key.starts_with("x-protect") && path.contains('.') && path != "volumes.*.x-protect"
         {
             let message = "has no effect: put x-protect on a volume in the top-level volumes";

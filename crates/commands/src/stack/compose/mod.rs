@@ -3,6 +3,7 @@
 //! The rules are those of the Compose Specification as `docker compose` implements it; `keys.rs` lists how each key is
 //! treated. A file that `docker stack` accepts (docker/cli `cli/compose`, schema 3.13) has the same meaning here.
 
+mod auto_rollback;
 mod check;
 mod command_line;
 mod dotenv;

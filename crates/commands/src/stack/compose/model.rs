@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use shoal_api_types::wire::Map;
 
 use super::{
+    auto_rollback::RollbackRule,
     fault::Faults,
     field::{Count, Field, Ignored, list_of, sections},
     node::Node,
@@ -28,6 +29,8 @@ sections! {
         secrets: BTreeMap<String, FileObject> = "secrets";
         configs: BTreeMap<String, FileObject> = "configs";
         include: Vec<Include> = "include" with includes;
+        auto_rollback: RollbackRule = "x-auto-rollback";
+        error_pages: Map = "x-error-pages" with driver_options;
         mounts: Map = "x-shoal-mounts" with driver_options;
     }
 

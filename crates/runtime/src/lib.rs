@@ -43,10 +43,11 @@ pub use client::{
     CreateError, DataPaths, DeleteError, ExecError, ExecSpec, ExecStart, ExecStreams, ExecTerminal,
     HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions, OpenError,
     OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox, StartError,
-    own_mounts_below, running_supervisors,
+    open_log, own_mounts_below, running_supervisors,
 };
 pub use id_map::{FileOwnerGuard, IdMap, IdRanges, InvalidRanges, UnmappedId};
 pub use idle_memory::release_idle_memory;
+pub use paths::rotated;
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     StorageDriver, default_spec,

@@ -240,7 +240,7 @@ impl ContainerPaths {
 }
 
 /// The `n`-th older file of a log; 0 is the log itself.
-pub(crate) fn rotated(log: &Path, n: u32) -> PathBuf {
+pub fn rotated(log: &Path, n: u32) -> PathBuf {
     if n == 0 {
         return log.to_path_buf();
     }

@@ -94,7 +94,7 @@ async fn begin(runtime: Runtime, id: String, options: LogOptions) -> Result<Read
     } else {
         None
     };
-    let files = open_from(&path, None).map_err(failed)?;
+    let files = open_log(&path, None).map_err(failed)?;
     let newest = files.back().map_or(Ok(0), |file| length(file));
     let newest = newest.map_err(failed)?;
     let mut reader = Reader {
@@ -125,7 +125,7 @@ async fn begin(runtime: Runtime, id: String, options: LogOptions) -> Result<Read
 ///
 /// A concurrent rotation renames the files, oldest first. One file may then be missing briefly, and another may be found
 /// twice.
-fn open_from(log: &Path, after: Option<u64>) -> io::Result<VecDeque<Arc<File>>> {
+pub fn open_log(log: &Path, after: Option<u64>) -> io::Result<VecDeque<Arc<File>>> {
     let mut files = VecDeque::new();
     let mut last = None;
     let mut is_gap = false;
@@ -306,8 +306,16 @@ impl Reader {
                     return Ok(false);
                 }
                 if self.files.len() == 1 {
-                    let inode = file.metadata().map_err(|source| self.failed(source))?.ino();
-                    let newer = self.open_newer(Some(inode))?;
+                    let own = file.metadata().map_err(|source| self.failed(source))?;
+                    let mut newer = self.open_newer(Some(own.ino()))?;
+                    // On a nearly full disk, files that are older than a deleted one stay.
+                    if own.nlink() == 0 {
+                        let written = own.modified().ok();
+                        newer.retain(|file| {
+                            file.metadata()
+                                .is_ok_and(|file| file.modified().ok() >= written)
+                        });
+                    }
                     if newer.is_empty() {
                         return Ok(false);
                     }
@@ -330,7 +338,7 @@ impl Reader {
     }
 
     fn open_newer(&self, after: Option<u64>) -> Result<VecDeque<Arc<File>>, LogError> {
-        open_from(&self.path, after).map_err(|source| self.failed(source))
+        open_log(&self.path, after).map_err(|source| self.failed(source))
     }
 
     fn failed(&self, source: io::Error) -> LogError {

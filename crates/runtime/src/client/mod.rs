@@ -35,7 +35,7 @@ pub use error::{
 pub use exec::ExecSpec;
 pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
-pub use logs::{LogLine, LogOptions};
+pub use logs::{LogLine, LogOptions, open_log};
 pub use root::{ContainerRoot, Population};
 pub use runtime::{Runtime, Sandbox};
 pub use session::{ExecStart, ExecStreams, ExecTerminal, RunningExec};

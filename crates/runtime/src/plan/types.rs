@@ -77,6 +77,8 @@ pub struct LogConfig {
     pub max_size: Option<u64>,
     /// How many files are kept, the current one included; at least 1.
     pub max_files: u32,
+    /// A log without `max_size` stops growing when fewer bytes than this are free on its disk.
+    pub reserve: u64,
     /// Read and discard the output, like Docker's `none` driver.
     pub discard: bool,
     /// Attributes that are written to the `attrs` field of every log entry.
@@ -88,6 +90,7 @@ impl Default for LogConfig {
         Self {
             max_size: None,
             max_files: 1,
+            reserve: 0,
             discard: false,
             attributes: std::collections::BTreeMap::new(),
         }

@@ -18,6 +18,10 @@ use crate::state::Stream;
 /// A line longer than this is split, as Docker's log copier does (`defaultBufSize`).
 pub(super) const LINE_LIMIT: usize = 16 * 1024;
 
+/// The last entry before a log stops growing.
+const RESERVE_NOTICE: &[u8] =
+    b"shoal: the disk is nearly full; of the following lines, only the newest are kept\n";
+
 /// Splits `carry` and `data` into log entries: lines with their newline, with longer lines cut at [`LINE_LIMIT`]. Returns
 /// the trailing partial line. With `end`, that also becomes an entry.
 pub(super) fn split(carry: &[u8], data: &[u8], end: bool, mut entry: impl FnMut(&[u8])) -> Vec<u8> {
@@ -133,6 +137,10 @@ pub(super) struct LogFile {
     size: u64,
     /// An upper bound on the file's length. Bytes beyond `size` are left over from a failed write.
     reach: u64,
+    /// The log's size when the free space was last measured.
+    measured_at: u64,
+    /// The number of rotations since the disk reached the reserve.
+    short_rotations: u32,
 }
 
 impl LogFile {
@@ -143,6 +151,8 @@ impl LogFile {
             file: None,
             size: 0,
             reach: 0,
+            measured_at: 0,
+            short_rotations: 0,
         }
     }
 
@@ -167,6 +177,7 @@ impl LogFile {
         let size = self
             .config
             .max_size
+            .or_else(|| (self.config.reserve > 0).then_some(self.config.reserve / 16))
             .and_then(|size| usize::try_from(size).ok());
         size.map_or(most, |size| (size / 128).clamp(128, most))
     }
@@ -200,25 +211,65 @@ impl LogFile {
         let Some(file) = &self.file else {
             return Ok(());
         };
-        if self.config.max_size.is_none_or(|limit| self.size < limit) {
+        match self.config.max_size {
+            None => self.respect_reserve(),
+            Some(limit) if self.size < limit => Ok(()),
+            Some(_) if self.config.max_files > 1 => self.rotate(self.config.max_files),
+            Some(_) => {
+                file.set_len(0)?;
+                (self.size, self.reach) = (0, 0);
+                Ok(())
+            }
+        }
+    }
+
+    /// Stops an unlimited log from filling the disk. What it has stored stays, and two small files
+    /// take turns to hold the newest lines.
+    fn respect_reserve(&mut self) -> io::Result<()> {
+        let reserve = self.config.reserve;
+        let step = (reserve / 128).clamp(128 << 10, 8 << 20);
+        if reserve == 0 || self.size < self.measured_at + step {
             return Ok(());
         }
-        if self.config.max_files <= 1 {
-            file.set_len(0)?;
-        } else {
-            // Created first, so that a full disk cannot leave the log without a current file.
-            let fresh = self.path.with_extension("log.new");
-            let file = open(&fresh)?;
-            file.set_len(0)?;
-            for n in (2..self.config.max_files).rev() {
-                let (from, to) = (rotated(&self.path, n - 1), rotated(&self.path, n));
-                ignore(NotFound, fs::rename(from, to))?;
-            }
-            ignore(NotFound, fs::rename(&self.path, rotated(&self.path, 1)))?;
-            fs::rename(fresh, &self.path)?;
-            self.file = Some(file);
+
+        self.measured_at = self.size;
+        let disk = rustix::fs::statvfs(&self.path)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve {
+            self.short_rotations = 0;
+            return Ok(());
         }
-        (self.size, self.reach) = (0, 0);
+
+        if self.short_rotations == 0 {
+            let (mut notice, now) = (Vec::new(), Timestamp::now().to_string());
+            encode(RESERVE_NOTICE, Stream::Stderr, &now, b"", &mut notice);
+            self.write_at(self.size, &notice)?;
+        }
+
+        // The first two rotations move the stored files behind the two that take turns.
+        let mut files = 2;
+        while self.short_rotations < 2 && rotated(&self.path, files - 1).exists() {
+            files += 1;
+        }
+        self.rotate(files)?;
+        self.short_rotations = self.short_rotations.saturating_add(1);
+        Ok(())
+    }
+
+    /// Starts a new file, and replaces the last of the newest `files`.
+    fn rotate(&mut self, files: u32) -> io::Result<()> {
+        // Created first, so that a full disk cannot leave the log without a current file.
+        let fresh = self.path.with_extension("log.new");
+        let file = open(&fresh)?;
+        file.set_len(0)?;
+
+        for n in (1..files).rev() {
+            let (from, to) = (rotated(&self.path, n - 1), rotated(&self.path, n));
+            ignore(NotFound, fs::rename(from, to))?;
+        }
+        fs::rename(fresh, &self.path)?;
+
+        self.file = Some(file);
+        (self.size, self.reach, self.measured_at) = (0, 0, 0);
         Ok(())
     }
 }
@@ -294,6 +345,25 @@ mod tests {
         );
         let expected = "{\"log\":\"say \\\"hi\\\"\\n\",\"stream\":\"stderr\",\"time\":\"2024-01-02T03:04:05.5Z\"}\n";
         assert_eq!(String::from_utf8(line).expect("UTF-8"), expected);
+    }
+
+    #[test]
+    fn at_the_reserve_old_and_newest_lines_stay() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("c-json.log");
+        let config = LogConfig {
+            reserve: u64::MAX,
+            ..LogConfig::default()
+        };
+        let mut log = LogFile::new(&path, config);
+        for mark in 1..=5 {
+            log.prepare().expect("prepares");
+            log.write_at(0, &[mark]).expect("writes");
+            log.write_at(8 << 20, b"\n").expect("writes");
+        }
+
+        let mark = |n| fs::read(rotated(&path, n)).ok().map(|bytes| bytes[0]);
+        assert_eq!([0, 1, 2, 3].map(mark), [Some(5), Some(4), Some(1), None]);
     }
 
     #[test]

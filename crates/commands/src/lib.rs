@@ -30,6 +30,7 @@ mod image;
 mod input_files;
 mod inspect;
 mod json;
+mod log_search;
 mod login;
 mod logs;
 #[cfg(target_os = "linux")]

@@ -8,6 +8,7 @@ use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 use crate::{
     blueprint::{Blueprint, Share},
     container::runtimes::Runtimes,
+    task_logs::LogLimits,
 };
 
 /// The settings that apply when a container does not set its own.
@@ -29,6 +30,7 @@ pub struct Defaults {
     pub cdi_dirs: Vec<PathBuf>,
     /// The mapping of the user namespaces of containers (`--userns-remap`).
     pub remap: Option<IdMap>,
+    pub logs: LogLimits,
 }
 
 impl Defaults {

@@ -22,6 +22,7 @@ use crate::{
     sampling::store::Samples,
     standalone::records::Records,
     table::Table,
+    task_logs::TaskLogs,
     tools::Tools,
     volumes::{Volumes, mounted::Mounted},
 };
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     pub(crate) volume_transfer: Mutex<()>,
     pub(crate) kept_images: Mutex<KeptImages>,
     pub(crate) samples: Samples,
+    pub(crate) task_logs: Arc<TaskLogs>,
 }
 
 /// The images that services need on this node, whether or not a container uses them.

@@ -43,6 +43,7 @@ mod startup;
 mod streams;
 mod sweep;
 mod table;
+pub mod task_logs;
 mod tools;
 mod top;
 mod usage;

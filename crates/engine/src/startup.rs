@@ -30,6 +30,7 @@ use crate::{
         restart,
         worker::Worker,
     },
+    task_logs::TaskLogs,
     tools::Tools,
     volumes::{Volumes, drivers::PLUGIN_DIRECTORIES, mounted::Mounted},
 };
@@ -118,6 +119,7 @@ impl Engine {
         if !whole.is_empty() {
             networks.keep_default_bridge();
         }
+        let kept_logs = tools.runtime.containers_dir().with_file_name("logs");
         let inner = Arc::new(Inner {
             tools: Arc::new(tools),
             records,
@@ -133,6 +135,7 @@ impl Engine {
             exec_ended: Notify::new(),
             kept_images: Mutex::default(),
             samples: Samples::new(config.usage_interval),
+            task_logs: Arc::new(TaskLogs::new(kept_logs)),
             volume_request: Mutex::default(),
             volume_transfer: Mutex::default(),
         });
@@ -154,6 +157,10 @@ impl Engine {
         inner.workers.lock().spawn(dropped_lines);
         if !engine.is_in_memory() {
             inner.workers.lock().spawn(engine.clone().sample_forever());
+            inner
+                .workers
+                .lock()
+                .spawn(engine.clone().prune_logs_forever());
             let volumes = engine.volumes();
             inner.workers.lock().spawn(volumes.clone().grow_forever());
             inner.workers.lock().spawn(volumes.clone().expire_forever());

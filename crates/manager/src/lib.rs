@@ -66,8 +66,8 @@ pub use certify::{
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use confine::{Confinement, Refusal, limit_stored_credentials, mark_restored};
 pub use control::{
-    ClusterSettings, Control, ControlError, DryRun, RestorePlan, RestoreRequest, RootSettings,
-    Rotation, Snapshots, Unavailable, new_unlock_key,
+    ClusterSettings, Control, ControlError, DryRun, FoundLogs, LogEvent, RestorePlan,
+    RestoreRequest, RootSettings, Rotation, Snapshots, Unavailable, new_unlock_key,
 };
 pub use init::{Founding, InitError, InitOptions};
 pub use liveness::LivenessConfig;

@@ -196,6 +196,7 @@ impl Agent {
         // The saved tasks show which volumes an earlier release has used.
         if let Some(set) = &inner.context.loaded {
             volumes::mark(inner.engine.volumes(), &volumes::mounted_by(set));
+            inner.assign_logs(set);
         }
         // The first description must be complete, because managers act on the volumes that it omits.
         report(volumes::list(inner.engine.volumes()).unwrap_or_default());
@@ -335,6 +336,9 @@ impl Agent {
         tokio::select! {
             () = gone => {}
             () = self.inner.stopping.cancelled() => return,
+        }
+        if let Err(error) = self.inner.engine.remove_task_logs().await {
+            warn!(%error, "failed to remove the logs of the cluster's tasks");
         }
         if let Err(error) = self.inner.saved.forget() {
             warn!(

@@ -69,6 +69,7 @@ pub(crate) async fn answer(
                 debug!(task.id = %task, error, "failed to send task logs to the manager");
             }
         }
+        Open::SearchLogs(query) => search_logs(&engine, &dialer, ticket, *query).await,
         Open::Image { image } => {
             if let Err(error) = send_image(&images, &dialer, ticket, &image).await {
                 let error = error_chain(&error);
@@ -245,6 +246,26 @@ async fn fetch_image(
     // Closing first could discard the answer.
     let _closed = time::timeout(DIAL_TIMEOUT, stream.read_u8()).await;
     Ok(())
+}
+
+async fn search_logs(engine: &Engine, dialer: &Dialer, ticket: u64, query: wire::LogSearch) {
+    let served = async {
+        let stream = dial_back(dialer, ticket).await?;
+        let (mut to_manager, mut from_manager) =
+            session::open::<wire::SearchFrame, LogFrame, _>(stream);
+        let mut frames = engine.task_logs().search(query);
+        while let Some(frame) = frames.recv().await {
+            to_manager.send(&frame).await?;
+        }
+
+        // Closing first could discard the answer, which a slow client reads much later.
+        to_manager.close().await?;
+        let _closed = time::timeout(Duration::from_hours(1), from_manager.receive()).await;
+        Ok::<_, ReplyError>(())
+    };
+    if let Err(error) = Box::pin(served).await {
+        debug!(error = error_chain(&error), "failed to answer a log search");
+    }
 }
 
 async fn send_logs(

@@ -22,6 +22,7 @@ mod assignments;
 pub mod backup;
 mod changes;
 mod images;
+mod log_search;
 pub mod recovery;
 mod replica;
 pub(crate) mod router;
@@ -37,6 +38,7 @@ pub use self::{
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
     images::{ImageAnswer, ImageRequest, ImageSource},
+    log_search::{FoundLine, LogSearch, SearchFrame},
     replica::{
         LEASE_DURATION, LEASE_INTERVAL, LeaseAction, LeaseRequest, LeasedVolume, ReplicaCopy,
         ReplicaRequest,
@@ -210,6 +212,8 @@ pub enum Open {
     Recovery,
     /// One [`TrafficTotals`]. Sent only to nodes that support feature level `WORKFLOWS`.
     Traffic,
+    /// [`SearchFrame`]s. Sent only to nodes that support feature level `WORKFLOWS`.
+    SearchLogs(Box<LogSearch>),
 }
 
 /// Selects the records of a task's output.

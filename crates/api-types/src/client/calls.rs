@@ -5,6 +5,7 @@ mod backups;
 mod containers;
 mod deployments;
 mod images;
+mod logs;
 mod networks;
 mod one_off;
 mod overview;

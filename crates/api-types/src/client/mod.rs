@@ -20,7 +20,7 @@ pub use self::{
     editable::Editable,
     endpoint::{Dialer, Endpoint, ParseEndpointError},
     error::ClientError,
-    options::{DataKind, EventOptions, Filters, LogOptions},
+    options::{DataKind, EventOptions, Filters, LogOptions, LogSearch},
     stream::{ByteStream, JsonStream, LogFrames, PendingExit},
     tls::TlsFiles,
 };

@@ -62,6 +62,28 @@ pub struct LogOptions {
     pub tail: String,
 }
 
+/// Selects lines from the logs of a stack or service. Empty fields select everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogSearch {
+    pub stack: String,
+    /// The short names of services of the stack.
+    pub services: Vec<String>,
+    pub service_id: String,
+    /// A task's full ID.
+    pub task: String,
+    /// A slot's number.
+    pub replica: String,
+    /// A Unix time with an optional fraction, or an RFC 3339 time.
+    pub since: String,
+    pub until: String,
+    /// The number of lines at the end of the merged result.
+    pub tail: Option<u64>,
+    /// A regular expression.
+    pub grep: String,
+    pub ignore_case: bool,
+    pub follow: bool,
+}
+
 /// Selects events.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EventOptions {

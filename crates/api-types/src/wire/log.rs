@@ -3,6 +3,31 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::common::object;
+
+object! {
+    /// A line of a log search, unless `Error` or `CaughtUp` is set.
+    LogEntry {
+        /// RFC 3339 with nine fractional digits.
+        time: String = "Time" omitempty;
+        /// The service's name, without the prefix of the stack that was searched.
+        service: String = "Service" omitempty;
+        /// The task's slot, or 0 if it has none.
+        replica: u64 = "Replica" omitempty;
+        task: String = "Task" omitempty;
+        /// The node's host name.
+        node: String = "Node" omitempty;
+        node_id: String = "NodeID" omitempty;
+        stderr: bool = "Stderr" omitempty;
+        /// The line without its ending. It may have control characters.
+        text: String = "Text" omitempty;
+        /// Names a node whose lines are missing.
+        error: String = "Error" omitempty;
+        /// All stored lines have been sent.
+        caught_up: bool = "CaughtUp" omitempty;
+    }
+}
+
 /// Which stream a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogStream {

@@ -119,6 +119,15 @@ pub(super) struct DaemonArgs {
     /// Set the logging level ("debug"|"info"|"warn"|"error"|"fatal")
     #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "warning", "error", "fatal", "panic"], ignore_case = true, hide_possible_values = true)]
     pub(super) log_level: String,
+    /// Disk space that the logs of tasks leave free; 0 lets them fill the disk (default: 10% of the disk, at most 1GiB)
+    #[arg(long, value_name = "bytes", value_parser = values::size)]
+    pub(super) log_reserve: Option<u64>,
+    /// How long the logs of removed tasks are kept after their last line (default 30d)
+    #[arg(long, value_name = "duration", value_parser = values::interval)]
+    pub(super) log_retention: Option<std::time::Duration>,
+    /// Total size of the logs of removed tasks (default: 10% of the disk, at most 4GiB)
+    #[arg(long, value_name = "bytes", value_parser = values::size)]
+    pub(super) log_retention_size: Option<u64>,
     /// Address and port for /metrics and /health, which are served without authentication
     #[arg(long, value_name = "string")]
     pub(super) metrics_addr: Option<String>,

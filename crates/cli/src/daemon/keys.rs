@@ -53,6 +53,9 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("log-format", "log-format", Form::Text),
     ("log-level", "log-level", Form::Text),
     ("log-opts", "log-opt", Form::Map),
+    ("log-reserve", "log-reserve", Form::Size),
+    ("log-retention", "log-retention", Form::Text),
+    ("log-retention-size", "log-retention-size", Form::Size),
     ("metrics-addr", "metrics-addr", Form::Text),
     ("metrics-labels", "metrics-label", Form::List),
     ("min-free-disk", "min-free-disk", Form::Number),
@@ -93,6 +96,9 @@ pub(super) const RELOADABLE: &[&str] = &[
     "insecure-registry",
     "label",
     "log-level",
+    "log-reserve",
+    "log-retention",
+    "log-retention-size",
     "registry-mirror",
 ];
 

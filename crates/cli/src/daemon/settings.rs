@@ -16,6 +16,7 @@ use shoal_engine::{
     defaults::Defaults,
     image::RegistryConfig,
     network::{NetworkDefaults, NewNetwork},
+    task_logs::LogLimits,
 };
 use shoal_runtime::StorageDriver;
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
@@ -179,6 +180,11 @@ fn containers(args: &DaemonArgs) -> Result<Defaults> {
         host_gateway: args.host_gateway_ip.clone(),
         cdi_dirs,
         remap,
+        logs: LogLimits {
+            age: args.log_retention,
+            size: args.log_retention_size,
+            reserve: args.log_reserve,
+        },
     })
 }
 

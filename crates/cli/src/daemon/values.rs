@@ -106,6 +106,14 @@ pub(super) fn size(text: &str) -> Result<u64, BadValue> {
     u64::try_from(bytes).map_err(|_| BadValue::new(format!("invalid size: '{text}'")))
 }
 
+pub(super) fn interval(text: &str) -> Result<std::time::Duration, BadValue> {
+    shoal_types::units::interval(text).ok_or_else(|| {
+        BadValue::new(format!(
+            "invalid duration: '{text}': use a value such as 12h or 30d"
+        ))
+    })
+}
+
 pub(super) fn ulimit(text: &str) -> Result<Ulimit, BadValue> {
     let opts::Ulimit { name, soft, hard } = text.parse()?;
     Ok(Ulimit { name, soft, hard })

@@ -2,6 +2,7 @@
 
 mod forward;
 mod history;
+mod logs;
 pub(crate) mod maintenance;
 mod run;
 pub(crate) mod selection;
@@ -33,6 +34,8 @@ enum ProjectCommand {
     Run(run::RunArgs),
     /// List the deployments, or show the changes and migration output of one
     History(history::HistoryArgs),
+    /// Show or search the logs of all services, merged by time
+    Logs(logs::LogsArgs),
     /// Turn the maintenance page on or off
     Maintenance(maintenance::MaintenanceArgs),
 }
@@ -44,6 +47,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
+        ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
     }
 }

@@ -6,13 +6,14 @@ use clap::Args;
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
 use shoal_api_types::{
-    client::{Client, Filters, LogOptions},
+    client::{Client, Filters, LogOptions, LogSearch},
     percent,
-    wire::{LogStream, Task, TaskState},
+    wire::{LogEntry, LogStream, Task, TaskState},
 };
 
 use crate::{
     error::{CliError, Result},
+    log_search::{self, Filter, Format},
     logs,
     output::{self, human},
     session::Session,
@@ -20,11 +21,14 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
+    /// Include tasks that are no longer listed, as --grep and --until do
+    #[arg(short, long)]
+    all: bool,
     /// Show the attributes that --log-opt adds to each line, such as labels
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["all", "grep", "until"])]
     details: bool,
     /// Follow log output
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "until")]
     follow: bool,
     /// Show IDs instead of service and node names
     #[arg(long)]
@@ -38,12 +42,8 @@ pub(crate) struct LogsArgs {
     /// Print log lines without the task and node prefix
     #[arg(long)]
     raw: bool,
-    /// Show logs since a timestamp ("2013-01-02T13:23:37Z") or a duration ago ("42m")
-    #[arg(long, value_name = "string", default_value = "")]
-    since: String,
-    /// Number of lines to show from the end of the logs
-    #[arg(short = 'n', long, value_name = "string", default_value = "all")]
-    tail: String,
+    #[command(flatten)]
+    filter: Filter,
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
@@ -84,20 +84,26 @@ fn in_slot(mut tasks: Vec<Task>, name: &str) -> Option<Task> {
 
 pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
     let api = &session.api;
-    let (task_id, spec, highest_slot) = match api.service(&args.target, false).await {
+    let (service_id, task_id, spec, highest_slot) = match api.service(&args.target, false).await {
         Ok(service) => {
             let replicas = service.replicas().unwrap_or(0);
-            (None, service.spec.task_template, replicas)
+            (service.id, None, service.spec.task_template, replicas)
         }
         Err(error) if error.is_not_found() => {
             let task = match api.task(&args.target).await {
                 Err(error) if error.is_not_found() => named_task(api, &args.target).await?,
                 task => task?,
             };
-            (Some(task.id), task.spec, task.slot)
+            (task.service_id, Some(task.id), task.spec, task.slot)
         }
         Err(error) => return Err(error.into()),
     };
+    if args.all || args.filter.grep.is_some() || !args.filter.until.is_empty() {
+        if spec.log_driver.is_some_and(|driver| driver.name == "none") {
+            output::note("The service's log driver is none, so its current tasks have no logs.");
+        }
+        return search(api, args, &service_id, task_id).await;
+    }
     if spec.container_spec.is_some_and(|container| container.tty) && !args.raw {
         return Err(CliError::message(
             "tty service logs only supported with --raw",
@@ -109,9 +115,9 @@ pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
         follow: args.follow,
         timestamps: args.timestamps,
         details: args.details || !args.raw,
-        since: logs::point_in_time(&args.since, Timestamp::now(), "since")?,
+        since: logs::point_in_time(&args.filter.since, Timestamp::now(), "since")?,
         until: String::new(),
-        tail: args.tail.clone(),
+        tail: args.filter.tail.clone(),
     };
     let mut frames = match task_id {
         Some(task) => api.task_logs(&task, &options).await?,
@@ -143,6 +149,37 @@ pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
         }
     }
     Ok(())
+}
+
+/// Docker's route has no pattern, and its clients fail on a line of a task that is not listed.
+async fn search(api: &Client, args: &LogsArgs, service_id: &str, task: Option<String>) -> Result {
+    let search = LogSearch {
+        service_id: service_id.to_owned(),
+        task: task.unwrap_or_default(),
+        follow: args.follow,
+        ..args.filter.search()?
+    };
+
+    let mut prefix = |entry: &LogEntry| {
+        let (service, node) = if args.no_resolve {
+            (service_id, &entry.node_id)
+        } else {
+            (entry.service.as_str(), &entry.node)
+        };
+        let (slot, task) = (entry.replica, human::id(&entry.task, !args.no_trunc));
+        match (args.raw, args.no_task_ids) {
+            (true, _) => String::new(),
+            (false, true) => format!("{service}.{slot}@{node}    | "),
+            (false, false) => format!("{service}.{slot}.{task}@{node}    | "),
+        }
+    };
+
+    let format = Format {
+        timestamps: args.timestamps,
+        splits_streams: true,
+        prefix: &mut prefix,
+    };
+    log_search::print(api, search, format).await
 }
 
 /// Replaces the IDs in a line's details with the task's name.

@@ -114,6 +114,13 @@ pub trait Control: Send + Sync + 'static {
     fn usage(&self) -> ClusterUsage {
         ClusterUsage::default()
     }
+    /// Searches the logs on all nodes. This works only on the leader.
+    fn search_logs(
+        &self,
+        _query: shoal_types::wire::LogSearch,
+    ) -> BoxFuture<'_, Option<shoal_manager::FoundLogs>> {
+        Box::pin(std::future::ready(None))
+    }
     /// Collects the history of a service's tasks from their nodes. This works only on the leader.
     fn service_history(&self, _id: ServiceId, _period: Period) -> BoxFuture<'_, ServiceHistory> {
         Box::pin(std::future::ready(ServiceHistory::default()))

@@ -164,6 +164,13 @@ impl Control for Manager {
         Self::usage(self)
     }
 
+    fn search_logs(
+        &self,
+        query: shoal_types::wire::LogSearch,
+    ) -> BoxFuture<'_, Option<shoal_manager::FoundLogs>> {
+        Box::pin(async move { Some(Self::search_logs(self, query).await) })
+    }
+
     fn service_history(&self, id: ServiceId, period: Period) -> BoxFuture<'_, ServiceHistory> {
         Self::service_history(self, id, period)
     }

@@ -201,6 +201,13 @@ impl Container {
         request: &mut CreateRequest,
         image: &Image,
     ) -> Result<(), StepError> {
+        let labels = &self.events.subject.labels;
+        if labels.contains_key("com.docker.swarm.task.id")
+            && let Ok(disk) = self.tools.images.disk_space()
+        {
+            request.log.reserve = self.tools.defaults().logs.reserve_of(disk);
+        }
+
         let driver = LogDriver::on(driver, &self.tools.log);
         let process = request.spec.process().as_ref();
         let command = process.and_then(|process| process.args().as_deref());

@@ -13,6 +13,7 @@ mod error;
 mod failover;
 mod handle;
 mod lease;
+mod logs;
 mod named;
 pub(crate) mod network;
 mod node;
@@ -35,6 +36,7 @@ pub use self::{
     dry_run::DryRun,
     error::{ControlError, Unavailable},
     handle::Control,
+    logs::{FoundLogs, LogEvent},
     restore::{RestorePlan, RestoreRequest},
     root::RootSettings,
     snapshot::Snapshots,

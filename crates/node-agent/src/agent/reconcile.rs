@@ -54,6 +54,7 @@ impl Inner {
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
         let mut was_ahead = false;
+        let mut logged = Arc::<Assignments>::default();
         // Wait for the first assignment set. Until then, existing containers keep running.
         while assignments.wait_for(Option::is_some).await.is_ok() {
             // A restored manager can catch up with this node's generation within the same epoch.
@@ -63,6 +64,10 @@ impl Inner {
             }
 
             let set = assignments.borrow_and_update().clone().unwrap_or_default();
+            if !Arc::ptr_eq(&logged, &set) {
+                self.assign_logs(&set);
+                logged = set.clone();
+            }
             self.describe(
                 |node| &mut node.extensions.cluster_epoch,
                 set.generation.epoch(),
@@ -104,6 +109,19 @@ impl Inner {
                     progress.resync();
                 }
             }
+        }
+    }
+
+    /// Tells the engine whose logs the containers have.
+    pub(super) fn assign_logs(&self, set: &Assignments) {
+        if !self.engine.is_in_memory() {
+            let path_of = |task: &TaskId| {
+                self.engine
+                    .runtime()
+                    .places(container_id(task).as_str())
+                    .log
+            };
+            self.engine.task_logs().assign(&set.tasks, &path_of);
         }
     }
 

@@ -133,6 +133,26 @@ fn usage() -> Vec<Operation> {
             )
             .with(period)
             .returns(200, json::<wire::UsageHistory>()),
+        Operation::new("GET /swarm/logs", "searchLogs")
+            .doc(
+                "Returns the lines of a stack or service from all nodes, merged by time. Each is a \
+                 JSON object with `Time`, `Service`, `Replica`, `Task`, `Node`, `NodeID`, `Stderr` \
+                 and `Text`; empty fields are omitted. An object with `Error` names a node whose \
+                 lines are missing. One with `CaughtUp` follows the stored lines, so a response \
+                 without it is incomplete.",
+            )
+            .optional::<String>("stack", "The stack. Required without `service-id`.")
+            .optional::<String>("service", "A service's short name. It may be repeated.")
+            .optional::<String>("service-id", "A service's full ID.")
+            .optional::<String>("task", "A task's full ID.")
+            .optional::<u64>("replica", "A replica's number.")
+            .optional::<String>("since", "A Unix time or an RFC 3339 time.")
+            .optional::<String>("until", "Like `since`. It excludes `follow`.")
+            .optional::<u64>("tail", "Returns only this many of the newest matches.")
+            .optional::<String>("grep", "A regular expression for the text.")
+            .optional::<bool>("ignore-case", "Applies to `grep`.")
+            .optional::<bool>("follow", "Streams new lines until the leader changes.")
+            .returns(200, JSON_LINES),
         Operation::new("GET /services/{id}/history", "getServiceHistory")
             .doc("Returns the usage of all tasks of a service over time.")
             .with(period)

@@ -14,6 +14,7 @@ mod failover;
 mod feature_gate;
 mod host_paths;
 pub(super) mod images;
+mod log_search;
 mod maintenance;
 mod metrics;
 mod named;

@@ -10,9 +10,9 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    maintenance, metrics, named, networks, nodes, one_off, overview, plugins, port_forward,
-    recovery, registry_auth, services, swarm, swarm_router, swarm_volumes, system, tasks, tokens,
-    traffic, usage, variables, volume_snapshots, volumes,
+    log_search, maintenance, metrics, named, networks, nodes, one_off, overview, plugins,
+    port_forward, recovery, registry_auth, services, swarm, swarm_router, swarm_volumes, system,
+    tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -234,6 +234,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect(Service) => usage::service_usage;
         GET    "/services/{id}/history" both(feature_gate::operations), Read(Service) => usage::service_history;
         GET    "/services/{id}/logs"    both(logs::follow_service), Read(Service) => logs::service;
+        GET    "/swarm/logs"            both(log_search::gate), Read(Filtered) => log_search::search;
 
         GET    "/tasks"                           Cluster,     Inspect(Filtered) => tasks::list;
         GET    "/tasks/{id}"                      Cluster,     Inspect(Task) => tasks::inspect;

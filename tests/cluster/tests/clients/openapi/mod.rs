@@ -45,6 +45,7 @@ fn services(host: &Host, api: &mut Client<'_>) {
     let usage = api.call("getServiceUsage", &[WEB]);
     let container = usage["Tasks"][0]["ContainerID"].as_str().unwrap();
     api.call("getContainerHistory", &[("id", container)]);
+    api.call("searchLogs", &[STACK, ("tail", "1")]);
     api.call("getServiceHistory", &[WEB, ("period", "hour")]);
     api.call("runService", &[("id", "job")]);
 

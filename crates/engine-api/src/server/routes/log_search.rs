@@ -1,0 +1,171 @@
+//! Searches the logs of a stack or service on all nodes.
+
+use std::{collections::BTreeSet, str::FromStr};
+
+use axum::{Extension, response::Response};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use shoal_engine::{clock::to_jiff, task_logs::Pattern};
+use shoal_manager::{
+    LogEvent, State,
+    access::{Object, ObjectKind, Target},
+};
+use shoal_types::{format::FeatureLevel, spec::stack_of, wire::LogSearch};
+
+use super::feature_gate;
+use crate::{
+    server::{
+        access::auth::{Caller, Permission},
+        backend::Backend,
+        error::{ApiError, ApiResult},
+        forward::leader_proxy::LeaderRequest,
+        query::Query,
+        stream::response,
+    },
+    swarm::SwarmState,
+    wire::{LogEntry, json},
+};
+
+const MAX_SERVICES: usize = 256;
+const ENTRIES_PER_CHUNK: usize = 32;
+
+/// Only the leader must support the search. It reports the other nodes that are too old.
+pub(crate) async fn gate(
+    backend: Backend,
+    Extension(mut leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    if let SwarmState::Active(swarm) = backend.membership.swarm()
+        && let Some(control) = backend.membership.control()
+        && let state = control.local_state()
+        && let Some(node) = swarm.leader.and_then(|id| state.node(&id))
+        && node.description.extensions.feature_level < FeatureLevel::WORKFLOWS
+    {
+        feature_gate::require(&backend, FeatureLevel::WORKFLOWS)?;
+    }
+
+    leader.require_leader();
+    leader.send().await
+}
+
+pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> ApiResult<Response> {
+    let mut search = parse(&query)?;
+    // The nodes return only the logs of this stack, whatever else the search names.
+    search.stack = search.stack.or_else(|| caller.stack().map(str::to_owned));
+    let (kind, name, stack) = (ObjectKind::Service, "", search.stack.as_deref());
+    caller.authorize(
+        Permission::Read,
+        Target::Object(Object { kind, name, stack }),
+    )?;
+
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    let found = manager.search_logs(search.clone()).await;
+    let mut found = found.ok_or_else(ApiError::not_the_leader)?;
+    if let Some(services) = found.services.take() {
+        check_names(&search, &state, services)?;
+    }
+
+    // Names are short only if the client has named the stack.
+    search.stack.take_if(|_| query.text("stack").is_empty());
+    let events = stream::poll_fn(move |context| found.events.poll_recv(context));
+    let chunks = events.ready_chunks(ENTRIES_PER_CHUNK).map(move |events| {
+        let mut chunk = Vec::new();
+        for event in events {
+            chunk.extend_from_slice(&json::to_bytes(&entry(event, &search)));
+        }
+        Bytes::from(chunk)
+    });
+    Ok(response("application/x-ndjson", chunks))
+}
+
+fn parse(query: &Query) -> ApiResult<LogSearch> {
+    let search = LogSearch {
+        stack: optional(query, "stack", "a name")?,
+        services: query.all("service").map(str::to_owned).collect(),
+        service_id: optional(query, "service-id", "a service's full ID")?,
+        task: optional(query, "task", "a task's full ID")?,
+        replica: optional(query, "replica", "a number")?,
+        since: query.time("since")?,
+        until: query.time("until")?,
+        tail: optional(query, "tail", "a number")?,
+        grep: query.text("grep").to_owned(),
+        ignore_case: query.flag("ignore-case"),
+        follow: query.flag("follow"),
+    };
+    Pattern::check(&search.grep, search.ignore_case).map_err(ApiError::bad_request)?;
+
+    let fault = if search.stack.is_none() && search.service_id.is_none() {
+        "stack or service-id is required".to_owned()
+    } else if search.services.len() > MAX_SERVICES {
+        format!("at most {MAX_SERVICES} services can be named")
+    } else if search.tail > Some(LogSearch::MAX_TAIL) {
+        format!(
+            "tail must be at most {}: omit it to read all lines",
+            LogSearch::MAX_TAIL
+        )
+    } else if search.until.is_some() && search.follow {
+        "until cannot be combined with follow".to_owned()
+    } else if search.until.is_some() && search.since > search.until {
+        "since is later than until: swap them".to_owned()
+    } else {
+        return Ok(search);
+    };
+    Err(ApiError::bad_request(fault))
+}
+
+fn optional<T: FromStr>(query: &Query, key: &str, expected: &str) -> ApiResult<Option<T>> {
+    let text = query.text(key);
+    let value = (!text.is_empty()).then(|| text.parse()).transpose();
+    value.map_err(|_| {
+        ApiError::bad_request(format!("invalid {key} {text:?}: it must be {expected}"))
+    })
+}
+
+/// Fails if the stack or a named service neither exists nor is among those that have logs.
+fn check_names(search: &LogSearch, state: &State, mut known: BTreeSet<String>) -> ApiResult<()> {
+    let Some(stack) = search.stack.as_deref() else {
+        return Ok(());
+    };
+    let specs = state.services().map(|service| &service.spec);
+    let specs = specs.filter(|spec| stack_of(&spec.labels) == Some(stack));
+    known.extend(specs.map(|spec| spec.name.clone()));
+
+    let is_unknown = |name: &&String| !known.iter().any(|service| search.selects(name, service));
+    let message = if known.is_empty() {
+        format!("project {stack} is not deployed, and has no logs")
+    } else if let Some(name) = search.services.iter().find(is_unknown) {
+        let names: Vec<&str> = known.iter().map(|name| search.short_name(name)).collect();
+        format!(
+            "project {stack} has no service {name:?}. Its services are: {}",
+            names.join(", ")
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(StatusCode::NOT_FOUND, message))
+}
+
+fn entry(event: LogEvent, search: &LogSearch) -> LogEntry {
+    match event {
+        LogEvent::Line(node, line) => LogEntry {
+            time: format!("{:.9}", to_jiff(line.at)),
+            service: search.short_name(&line.service).to_owned(),
+            replica: line.replica,
+            task: line.task.to_string(),
+            node: node.description.hostname.clone(),
+            node_id: node.id.to_string(),
+            stderr: line.stderr,
+            text: line.text,
+            ..LogEntry::default()
+        },
+        LogEvent::Missing(error) => LogEntry {
+            error,
+            ..LogEntry::default()
+        },
+        LogEvent::CaughtUp => LogEntry {
+            caught_up: true,
+            ..LogEntry::default()
+        },
+    }
+}

@@ -1,0 +1,95 @@
+//! The file name of a kept log. It holds all that is known about the task, so one `link` keeps a
+//! log, and no crash can separate the two.
+
+use shoal_image::Digest;
+use shoal_types::{
+    ServiceId, TaskId, TaskState, Timestamp,
+    object::{Task, TaskSlot},
+    spec::stack_of,
+};
+
+/// How a task ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Stopped,
+    Complete,
+    Failed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct LogName {
+    /// See [`stack_key`].
+    pub(super) stack: String,
+    pub(super) service: String,
+    pub(super) service_id: ServiceId,
+    pub(super) replica: u64,
+    pub(super) task: TaskId,
+    pub(super) spec_version: u64,
+    pub(super) created_at: Timestamp,
+    pub(super) outcome: Outcome,
+}
+
+/// Identifies a stack in a file name. A stack's name is a label, which may hold any text.
+pub(super) fn stack_key(stack: &str) -> String {
+    Digest::of(stack.as_bytes()).hex()[..32].to_owned()
+}
+
+impl LogName {
+    pub(super) fn of(task: &Task) -> Self {
+        Self {
+            stack: stack_of(&task.service_labels).map_or_else(|| "none".to_owned(), stack_key),
+            service: task.service_name.replace(['/', ','], "-"),
+            service_id: task.service,
+            replica: match task.slot {
+                TaskSlot::Slot(slot) => slot.0,
+                TaskSlot::Node(_) => 0,
+            },
+            task: task.id,
+            spec_version: task.spec_version.0,
+            created_at: task.meta.created_at,
+            outcome: match task.status.state {
+                TaskState::Complete => Outcome::Complete,
+                TaskState::Failed => Outcome::Failed,
+                _ => Outcome::Stopped,
+            },
+        }
+    }
+
+    /// Returns the name of the newest file. Older files append `.1`, `.2` and so on.
+    pub(super) fn file_name(&self) -> String {
+        let outcome = match self.outcome {
+            Outcome::Stopped => "stopped",
+            Outcome::Complete => "complete",
+            Outcome::Failed => "failed",
+        };
+        format!(
+            "{},{},{},{},{},{},{},{outcome}.log",
+            self.service,
+            self.replica,
+            self.created_at.0,
+            self.task,
+            self.service_id,
+            self.spec_version,
+            self.stack,
+        )
+    }
+
+    pub(super) fn parse(file_name: &str) -> Option<Self> {
+        let mut fields = file_name.strip_suffix(".log")?.split(',');
+        Some(Self {
+            service: fields.next()?.to_owned(),
+            replica: fields.next()?.parse().ok()?,
+            created_at: Timestamp(fields.next()?.parse().ok()?),
+            task: fields.next()?.parse().ok()?,
+            service_id: fields.next()?.parse().ok()?,
+            spec_version: fields.next()?.parse().ok()?,
+            stack: fields.next()?.to_owned(),
+            outcome: match fields.next()? {
+                "stopped" => Outcome::Stopped,
+                "complete" => Outcome::Complete,
+                "failed" => Outcome::Failed,
+                _ => return None,
+            },
+        })
+    }
+}

@@ -64,15 +64,19 @@ impl Reach {
         match matches.subcommand() {
             // On a fallback, `exec` accepts only the containers of tasks.
             Some((
-                "alert" | "audit" | "config" | "deploy" | "exec" | "node" | "project" | "route"
-                | "router" | "secret" | "service" | "stack" | "status" | "token" | "web",
+                "alert" | "audit" | "backup" | "config" | "deploy" | "exec" | "migrate" | "node"
+                | "project" | "route" | "router" | "secret" | "service" | "stack" | "status"
+                | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {
                 Self::Cluster
             }
             Some(("volume", volume)) => match volume.subcommand() {
-                Some(("home" | "merge" | "move" | "release", _)) => Self::Cluster,
+                Some((
+                    "failover" | "home" | "merge" | "move" | "release" | "restore" | "snapshot",
+                    _,
+                )) => Self::Cluster,
                 Some(("ls", ls)) if ls.get_flag("cluster") => Self::Cluster,
                 Some(("export" | "import", args))
                     if args
@@ -383,6 +387,10 @@ mod tests {
             ("volume import --node b data", Reach::Cluster),
             ("volume home data b", Reach::Cluster),
             ("exec web.1 sh", Reach::Cluster),
+            ("backup ls", Reach::Cluster),
+            ("volume failover data", Reach::Cluster),
+            ("volume restore data", Reach::Cluster),
+            ("volume snapshot ls data", Reach::Cluster),
             ("volume ls", Reach::Node),
             ("volume import data", Reach::Node),
             ("volume rm data", Reach::Node),

@@ -21,39 +21,39 @@ use crate::{
 pub(crate) struct ExecArgs {
     /// Detached mode: run command in the background
     #[arg(short, long)]
-    detach: bool,
+    pub(crate) detach: bool,
     /// Override the key sequence for detaching a container
     #[arg(long, value_name = "string")]
-    detach_keys: Option<String>,
+    pub(crate) detach_keys: Option<String>,
     /// Set environment variables
     #[arg(short, long, value_name = "list", value_parser = list::env)]
-    env: Vec<String>,
+    pub(crate) env: Vec<String>,
     /// Read in a file of environment variables
     #[arg(long, value_name = "list")]
-    env_file: Vec<PathBuf>,
+    pub(crate) env_file: Vec<PathBuf>,
     /// Keep STDIN open even if not attached
     #[arg(short, long)]
-    interactive: bool,
+    pub(crate) interactive: bool,
     /// Give extended privileges to the command
     #[arg(long)]
-    privileged: bool,
+    pub(crate) privileged: bool,
     /// Allocate a pseudo-TTY
     #[arg(short, long)]
-    tty: bool,
+    pub(crate) tty: bool,
     /// Username or UID (format: "<name|uid>[:<group|gid>]")
     #[arg(short, long, value_name = "string")]
-    user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Working directory inside the container
     #[arg(short, long, value_name = "string")]
-    workdir: Option<String>,
+    pub(crate) workdir: Option<String>,
     #[arg(value_name = "CONTAINER")]
-    container: String,
+    pub(crate) container: String,
     /// Flags after the container belong to the command.
     #[arg(required = true, value_name = "COMMAND", num_args = 1..)]
-    command: Vec<String>,
+    pub(crate) command: Vec<String>,
 }
 
-pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
+pub(crate) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
         let container = &args.container;
         return Err(CliError::Usage(match flag.as_str() {

@@ -26,6 +26,7 @@ use clap::Subcommand;
 
 pub(crate) use self::{
     attached::follow_window,
+    exec::{ExecArgs, exec},
     life::{RemoveArgs, prune},
     list::{COLUMNS, PsArgs, row},
     relay::Output,
@@ -61,7 +62,7 @@ pub(crate) enum SharedCommand {
     },
     /// Execute a command in a running container
     #[command(override_usage = "shoal exec [OPTIONS] CONTAINER COMMAND [ARG...]")]
-    Exec(exec::ExecArgs),
+    Exec(ExecArgs),
     /// Export a container's filesystem as a tar archive
     Export(archive::ExportArgs),
     /// Kill one or more running containers
@@ -149,7 +150,7 @@ pub(crate) async fn run_shared(session: &Session, command: SharedCommand) -> Res
         SharedCommand::Cp(args) => copy::cp(session, &args).await,
         SharedCommand::Create(flags) => create::create(session, &flags).await,
         SharedCommand::Diff { container } => show::diff(session, &container).await,
-        SharedCommand::Exec(args) => exec::exec(session, &args).await,
+        SharedCommand::Exec(args) => exec(session, &args).await,
         SharedCommand::Export(args) => archive::export(session, &args).await,
         SharedCommand::Kill(args) => life::kill(session, &args).await,
         SharedCommand::Logs(args) => logs::logs(session, &args).await,

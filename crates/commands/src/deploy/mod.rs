@@ -20,7 +20,7 @@ mod journal;
 mod labels;
 mod lease;
 mod migrations;
-mod one_shot;
+pub(crate) mod one_shot;
 mod paths;
 #[cfg(test)]
 mod plan_tests;

@@ -79,7 +79,7 @@ fn looks_like_server(spec: &ServiceSpec) -> bool {
 }
 
 /// Returns whether the service has a port, a route or its own health check.
-pub(super) fn serves(spec: &ServiceSpec) -> bool {
+pub(crate) fn serves(spec: &ServiceSpec) -> bool {
     let mut containers = spec.task_template.container_spec.iter();
     let has_check = containers.any(|container| container.healthcheck.is_some());
     (has_check && !is_unchecked(spec)) || super::defaults::accepts_connections(spec)

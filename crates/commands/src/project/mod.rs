@@ -5,6 +5,10 @@ mod history;
 mod logs;
 pub(crate) mod maintenance;
 mod run;
+mod exec;
+mod ps;
+mod restart;
+mod scale;
 pub(crate) mod selection;
 
 use clap::{Args, Subcommand};
@@ -32,6 +36,14 @@ enum ProjectCommand {
     Forward(forward::ForwardArgs),
     /// Run a one-off command in a new container of a service
     Run(run::RunArgs),
+    /// Run a command in a running task of a service
+    Exec(exec::ExecArgs),
+    /// List the project's tasks on all nodes
+    Ps(ps::PsArgs),
+    /// Replace the tasks of services with a rolling update
+    Restart(restart::RestartArgs),
+    /// Set the number of replicas until the next deployment
+    Scale(scale::ScaleArgs),
     /// List the deployments, or show the changes and migration output of one
     History(history::HistoryArgs),
     /// Show or search the logs of all services, merged by time
@@ -46,6 +58,10 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     match &args.command {
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
+        ProjectCommand::Exec(args) => Box::pin(exec::run(project, args)).await,
+        ProjectCommand::Ps(args) => Box::pin(ps::run(project, args)).await,
+        ProjectCommand::Restart(args) => Box::pin(restart::run(project, args)).await,
+        ProjectCommand::Scale(args) => Box::pin(scale::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
@@ -66,7 +82,7 @@ impl Project<'_> {
     /// Returns the stack's services, sorted by name. Fails if there are none.
     pub(crate) async fn services(&self) -> Result<Vec<Service>> {
         let filters = self.stack().filters();
-        let mut services = self.session.api.services(&filters, false).await?;
+        let mut services = self.session.api.services(&filters, true).await?;
         if services.is_empty() {
             return Err(self.not_deployed());
         }
@@ -83,7 +99,9 @@ impl Project<'_> {
     /// Like [`Self::service`], without a request. The full name is accepted too.
     pub(crate) fn find<'s>(&self, services: &'s [Service], short: &str) -> Result<&'s Service> {
         let named = |name: &str| services.iter().find(|service| service.spec.name == name);
-        if let Some(service) = named(&self.stack().scope(short)).or_else(|| named(short)) {
+        // A deployment replaces the dots in a name.
+        let scoped = self.stack().scope(&short.replace('.', "-"));
+        if let Some(service) = named(&scoped).or_else(|| named(short)) {
             return Ok(service);
         }
 
@@ -99,6 +117,18 @@ impl Project<'_> {
             "project {} has no service {short:?}\n{hint}",
             self.name
         )))
+    }
+
+    /// Returns the services `names`, each once, or all services if there are no names.
+    fn select<'s>(&self, services: &'s [Service], names: &[String]) -> Result<Vec<&'s Service>> {
+        let mut ids = Vec::new();
+        for name in names {
+            ids.push(&self.find(services, name)?.id);
+        }
+        Ok(services
+            .iter()
+            .filter(|service| ids.is_empty() || ids.contains(&&service.id))
+            .collect())
     }
 
     /// Removes the stack's prefix from the name of one of its objects.

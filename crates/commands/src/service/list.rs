@@ -114,7 +114,7 @@ fn replicas(service: &Service) -> String {
 }
 
 /// Formats the host addresses of a port. `*` stands for all addresses.
-pub(super) fn port_hosts(spec: &ServiceSpec, port: &PortConfig) -> Vec<String> {
+pub(crate) fn port_hosts(spec: &ServiceSpec, port: &PortConfig) -> Vec<String> {
     let addresses = container_options::port_addresses(spec, port);
     let hosts = addresses.iter().map(|addr| {
         if addr.is_ipv6() {

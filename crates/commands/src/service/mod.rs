@@ -86,7 +86,7 @@ pub(crate) enum ServiceCommand {
 }
 
 pub(crate) use args::{DEFAULTS, preference};
-pub(crate) use list::{list, print as print_list};
+pub(crate) use list::{list, port_hosts, print as print_list};
 pub(crate) use lookup::{is_rebuilt, node_id, pin_image, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use rollout::Operation;

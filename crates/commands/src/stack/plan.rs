@@ -301,6 +301,12 @@ impl<'a> Planner<'a> {
             && !self.existing.completed.contains(&service.spec.name);
         let is_forced = repeats || restarts;
         submission.spec.task_template.force_update += u64::from(is_forced);
+        // The new revision continues the old one's count of restarts.
+        let revision = old.and_then(|old| old.spec.labels.get(pre_start::LABEL));
+        if let Some(revision) = revision.filter(|_| !service.pre_start.is_empty()) {
+            let labels = &mut submission.spec.labels;
+            labels.insert(pre_start::LABEL.to_owned(), revision.clone());
+        }
         submission.spec = self.existing.bind(&submission);
 
         let old = old.map(|old| &old.spec);

@@ -47,7 +47,30 @@ pub(crate) fn job_name(service: &str, index: usize) -> String {
 pub(crate) fn revision(steps: &[Step], service: &ServiceSpec) -> String {
     let mut task = service.task_template.clone();
     task.placement = None;
-    format!("{}-{}", definition(steps), digest(&json!(task)))
+    let restarts = service.labels.get(LABEL).map_or(0, |label| split(label).1);
+    task.force_update = task.force_update.saturating_sub(restarts);
+
+    let revision = format!("{}-{}", definition(steps), digest(&json!(task)));
+    match restarts {
+        0 => revision,
+        _ => format!("{revision}+{restarts}"),
+    }
+}
+
+/// Makes an update to `spec` replace the tasks. The revision counts such restarts, so that the next
+/// deployment does not take them for a change, and run the steps.
+pub(crate) fn restart(spec: &mut ServiceSpec) {
+    spec.task_template.force_update += 1;
+    if let Some(label) = spec.labels.get_mut(LABEL) {
+        let (revision, restarts) = split(label);
+        *label = format!("{revision}+{}", restarts.saturating_add(1));
+    }
+}
+
+/// Separates a revision from its number of restarts.
+fn split(label: &str) -> (&str, u64) {
+    let (revision, restarts) = label.split_once('+').unwrap_or((label, ""));
+    (revision, restarts.parse().unwrap_or(0))
 }
 
 /// The first part of the [`revision`], which depends only on the Compose file.

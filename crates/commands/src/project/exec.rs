@@ -1,0 +1,145 @@
+//! `shoal project exec`: runs a command in a task, on whichever node it is.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use shoal_api_types::wire::{Service, Task, TaskState};
+
+use super::{
+    Project,
+    ps::{container_id, idle_reason},
+};
+use crate::{
+    container,
+    error::{CliError, Result},
+    opts::list,
+    output,
+};
+
+#[derive(Debug, Args)]
+#[command(override_usage = "shoal project exec [OPTIONS] SERVICE COMMAND [ARG...]")]
+pub(super) struct ExecArgs {
+    /// Run the command in the background
+    #[arg(short, long)]
+    detach: bool,
+    /// Set environment variables
+    #[arg(short, long, value_name = "list", value_parser = list::env)]
+    env: Vec<String>,
+    /// Number of the replica (default: the first one that is running)
+    #[arg(long, value_name = "int")]
+    index: Option<u64>,
+    /// Keep STDIN open (default true)
+    #[arg(short, long, value_name = "bool")]
+    interactive: Option<bool>,
+    /// Do not allocate a pseudo-TTY
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+    /// Give extended privileges to the command
+    #[arg(long)]
+    privileged: bool,
+    /// Allocate a pseudo-TTY if the input and output are a terminal (default true)
+    #[arg(short, long, value_name = "bool")]
+    tty: Option<bool>,
+    /// Username or UID (format: "<name|uid>[:<group|gid>]")
+    #[arg(short, long, value_name = "string")]
+    user: Option<String>,
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "string")]
+    workdir: Option<String>,
+    #[arg(value_name = "SERVICE")]
+    service: String,
+    #[arg(required = true, value_name = "COMMAND", num_args = 1..)]
+    command: Vec<String>,
+}
+
+pub(super) async fn run(project: &Project<'_>, args: &ExecArgs) -> Result {
+    let command = match args.command.as_slice() {
+        [first, rest @ ..] if first == "--" && !rest.is_empty() => rest,
+        whole => whole,
+    };
+    if let Some(flag) = command.first().filter(|word| word.starts_with('-')) {
+        return Err(CliError::Usage(format!(
+            "{flag} is not a program: flags go before the service"
+        )));
+    }
+
+    let tasks = project.session.api.tasks(&project.stack().filters());
+    let (services, tasks) = tokio::join!(project.services(), tasks.into_future());
+    let (services, tasks) = (services?, tasks?);
+
+    // `ps` calls the second replica `web.2`.
+    let replica = args
+        .service
+        .rsplit_once('.')
+        .filter(|_| project.find(&services, &args.service).is_err());
+    let (name, index) = match replica.map(|(name, slot)| (name, slot.parse::<u64>())) {
+        Some((name, Ok(slot))) if args.index.is_none() => (name, Some(slot)),
+        _ => (args.service.as_str(), args.index),
+    };
+    let task = choose(project.find(&services, name)?, name, &tasks, index)?;
+
+    // A terminal would corrupt redirected data, such as a database dump.
+    let has_terminal = io::stdin().is_terminal() && output::is_terminal();
+    let exec = container::ExecArgs {
+        detach: args.detach,
+        detach_keys: None,
+        env: args.env.clone(),
+        env_file: Vec::new(),
+        interactive: args.interactive != Some(false),
+        privileged: args.privileged,
+        tty: has_terminal && !args.no_tty && args.tty != Some(false),
+        user: args.user.clone(),
+        workdir: args.workdir.clone(),
+        container: container_id(task).to_owned(),
+        command: command.to_vec(),
+    };
+    Box::pin(container::exec(project.session, &exec)).await
+}
+
+/// Prefers a healthy task. One that still waits for its health check can be entered too.
+fn choose<'a>(
+    service: &Service,
+    name: &str,
+    tasks: &'a [Task],
+    index: Option<u64>,
+) -> Result<&'a Task> {
+    let is_usable = |task: &&Task| {
+        task.service_id == service.id
+            && matches!(task.status.state, TaskState::Running | TaskState::Starting)
+            && matches!(task.desired_state, TaskState::Running | TaskState::Complete)
+            && !container_id(task).is_empty()
+    };
+    let mut usable: Vec<&Task> = tasks.iter().filter(is_usable).collect();
+    usable.sort_by_key(|&task| {
+        (
+            task.status.state != TaskState::Running,
+            task.slot,
+            &task.node_id,
+        )
+    });
+
+    // The tasks of a global service have no slot, so they are counted.
+    let mut numbers = Vec::new();
+    for (position, task) in (1..).zip(usable) {
+        let number = if service.spec.mode.global.is_some() {
+            position
+        } else {
+            task.slot
+        };
+        if index.is_none_or(|index| index == number) {
+            return Ok(task);
+        }
+        numbers.push(number.to_string());
+    }
+
+    Err(CliError::Message(match index {
+        Some(index) if !numbers.is_empty() => format!(
+            "service {name} has no running replica {index}: set --index to one of {}",
+            numbers.join(", ")
+        ),
+        _ => format!(
+            "service {name} is {}. To use a new container, run: shoal project run {name} COMMAND",
+            idle_reason(service)
+        ),
+    }))
+}

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use shoal_api_types::{
     client::Client,
-    wire::{HealthConfig, Mount, ServiceSpec},
+    wire::{HealthConfig, Mount, NetworkInspect, ServiceSpec},
 };
 use shoal_types::template;
 
@@ -34,7 +34,14 @@ pub(super) async fn notes(api: &Client, plan: &Plan, desired: &Desired) -> Vec<S
         if may_inspect && let Ok(image) = api.image(spec.image()).await {
             image_has_check = Some(is_enabled(image.config.healthcheck.as_ref()) == Some(true));
         }
-        for text in of_service(old.as_ref().map(|old| &old.spec), spec, image_has_check) {
+
+        // The plan that introduced a difference has named it.
+        let old = old.as_ref().map(|old| &old.spec);
+        let known = old
+            .map(|old| of_service(None, old, image_has_check))
+            .unwrap_or_default();
+        let texts = of_service(old, spec, image_has_check).into_iter();
+        for text in texts.filter(|text| !known.contains(text)) {
             services.entry(text).or_default().push(spec.name.clone());
         }
     }
@@ -44,6 +51,14 @@ pub(super) async fn notes(api: &Client, plan: &Plan, desired: &Desired) -> Vec<S
         .iter()
         .map(|(text, names)| format!("  {text}: {}", service_list::of(names, desired)));
     title.into_iter().chain(lines).collect()
+}
+
+/// Returns whether `plan` adds no service, and changes no more than a new release does.
+pub(super) fn is_routine(plan: &Plan, networks: &[NetworkInspect]) -> bool {
+    changed(plan).all(|Submission { old, spec, .. }| {
+        old.as_ref()
+            .is_some_and(|old| changes::is_routine(&old.spec, spec, networks))
+    })
 }
 
 /// Returns the steps that create or change a service.

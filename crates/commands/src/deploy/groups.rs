@@ -118,7 +118,13 @@ pub(super) async fn plan(
         .iter()
         .filter(|name| !is_filled(&deployment.desired, name));
     notes.extend(empty.map(|name| format!("Volume {name} starts empty")));
-    notes.extend(verdict.groups.iter().flat_map(describe));
+    for group in &verdict.groups {
+        if is_settled(group) {
+            loaded.report.standing_notes.extend(describe(group));
+        } else {
+            notes.extend(describe(group));
+        }
+    }
     notes.extend(
         unseen
             .iter()
@@ -397,6 +403,16 @@ fn refusal(group: &DeployedGroup) -> String {
 }
 
 /// Returns the lines of the plan for one group.
+/// Returns whether the group's tasks and data are on its node already.
+fn is_settled(group: &DeployedGroup) -> bool {
+    let mut holders = group
+        .volumes
+        .iter()
+        .chain(&group.paths)
+        .flat_map(|data| &data.nodes);
+    !group.node.is_empty() && group.relocated.is_empty() && holders.all(|node| *node == group.node)
+}
+
 fn describe(group: &DeployedGroup) -> Vec<String> {
     let (services, node) = (group.services.join(", "), &group.node);
     if node.is_empty() {

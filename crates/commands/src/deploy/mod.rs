@@ -132,14 +132,19 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     check_new_name(&name)?;
     // The user may continue to work during the build.
     let commit = journal::commit(&loaded.directory).await;
+    let ignored = loaded.report.ignored_override.clone();
+    let explain_override = || ignored.iter().for_each(output::note);
     let Prepared {
         mut deployment,
         mut existing,
         architectures,
         notes,
+        standing_notes,
         mut service_notes,
         protection,
-    } = prepare::run(session, args, loaded, Stack(&name)).await?;
+    } = prepare::run(session, args, loaded, Stack(&name))
+        .await
+        .inspect_err(|_| explain_override())?;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
     let submitter = submitter(session, args);
@@ -160,6 +165,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
 
     let mut lines = plan.lines();
     if lines.is_empty() {
+        explain_override();
         completions
             .iter()
             .chain(&restrictions)
@@ -174,6 +180,10 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
             lines.extend(service_notes.remove(&changed.spec.name).unwrap_or_default());
         }
         lines.extend(protection.notes);
+        if !differences::is_routine(&plan, &existing.networks) {
+            explain_override();
+            lines.extend(standing_notes);
+        }
         lines.extend(notes);
         lines.extend(differences::notes(api, &plan, desired).await);
     }

@@ -18,8 +18,13 @@ use crate::{
     error::{CliError, Result},
     session::Session,
     stack::{
-        compose::Loaded, convert::Stack, deploy::Deployment, desired::Desired, dry_run,
-        plan::Existing, route_order,
+        compose::Loaded,
+        convert::Stack,
+        deploy::Deployment,
+        desired::Desired,
+        dry_run,
+        plan::{Existing, is_compose},
+        route_order,
     },
 };
 
@@ -30,6 +35,8 @@ pub(super) struct Prepared<'a> {
     pub(super) architectures: Architectures,
     /// Lines that follow the steps of a plan that changes something.
     pub(super) notes: Vec<String>,
+    /// Lines that the plan of a routine release omits.
+    pub(super) standing_notes: Vec<String>,
     /// Lines for a plan that creates or changes a service, by the name of that service.
     pub(super) service_notes: BTreeMap<String, Vec<String>>,
     pub(super) protection: dry_run::Protection,
@@ -74,6 +81,11 @@ pub(super) async fn run<'a>(
     };
     let mut builds = images::requests(&mut loaded, options);
     images::drop_build_secrets(&mut loaded);
+
+    // The notes so far follow from the files, so every deployment has the same ones.
+    if cluster.supports_projects {
+        loaded.report.standing_notes = std::mem::take(&mut loaded.report.plan_notes);
+    }
 
     let desired = Desired::of(&mut loaded, &stack)?;
     loaded.warn();
@@ -150,7 +162,19 @@ pub(super) async fn run<'a>(
     pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
 
     let mut notes = std::mem::take(&mut loaded.report.plan_notes);
-    notes.extend(anonymous::notes(api, &deployment.desired, &existing, cluster).await);
+    let mut standing_notes = std::mem::take(&mut loaded.report.standing_notes);
+    let volumes = anonymous::notes(api, &deployment.desired, &existing, cluster).await;
+    if deployment
+        .desired
+        .services
+        .iter()
+        .all(|s| is_compose(&s.spec))
+    {
+        standing_notes.extend(volumes);
+    } else {
+        // Under Swarm's rules, each update may lose their data.
+        notes.extend(volumes);
+    }
     if args.prune {
         notes.extend(anonymous::removal_notes(api, &deployment.desired, &existing).await);
     }
@@ -169,6 +193,7 @@ pub(super) async fn run<'a>(
         existing,
         architectures,
         notes,
+        standing_notes,
         service_notes,
         protection,
     })

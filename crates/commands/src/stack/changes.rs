@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
 use shoal_api_types::{
     client::DataKind,
     convert::{container_options, kept_spec, options},
-    wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, UpdateState, json},
+    wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, UpdateState},
 };
 use shoal_types::{
     project_files::{IMAGE_LABEL, PATH_LABEL},
-    spec::Route,
+    spec::{Route, pages},
 };
 
-use super::{convert::IMAGE, order, plan::is_compose, pre_start};
-use crate::{object, output::printable, template::truth};
+use super::{convert::IMAGE, file_keys::Spelling, order, plan::is_compose, pre_start, settings};
+use crate::{object, output::printable};
 
 /// Describes what is new in `new`: its differences from `old`, or the routes and ports of a service
 /// that does not exist yet.
@@ -23,6 +22,16 @@ pub(crate) fn describe(
     new: &ServiceSpec,
     networks: &[NetworkInspect],
 ) -> Vec<String> {
+    describe_as(old, new, networks, &Spelling::default())
+}
+
+/// Like [`describe`], with the short keys that the Compose file uses.
+pub(super) fn describe_as(
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+    networks: &[NetworkInspect],
+    spelling: &Spelling,
+) -> Vec<String> {
     let Some(old) = old else {
         let none = ServiceSpec::default();
         return [route_changes(&none, new), opened_ports(&none, new)].concat();
@@ -30,7 +39,23 @@ pub(crate) fn describe(
 
     let rest = [opened_ports(old, new), changed_files(old, new)].concat();
     let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
-    [changes(old, new), rest].concat()
+    [changes(old, new, spelling), rest].concat()
+}
+
+/// Returns whether an update changes only the image, variables, replicas or the content of files.
+pub(crate) fn is_routine(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    networks: &[NetworkInspect],
+) -> bool {
+    let [old, new] = [old, new].map(|spec| {
+        let mut spec = normalized(with_network_names(spec.clone(), networks));
+        spec.mode.replicated = None;
+        spec.container_mut().image.clear();
+        spec.container_mut().env.clear();
+        spec
+    });
+    changes(old, new, &Spelling::default()).is_empty()
 }
 
 /// Returns where a published port of `spec` accepts connections, such as "on every node".
@@ -157,7 +182,7 @@ fn with_network_names(mut spec: ServiceSpec, networks: &[NetworkInspect]) -> Ser
 }
 
 /// Lists the differences between two specs, ignoring the fields that a deployment or the cluster fills in.
-fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
+fn changes(old: ServiceSpec, mut new: ServiceSpec, spelling: &Spelling) -> Vec<String> {
     order::keep(&old, &mut new);
     let mut out = route_changes(&old, &new);
     out.extend(response_changes(&old, &new));
@@ -175,25 +200,17 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
         spec.labels.remove(IMAGE);
         spec.labels.remove(options::COMPOSE);
         spec.labels.remove(pre_start::LABEL);
-        let task = &mut spec.task_template;
-        task.force_update = 0;
-        task.runtime.clear();
-        task.placement.get_or_insert_default().platforms.clear();
-        let container = spec.container_mut();
-        for file in container.secrets.iter_mut().chain(&mut container.configs) {
-            file.secret_id.clear();
-            file.config_id.clear();
-        }
-        for options in container
+        for options in spec
+            .container_mut()
             .mounts
             .iter_mut()
             .filter_map(|mount| mount.volume_options.as_mut())
         {
             options.labels.remove(IMAGE_LABEL);
         }
-        without_empty(json::to_value(&spec))
+        spec
     });
-    differ(&old, &new, "", &mut out);
+    out.extend(settings::differences(old, new, spelling));
     out
 }
 
@@ -232,107 +249,6 @@ fn response_changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// Removes zero values, which mean the same as absent fields.
-fn without_empty(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let fields = fields
-                .into_iter()
-                .map(|(key, value)| (key, without_empty(value)));
-            fields.filter(|(_, value)| truth(value)).collect()
-        }
-        Value::Array(items) => items.into_iter().map(without_empty).collect(),
-        other => other,
-    }
-}
-
-fn differ(old: &Value, new: &Value, path: &str, out: &mut Vec<String>) {
-    if old == new {
-        return;
-    }
-    let is_object_or_null = |value: &Value| value.is_object() || value.is_null();
-    if is_object_or_null(old) && is_object_or_null(new) {
-        let objects = [old, new].into_iter().filter_map(Value::as_object);
-        for key in objects.flat_map(Map::keys).collect::<BTreeSet<_>>() {
-            let path = if path.is_empty() {
-                key.clone()
-            } else {
-                format!("{path}.{key}")
-            };
-            // A missing key yields null.
-            differ(&old[key], &new[key], &path, out);
-        }
-        return;
-    }
-    if let (Value::Array(before), Value::Array(after)) = (old, new) {
-        let are_records = |items: &[Value]| items.iter().all(Value::is_object);
-        if before.len() == after.len() && are_records(before) && are_records(after) {
-            for (nth, (old, new)) in before.iter().zip(after).enumerate() {
-                differ(old, new, &format!("{path}[{nth}]"), out);
-            }
-            return;
-        }
-        // Short lists are shown whole.
-        let is_cut = [old, new].iter().any(|list| shown(list).ends_with('…'));
-        if is_cut && !path.ends_with(".Env") {
-            let listed = out.len();
-            for (sign, from, other) in [("-", before, after), ("+", after, before)] {
-                let missing = from.iter().filter(|item| !other.contains(item));
-                out.extend(missing.map(|item| format!("{path}: {sign} {}", shown(item))));
-            }
-            if out.len() == listed {
-                out.push(format!("{path}: reordered"));
-            }
-            return;
-        }
-    }
-    out.push(if path.ends_with(".Env") {
-        // The values may be passwords, and CI logs are widely readable.
-        format!("{path}: {}", variables(old, new).join(", "))
-    } else {
-        format!("{path}: {} -> {}", shown(old), shown(new))
-    });
-}
-
-/// The names of the variables that differ.
-fn variables(old: &Value, new: &Value) -> Vec<String> {
-    let entries = |value: &Value| -> BTreeSet<String> {
-        let items = value.as_array().into_iter().flatten();
-        items.filter_map(Value::as_str).map(str::to_owned).collect()
-    };
-    let (old, new) = (entries(old), entries(new));
-    let changed = old.symmetric_difference(&new);
-    let names: BTreeSet<&str> = changed
-        .filter_map(|entry| entry.split('=').next())
-        .collect();
-    names.into_iter().map(str::to_owned).collect()
-}
-
-fn shown(value: &Value) -> String {
-    const MOST: usize = 60;
-    let text = match value {
-        Value::Null => "(none)".to_owned(),
-        Value::String(text) => match text.split_once("@sha256:") {
-            Some((image, digest)) => format!("{image}@{}", digest.get(..12).unwrap_or(digest)),
-            None => text.clone(),
-        },
-        port if port.get("PublishMode").is_some() => {
-            let port: PortConfig = json::from_value(port.clone()).unwrap_or_default();
-            let (published, target) = (port.published_port, port.target_port);
-            format!(
-                "{published}:{target}/{} ({})",
-                port.protocol, port.publish_mode
-            )
-        }
-        other => other.to_string(),
-    };
-    let text = printable::one_line(&text);
-    if text.chars().count() <= MOST {
-        return text.into_owned();
-    }
-    text.chars().take(MOST - 1).chain(['…']).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -350,40 +266,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_difference_names_the_changed_items() {
-        let port = |published: u16| json!({"TargetPort": 80, "PublishedPort": published});
-        let differences = |old: Value, new: Value| {
-            let mut out = Vec::new();
-            differ(&old, &new, "Ports", &mut out);
-            out
-        };
-        assert_eq!(
-            differences(json!([port(1), port(2)]), json!([port(1), port(3)])),
-            ["Ports[1].PublishedPort: 2 -> 3"]
-        );
-        assert_eq!(
-            differences(json!(["a", "b"]), json!(["b", "c"])),
-            [r#"Ports: ["a","b"] -> ["b","c"]"#]
-        );
-        let whole = json!({"Protocol": "tcp", "PublishMode": "ingress", "PublishedPort": 8400, "TargetPort": 80});
-        assert_eq!(
-            differences(json!([]), json!([whole])),
-            ["Ports: + 8400:80/tcp (ingress)"]
-        );
-        let pinned = |digit: &str| json!(format!("web:1@sha256:{}", digit.repeat(64)));
-        assert_eq!(
-            differences(pinned("a"), pinned("b")),
-            ["Ports: web:1@aaaaaaaaaaaa -> web:1@bbbbbbbbbbbb"]
-        );
-        let long = "x".repeat(50);
-        assert_eq!(
-            differences(json!([long, "a", "b"]), json!([long, "a", "c", "d"])),
-            ["Ports: - b", "Ports: + c", "Ports: + d"]
-        );
-        assert_eq!(
-            differences(json!([long, "a", "b"]), json!([long, "b", "a"])),
-            ["Ports: reordered"]
-        );
+    fn only_new_settings_make_an_update_unusual() {
+        let (old, mut new) = (service("A=1", 1), service("A=2", 3));
+        new.container_mut().image = "web:2".to_owned();
+        assert!(is_routine(&old, &new, &[]));
+
+        new.container_mut().read_only = true;
+        assert!(!is_routine(&old, &new, &[]));
     }
 
     #[test]
@@ -394,7 +283,11 @@ mod tests {
             spec
         };
         assert_eq!(
-            changes(with_route("a.test:80"), with_route("a.test:81,strip")),
+            changes(
+                with_route("a.test:80"),
+                with_route("a.test:81,strip"),
+                &Spelling::default()
+            ),
             ["route: - a.test:80", "route: + a.test:81,strip"]
         );
     }

@@ -13,6 +13,7 @@ use super::{
     compose::{Condition, FileObject, Ignored, Loaded, Project, Service},
     convert::{ServiceErrors, Stack},
     dependencies,
+    file_keys::{Spelling, blame},
     pre_start::{self, MAX_STEPS, Step},
 };
 use crate::{
@@ -40,6 +41,7 @@ pub(crate) struct DesiredService {
     pub(crate) configs: Vec<FileReference>,
     pub(crate) depends_on: Vec<Dependency>,
     pub(crate) pre_start: Vec<Step>,
+    pub(crate) spelling: Spelling,
 }
 
 #[derive(Debug)]
@@ -119,10 +121,9 @@ impl Desired {
                     if errors.0.is_empty()
                         && let Err(error) = kept_spec(&spec)
                     {
-                        let message = format!("{error}{}", error_hints::for_code(error.code()));
-                        errors
-                            .0
-                            .push((key_of(error.field()).to_owned(), message.into()));
+                        let (key, message) = blame(service, error.field(), &error.to_string());
+                        let message = message + error_hints::for_code(error.code());
+                        errors.0.push((key, message.into()));
                     }
                     desired.services.push(DesiredService {
                         spec,
@@ -130,6 +131,7 @@ impl Desired {
                         configs,
                         depends_on,
                         pre_start: service.pre_start.iter().map(Step::from).collect(),
+                        spelling: Spelling::of(service),
                     });
                 }
                 Err(more) => errors.0.extend(more.0),
@@ -196,30 +198,6 @@ impl Desired {
 pub(crate) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) -> Vec<&'a str> {
     let parts = field.split('.').filter(|part| !part.is_empty());
     [section, name].into_iter().chain(parts).collect()
-}
-
-/// Maps the API field named in an error to the corresponding service key in the Compose file.
-pub(crate) fn key_of(field: &str) -> &'static str {
-    const KEYS: [(&str, &str); 16] = [
-        ("Labels.shoal.route", "x-routes"),
-        ("Labels", "deploy.labels"),
-        ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
-        ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),
-        ("TaskTemplate.ContainerSpec.Dir", "working_dir"),
-        ("TaskTemplate.ContainerSpec.StopSignal", "stop_signal"),
-        ("TaskTemplate.RestartPolicy", "deploy.restart_policy"),
-        ("TaskTemplate.Placement", "deploy.placement"),
-        ("TaskTemplate.Resources", "deploy.resources"),
-        ("TaskTemplate.LogDriver", "logging"),
-        ("TaskTemplate.ContainerSpec.Healthcheck", "healthcheck"),
-        ("TaskTemplate.ContainerSpec.Mounts", "volumes"),
-        ("UpdateConfig", "deploy.update_config"),
-        ("RollbackConfig", "deploy.rollback_config"),
-        ("EndpointSpec.Ports", "ports"),
-        ("EndpointSpec.Mode", "deploy.endpoint_mode"),
-    ];
-    let found = KEYS.iter().find(|(start, _)| field.starts_with(start));
-    found.map_or("", |(_, key)| key)
 }
 
 /// Returns the services in the order of deployment, each with its dependencies. Invalid dependencies are only warned about,

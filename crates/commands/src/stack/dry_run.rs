@@ -2,13 +2,14 @@
 
 use shoal_api_types::{
     client::Client,
-    wire::{DeployedService, DeploymentCheck, NetworkCreate},
+    wire::{DeployedService, DeploymentCheck, NetworkCreate, docker_phrases},
 };
 
 use super::{
     compose::{Loaded, Project},
     convert::Stack,
-    desired::{Desired, field_path, key_of},
+    desired::{Desired, field_path},
+    file_keys::blame,
     plan::{Existing, Replaced},
 };
 use crate::{error::Result, names::NAMESPACE, volume::support::require_protection};
@@ -49,11 +50,20 @@ pub(crate) async fn check(
         replaced.configs.extend(verdict.replaced_configs);
         protection.notes.extend(verdict.protection_notes);
         protection.snapshot_volumes.extend(verdict.snapshot_volumes);
-        for problem in verdict.problems {
+        for mut problem in verdict.problems {
+            problem.message = docker_phrases::reason(&problem.message);
             let kind = problem.kind.to_lowercase();
             let key = key(&loaded.project, stack, &kind, &problem.name);
-            let path = field_path(&kind, &key, field_key(&kind, &problem.field));
-            loaded.report.problem(&path, &problem.message);
+            let (field, message) = match loaded.project.services.0.get(&key) {
+                Some(service) if kind == "services" => {
+                    blame(service, &problem.field, &problem.message)
+                }
+                _ if problem.field.starts_with("Labels") => ("labels".to_owned(), problem.message),
+                _ => (String::new(), problem.message),
+            };
+            loaded
+                .report
+                .problem(&field_path(&kind, &key, &field), message);
         }
     }
     Ok((replaced, protection))
@@ -132,32 +142,5 @@ fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
             .strip_prefix(&stack.scope(""))
             .unwrap_or(name)
             .to_owned(),
-    }
-}
-
-/// Returns the Compose key of an API field, or an empty string if it has none.
-fn field_key(kind: &str, field: &str) -> &'static str {
-    match kind {
-        "services" => key_of(field),
-        _ if field.starts_with("Labels") => "labels",
-        _ => "",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_services_have_their_labels_under_deploy() {
-        for (kind, field, expected) in [
-            ("services", "Labels", "deploy.labels"),
-            ("networks", "Labels", "labels"),
-            ("secrets", "Labels", "labels"),
-            ("configs", "Labels.shoal.route", "labels"),
-            ("networks", "Name", ""),
-        ] {
-            assert_eq!(field_key(kind, field), expected, "{kind} {field}");
-        }
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod dry_run;
 mod conflicts;
 mod dependencies;
 pub(crate) mod desired;
+mod file_keys;
 pub(crate) mod objects;
 mod order;
 pub(crate) mod plan;
@@ -18,6 +19,7 @@ pub(crate) mod pre_start;
 pub(crate) mod retry;
 pub(crate) mod rollout;
 pub(crate) mod route_order;
+mod settings;
 pub(crate) mod step;
 pub(crate) mod submit;
 

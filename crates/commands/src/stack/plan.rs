@@ -310,7 +310,12 @@ impl<'a> Planner<'a> {
         submission.spec = self.existing.bind(&submission);
 
         let old = old.map(|old| &old.spec);
-        let mut lines = changes::describe(old, &submission.spec, &self.existing.networks);
+        let mut lines = changes::describe_as(
+            old,
+            &submission.spec,
+            &self.existing.networks,
+            &service.spelling,
+        );
         let forced = service.spec.task_template.force_update;
         if old.is_some_and(|old| old.task_template.force_update < forced) {
             lines.push("the image was rebuilt".to_owned());

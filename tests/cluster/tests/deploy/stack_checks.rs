@@ -49,7 +49,7 @@ fn an_invalid_stack_file_is_refused_even_in_a_dry_run() {
             "  b: {image: b, ports: ['80:81']}",
             "s.yml:3: services.b.ports: ",
         ),
-        (&format!("hostname: {long}"), "", "s.yml:2: services.a: "),
+        (&format!("hostname: {long}"), "", "services.a.hostname: "),
     ] {
         let text = format!("services:\n  a: {{image: a, {service}}}\n{rest}\n");
         fs::write(&file, text).unwrap();

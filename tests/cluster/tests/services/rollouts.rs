@@ -71,7 +71,7 @@ fn deploying_a_stack_reports_whether_its_tasks_succeeded() {
         &host,
         "stack deploy --plan -c stack.yml",
         0,
-        "Update service once_migrate\n  TaskTemplate.ContainerSpec.Args: [\"sh\",\"-c\",\"exit 7\"] -> [\"sleep\",\"5\"]\n",
+        "Update service once_migrate\n  command: [\"sh\",\"-c\",\"exit 7\"] -> [\"sleep\",\"5\"]\n",
     );
 }
 
@@ -160,7 +160,7 @@ fn checking_a_stack_file_reveals_invalid_settings() {
             &host,
             line,
             status,
-            "s.yml:8: services.b.deploy.restart_policy: ",
+            "s.yml:8: services.b.deploy.restart_policy",
         );
     }
     let file = "services: {a: {image: a, deploy: {placement: {constraints: [node.rol==worker]}}}}";

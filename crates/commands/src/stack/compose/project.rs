@@ -20,6 +20,7 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
             sources.compose_file.join(", ")
         ));
     }
+    let mut ignored_override = None;
     if sources.compose_file.is_empty() {
         let file = default_file().ok_or_else(|| {
             CliError::message(
@@ -31,13 +32,20 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
             format!("{stem}.override.{extension}")
         });
         if let Some(other) = overrides.iter().find(|name| Path::new(name).is_file()) {
-            output::note(format!(
+            ignored_override = Some(format!(
                 "{other} is ignored, because it usually holds development settings. To use it, pass --file {file} --file {other}"
             ));
         }
         sources.compose_file.push(file.to_owned());
     }
-    let mut loaded = super::load(&sources, name.unwrap_or_default(), true)?;
+
+    let mut loaded = load_named(&sources, name)?;
+    loaded.report.ignored_override = ignored_override;
+    Ok(loaded)
+}
+
+fn load_named(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
+    let mut loaded = super::load(sources, name.unwrap_or_default(), true)?;
     let name = name.map(str::to_owned);
     let name = name.or_else(|| loaded.environment.get(PROJECT_NAME));
     if let Some(name) = name.filter(|name| !name.is_empty()) {
@@ -52,7 +60,7 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
         ));
     }
     // The files can refer to the name.
-    let mut loaded = super::load(&sources, &name, true)?;
+    let mut loaded = super::load(sources, &name, true)?;
     loaded.name = name;
     Ok(loaded)
 }

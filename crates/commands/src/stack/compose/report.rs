@@ -61,6 +61,10 @@ pub(crate) struct Report {
     pub(crate) rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// Informational lines for the plan of `shoal deploy`.
     pub(crate) plan_notes: Vec<String>,
+    /// Lines that only describe the project. The plan of a routine release omits them.
+    pub(crate) standing_notes: Vec<String>,
+    /// The notice about an override file that is not loaded.
+    pub(crate) ignored_override: Option<String>,
     /// Fields that were removed because they could not be parsed.
     unparsed: Vec<Vec<String>>,
 }

@@ -61,7 +61,7 @@ fn the_plan_lists_changes_in_the_order_of_execution_without_values_of_variables(
             "Remove service old",
             "Create network net",
             "Update service web",
-            "  TaskTemplate.ContainerSpec.Env: A"
+            "  environment: A"
         ]
     );
     assert_eq!(

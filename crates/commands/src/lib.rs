@@ -110,8 +110,7 @@ fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
 }
 
 fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
-    let mut cli: Cli = typed(matches)?;
-    project::selection::apply(&mut cli.command, matches)?;
+    let cli: Cli = typed(matches)?;
     let global = &cli.global;
     let target = Target {
         host: global.host.as_deref(),
@@ -127,14 +126,20 @@ fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
             let config = config::Config::load(global.config.clone());
             context::run(&config, &target, command)
         }
-        command => client(global, &target, command),
+        command => client(global, &target, command, matches),
     }
 }
 
 /// Runs a command that talks to a daemon.
-fn client(global: &Global, target: &Target<'_>, command: TopCommand) -> Result {
+fn client(
+    global: &Global,
+    target: &Target<'_>,
+    mut command: TopCommand,
+    matches: &ArgMatches,
+) -> Result {
     let config = config::Config::load(global.config.clone());
-    let session = Session::of(target, config)?;
+    let cluster = project::selection::apply(&mut command, matches, target, &config)?;
+    let session = Session::of(&target.redirect(cluster.as_ref()), config)?;
     if global.debug || global.log_level.as_deref() == Some("debug") {
         output::note(format!("connecting to {}", session.api.endpoint()));
     }

@@ -52,9 +52,7 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
     };
     let command = cli::command(extension);
     let found = words::complete(&command, before, current);
-    let names = found
-        .names
-        .and_then(|kind| look_up(kind, found.host.as_deref(), found.context.as_deref()).ok());
+    let names = found.names.and_then(|kind| look_up(kind, &found).ok());
     let names = names
         .into_iter()
         .flatten()
@@ -77,14 +75,28 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
     }
 }
 
-fn look_up(kind: names::Kind, host: Option<&str>, context: Option<&str>) -> Result<Vec<String>> {
+fn look_up(kind: names::Kind, found: &words::Completions) -> Result<Vec<String>> {
     let target = Target {
-        host,
-        context,
+        host: found.host.as_deref(),
+        context: found.context.as_deref(),
         tls: &TlsFlags::default(),
         reach: Reach::Node,
         is_interactive: false,
     };
-    let session = Session::of(&target, Config::load(None))?;
-    Ok(session::runtime()?.block_on(names::list(&session.api, kind)))
+    let config = Config::load(None);
+    let (prefix, cluster) = match &found.project {
+        Some(flags) if kind == names::Kind::Service => {
+            let (stack, cluster) = flags.resolve(&target, &config)?;
+            (format!("{stack}_"), cluster)
+        }
+        _ => (String::new(), None),
+    };
+
+    let session = Session::of(&target.redirect(cluster.as_ref()), config)?;
+    let names = session::runtime()?.block_on(names::list(&session.api, kind));
+    Ok(names
+        .iter()
+        .filter_map(|name| name.strip_prefix(&prefix))
+        .map(str::to_owned)
+        .collect())
 }

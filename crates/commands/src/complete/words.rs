@@ -5,6 +5,7 @@ use clap::{Arg, ArgAction, Command};
 use crate::{
     cli::{ends_flags, takes_a_word, value_name},
     names::Kind,
+    project::selection::Flags,
 };
 
 /// The completions for one position on the command line.
@@ -23,6 +24,8 @@ pub(super) struct Completions {
     pub(super) host: Option<String>,
     /// The value of `--context`, if it was given.
     pub(super) context: Option<String>,
+    /// The flags that select the project of `shoal project`.
+    pub(super) project: Option<Flags>,
 }
 
 /// Returns the completions for the unfinished word `current`, which follows the words `before`.
@@ -35,6 +38,9 @@ pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Comp
     let mut found = Completions::default();
     for word in before {
         if let Some(flag) = awaiting.take() {
+            if let Some(project) = &mut found.project {
+                project.set(flag.get_id().as_str(), word.clone());
+            }
             if flag.get_long() == Some("host") {
                 found.host = Some(word.clone());
             } else if flag.get_long() == Some("context") {
@@ -45,6 +51,9 @@ pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Comp
                 Some(sub) if positionals == 0 && !only_positionals => {
                     command = sub;
                     path = format!("{path} {}", sub.get_name());
+                    if path == "shoal project" {
+                        found.project = Some(Flags::default());
+                    }
                 }
                 _ => positionals += 1,
             }
@@ -52,6 +61,9 @@ pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Comp
         } else if word == "--" {
             only_positionals = true;
         } else if let Some((name, value)) = word.split_once('=') {
+            if let (Some(project), Some(flag)) = (&mut found.project, flag(command, name)) {
+                project.set(flag.get_id().as_str(), value.to_owned());
+            }
             if name == "--host" {
                 found.host = Some(value.to_owned());
             } else if name == "--context" {

@@ -73,7 +73,10 @@ use crate::{
     .help("Path to a Compose file, or \"-\" to read from stdin (default \"compose.yaml\")")))]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
-    sources: compose::Sources,
+    pub(crate) sources: compose::Sources,
+    /// Use the cluster, stack, files and variables of this entry of x-environments
+    #[arg(long, value_name = "string")]
+    pub(crate) env: Option<String>,
     /// Do not use the cache when building images
     #[arg(long)]
     no_cache: bool,
@@ -85,7 +88,7 @@ pub(crate) struct DeployArgs {
     plan: bool,
     /// Name of the stack (default: name in the Compose file, or else the name of its directory)
     #[arg(short, long, value_name = "string")]
-    project_name: Option<String>,
+    pub(crate) project_name: Option<String>,
     /// Remove the stack's services that are no longer in the Compose files
     #[arg(long)]
     prune: bool,
@@ -101,7 +104,7 @@ pub(crate) struct DeployArgs {
         clippy::option_option,
         reason = "clap's type for a flag with an optional value"
     )]
-    rollback: Option<Option<u64>>,
+    pub(crate) rollback: Option<Option<u64>>,
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,

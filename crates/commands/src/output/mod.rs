@@ -1,5 +1,6 @@
 //! Command output. Data goes to standard output, and everything else to standard error.
 
+pub(crate) mod advice;
 pub(crate) mod fit;
 pub(crate) mod human;
 pub(crate) mod indent;
@@ -43,7 +44,8 @@ pub fn write_error(bytes: impl AsRef<[u8]>) {
 
 /// Writes a message to standard error. Control characters are escaped, because the message may quote untrusted text.
 pub fn note(text: impl AsRef<str>) {
-    let text = shoal_types::text::without_error_numbers(text.as_ref());
+    let text = advice::complete(text.as_ref());
+    let text = shoal_types::text::without_error_numbers(&text);
     write_error(format!("{}\n", printable::lines(&text)));
 }
 

@@ -1,11 +1,12 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
 mod forward;
+mod cluster;
+mod exec;
 mod history;
 mod logs;
 pub(crate) mod maintenance;
 mod run;
-mod exec;
 mod ps;
 mod restart;
 mod scale;

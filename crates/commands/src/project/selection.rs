@@ -2,11 +2,16 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
+use super::cluster::{self, Choice, Facts};
 use crate::{
     cli::TopCommand,
-    error::Result,
+    config::Config,
+    deploy::DeployArgs,
+    error::{CliError, Result},
+    output,
+    remote::{Selection, Target},
     stack::{
-        compose::{self, Sources},
+        compose::{Outline, Sources},
         deploy::check_new_name,
     },
 };
@@ -58,14 +63,167 @@ fn values(matches: &ArgMatches, id: &str) -> Vec<String> {
         .collect()
 }
 
-/// Completes a command that works on a project.
-pub(crate) fn apply(command: &mut TopCommand, matches: &ArgMatches) -> Result {
-    if let TopCommand::Project(args) = command {
-        args.name = match values(matches, NAME).pop() {
-            Some(name) => name,
-            None => compose::load_project(&Sources::files(values(matches, FILE)), None)?.name,
-        };
-        check_new_name(&args.name)?;
+/// Sets the stack and the files of a command that works on a project. Returns the cluster of its
+/// environment, if that replaces `target`.
+pub(crate) fn apply(
+    command: &mut TopCommand,
+    matches: &ArgMatches,
+    target: &Target<'_>,
+    config: &Config,
+) -> Result<Option<Selection>> {
+    match command {
+        TopCommand::Deploy(args) => for_deploy(args, target, config),
+        TopCommand::Project(args) => {
+            let mut flags = Flags::default();
+            for id in [ENVIRONMENT, FILE, NAME] {
+                for value in values(matches, id) {
+                    flags.set(id, value);
+                }
+            }
+            flags.check_variables(&values(matches, "env"))?;
+
+            let (name, cluster) = flags.resolve(target, config)?;
+            check_new_name(&name)?;
+            args.name = name;
+            Ok(cluster)
+        }
+        _ => Ok(None),
     }
-    Ok(())
+}
+
+fn for_deploy(
+    args: &mut DeployArgs,
+    target: &Target<'_>,
+    config: &Config,
+) -> Result<Option<Selection>> {
+    let flags = Flags {
+        environment: args.env.clone(),
+        name: args.project_name.clone(),
+        files: Vec::new(),
+    };
+    let given = flags.name.as_deref();
+    let outline = match Outline::read(&args.sources) {
+        outline if flags.environment.is_some() => outline?,
+        Ok(outline) if given.is_none() || args.rollback.is_none() => outline,
+        // The deployment reports the errors of its files, and a named rollback needs no files.
+        _ => return Ok(None),
+    };
+
+    let Some(environment) = flags.environment_in(&outline)? else {
+        if let Some(stack) =
+            given.filter(|stack| outline.has_environments && outline.name().ok() != Some(*stack))
+        {
+            output::note(format!(
+                "WARNING: without --env, nothing keeps production's secrets and routes out of the stack {stack}"
+            ));
+        }
+        return Ok(None);
+    };
+    let (stack, cluster) = flags.enter(&outline, environment, target, config)?;
+    args.project_name = Some(stack);
+    args.sources = outline.sources(environment);
+    Ok(cluster)
+}
+
+/// The values of the flags.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Flags {
+    environment: Option<String>,
+    files: Vec<String>,
+    name: Option<String>,
+}
+
+impl Flags {
+    /// Ignores the IDs of other flags.
+    pub(crate) fn set(&mut self, id: &str, value: String) {
+        match id {
+            ENVIRONMENT => self.environment = Some(value),
+            FILE => self.files.push(value),
+            NAME => self.name = Some(value),
+            _ => {}
+        }
+    }
+
+    /// Returns the stack, and the cluster that replaces `target`.
+    pub(crate) fn resolve(
+        &self,
+        target: &Target<'_>,
+        config: &Config,
+    ) -> Result<(String, Option<Selection>)> {
+        if let (Some(name), None) = (&self.name, &self.environment) {
+            return Ok((name.clone(), None));
+        }
+
+        let hint = "\nTo work on a stack without its files, pass only --project-name NAME";
+        let outline = self.outline().map_err(|error| error.wrap("", hint))?;
+        match self.environment_in(&outline)? {
+            Some(environment) => self.enter(&outline, environment, target, config),
+            None => Ok((outline.name()?.to_owned(), None)),
+        }
+    }
+
+    fn outline(&self) -> Result<Outline> {
+        Outline::read(&Sources::files(self.files.clone()))
+    }
+
+    fn environment_in<'a>(&'a self, outline: &'a Outline) -> Result<Option<&'a str>> {
+        match self.environment.as_deref() {
+            None => outline.implied(self.name.as_deref()),
+            given => Ok(given),
+        }
+    }
+
+    /// `exec --env staging` would set a variable, as in Compose, and run in production.
+    fn check_variables(&self, variables: &[String]) -> Result {
+        for name in variables.iter().filter(|text| !text.contains('=')) {
+            let is_mistaken = |outline: Outline| {
+                outline.definition(name).is_ok()
+                    || (outline.has_environments && std::env::var_os(name).is_none())
+            };
+            if self.environment.is_none() && self.outline().is_ok_and(is_mistaken) {
+                return Err(CliError::Usage(format!(
+                    "after this command, --env sets a variable. Write {name}=VALUE, or select an environment with: shoal project --env {name} COMMAND"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn enter(
+        &self,
+        outline: &Outline,
+        environment: &str,
+        target: &Target<'_>,
+        config: &Config,
+    ) -> Result<(String, Option<Selection>)> {
+        let stack = outline.stack(environment, self.name.as_deref())?;
+        if self.environment.is_some() {
+            let name = self.name.as_ref().map(|name| format!(" -p {name}"));
+            output::advice::set_flags(format!("--env {environment}{}", name.unwrap_or_default()));
+        }
+
+        let definition = outline.definition(environment)?;
+        let named = match (definition.context.as_str(), definition.host.as_str()) {
+            ("", "") => return Ok((stack, None)),
+            ("", host) => Selection::Host(host.to_owned()),
+            (context, _) => Selection::Context(context.to_owned()),
+        };
+        let choice = |selection: Selection| {
+            selection.addresses(config).map(|addresses| Choice {
+                selection,
+                addresses,
+            })
+        };
+        let (current, source) = target.selection(config)?;
+        let cluster = cluster::choose(Facts {
+            environment,
+            is_requested: self.environment.is_some(),
+            named: choice(named)
+                .map_err(|error| error.wrap(format!("x-environments.{environment}: "), ""))?,
+            current: choice(current)?,
+            source,
+            has_token: target.token()?.is_some(),
+        })?;
+        Ok((stack, cluster))
+    }
 }

@@ -8,5 +8,5 @@ mod target;
 
 pub(crate) use self::{
     store::{Context, DEFAULT, Store},
-    target::{Reach, Target, TlsFlags, default_host},
+    target::{Reach, Selection, Target, TlsFlags, default_host},
 };

@@ -1,6 +1,7 @@
 //! Selects the daemon from the flags, the environment and the current context.
 
 use std::{
+    fmt,
     io::{self, IsTerminal},
     path::{Path, PathBuf},
     sync::Arc,
@@ -13,7 +14,7 @@ use shoal_api_types::{
 };
 
 use super::{
-    address::parse_host,
+    address::{SshAddress, parse_host},
     dialer::endpoint_with_hint,
     ssh::Ssh,
     store::{DEFAULT, Store},
@@ -97,6 +98,7 @@ impl Reach {
 }
 
 /// The parts of a command line that select the daemon.
+#[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) host: Option<&'a str>,
     pub(crate) context: Option<&'a str>,
@@ -106,10 +108,48 @@ pub(crate) struct Target<'a> {
     pub(crate) is_interactive: bool,
 }
 
-enum Selection {
+pub(crate) enum Selection {
     Host(String),
     Context(String),
     Default,
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host(host) => f.write_str(host),
+            Self::Context(name) => write!(f, "the context {name}"),
+            Self::Default => f.write_str("this machine"),
+        }
+    }
+}
+
+impl Selection {
+    /// Returns its managers in a form that can be compared. A missing context has none.
+    pub(crate) fn addresses(&self, config: &Config) -> Result<Vec<String>> {
+        let hosts = match self {
+            Self::Host(host) => vec![host.clone()],
+            Self::Context(name) if name != DEFAULT => match Store::new(config)?.load(name)? {
+                Some(context) => [
+                    vec![context.host().to_owned()],
+                    context.fallbacks().to_vec(),
+                ]
+                .concat(),
+                None => Vec::new(),
+            },
+            Self::Context(_) | Self::Default => vec![default_host()],
+        };
+
+        let mut addresses = Vec::new();
+        for (index, host) in hosts.iter().enumerate() {
+            addresses.push(if index > 0 || host.starts_with("ssh://") {
+                host.parse::<SshAddress>()?.to_string()
+            } else {
+                secure_port(&parse_host(host)?.to_string(), host)
+            });
+        }
+        Ok(addresses)
+    }
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -124,7 +164,32 @@ pub(crate) fn default_host() -> String {
     })
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
+    /// Returns the selection, and the flag or variable that has made it.
+    pub(crate) fn selection(&self, config: &Config) -> Result<(Selection, Option<&'static str>)> {
+        let flag = self
+            .host
+            .map(|_| "--host")
+            .or_else(|| self.context.map(|_| "--context"));
+        let mut names = ["SHOAL_HOST", "SHOAL_CONTEXT", "DOCKER_HOST"].into_iter();
+        let source = flag.or_else(|| names.find(|name| variable(name).is_some()));
+        Ok((self.select_with(config, &variable)?, source))
+    }
+
+    /// Selects the cluster that a project's environment names.
+    pub(crate) fn redirect(self, selection: Option<&'a Selection>) -> Self {
+        let (host, context) = match selection {
+            Some(Selection::Host(host)) => (Some(host.as_str()), None),
+            Some(Selection::Context(name)) => (None, Some(name.as_str())),
+            Some(Selection::Default) | None => return self,
+        };
+        Self {
+            host,
+            context,
+            ..self
+        }
+    }
+
     /// Returns the name of the selected context, which may not exist.
     pub(crate) fn context_name(&self, config: &Config) -> Result<String> {
         Ok(match self.select_with(config, &variable)? {
@@ -242,7 +307,7 @@ impl Target<'_> {
     }
 
     /// Returns the token in `SHOAL_TOKEN`. It is not a flag, because other users can read a command line.
-    fn token(&self) -> Result<Option<AccessToken>> {
+    pub(crate) fn token(&self) -> Result<Option<AccessToken>> {
         let text = variable("SHOAL_TOKEN").filter(|_| self.reach != Reach::Local);
         let token = text.map(|text| text.parse::<AccessToken>()).transpose();
         token.map_err(|error| CliError::message(format!("SHOAL_TOKEN: {error}")))
@@ -389,7 +454,7 @@ mod tests {
             ("exec web.1 sh", Reach::Cluster),
             ("backup ls", Reach::Cluster),
             ("volume failover data", Reach::Cluster),
-            ("volume restore data", Reach::Cluster),
+            ("volume restore --from latest data", Reach::Cluster),
             ("volume snapshot ls data", Reach::Cluster),
             ("volume ls", Reach::Node),
             ("volume import data", Reach::Node),

@@ -1,11 +1,15 @@
 //! The variables that files can refer to: the client's environment, then `.env`.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use super::{
     dotenv::{self, Variable},
     interpolate::UNSET,
     report::Report,
+    values::ListFile,
 };
 use crate::input_files;
 
@@ -15,6 +19,9 @@ pub(crate) struct Environment {
     variables: BTreeMap<String, String>,
     /// The name from the command line. It overrides `COMPOSE_PROJECT_NAME` from any source.
     pub(super) project_name: Option<String>,
+    /// The project's `.env`, and the files that an entry of `x-environments` puts in its place.
+    pub(super) replacement: Option<(PathBuf, Vec<PathBuf>)>,
+    pub(super) ignores_shell: bool,
 }
 
 impl Environment {
@@ -32,7 +39,65 @@ impl Environment {
         all
     }
 
-    fn add(&mut self, name: &str, report: &mut Report) {
+    /// Returns the files to read for the env file at the absolute `path`, if they are others.
+    pub(super) fn replacement_of(&self, path: &Path) -> Option<&[PathBuf]> {
+        let (default, files) = self.replacement.as_ref()?;
+        (default == path).then_some(files.as_slice())
+    }
+
+    /// Applies [`Self::replacement_of`] to the env files of a service, and records them.
+    pub(super) fn replace_default(
+        &self,
+        files: &mut Vec<ListFile>,
+        directory: &Path,
+        report: &mut Report,
+    ) {
+        for file in std::mem::take(files) {
+            let path = super::absolute(directory, &file.path);
+            if let Some(others) = self.replacement_of(&path) {
+                report.env_files.extend(others.iter().cloned());
+                files.extend(others.iter().map(|other| ListFile {
+                    path: other.to_string_lossy().into_owned(),
+                    ..file.clone()
+                }));
+            } else {
+                report.env_files.insert(path);
+                files.push(file);
+            }
+        }
+    }
+
+    /// Returns the names that get their value in `other` from the client's environment, as after
+    /// `source .env`.
+    pub(super) fn exported_from(&self, other: &Self) -> Vec<String> {
+        let exported = other.variables.iter().filter(|&(name, value)| {
+            !["COMPOSE_", "DOCKER_", "SHOAL_"]
+                .iter()
+                .any(|own| name.starts_with(own))
+                && std::env::var(name).is_ok_and(|found| found == *value)
+                && self.variables.get(name) != Some(value)
+        });
+        exported.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the names that suggest a secret, and have the same value in `other`.
+    pub(super) fn same_secrets(&self, other: &Self) -> Vec<String> {
+        let same = self.variables.iter().filter(|&(name, value)| {
+            ["PASSWORD", "PASS", "SECRET", "KEY", "TOKEN"]
+                .iter()
+                .any(|end| name.ends_with(end))
+                && !value.is_empty()
+                && other.variables.get(name) == Some(value)
+        });
+        same.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: String) {
+        self.variables.insert(name.to_owned(), value);
+    }
+
+    pub(super) fn add(&mut self, name: &str, report: &mut Report) {
+        report.env_files.extend(std::path::absolute(name));
         match input_files::read(name) {
             Ok(text) => {
                 report.pwd_variables.extend(super::pwd::variables(&text));
@@ -75,6 +140,8 @@ impl Environment {
     pub(super) fn override_with(&mut self, others: &Self) {
         self.variables.extend(others.variables.clone());
         self.project_name.clone_from(&others.project_name);
+        self.replacement.clone_from(&others.replacement);
+        self.ignores_shell = others.ignores_shell;
     }
 
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
@@ -89,6 +156,7 @@ impl Environment {
         }
         std::env::var(name)
             .ok()
+            .filter(|_| !self.ignores_shell || name == "HOME")
             .or_else(|| self.variables.get(name).cloned())
     }
 }

@@ -91,11 +91,7 @@ impl File<'_> {
     }
 
     fn parse(&self, text: &str, report: &mut Report) -> Document {
-        if let Some((line, why)) = limits::exceeded(first_document(text).0) {
-            report.error(Some((self.name, line)), why);
-            return Document::default();
-        }
-        let mut root = match Node::parse(text) {
+        let mut root = match parse_yaml(text) {
             Ok(root) if matches!(root.data, Data::Map(_)) => root,
             Ok(root) => {
                 let message = if root.data == Data::Null {
@@ -107,8 +103,7 @@ impl File<'_> {
                 report.error(None, problem);
                 return Document::default();
             }
-            Err(error) => {
-                let (line, message) = syntax_error(&error, text);
+            Err((line, message)) => {
                 report.error(Some((self.name, line)), message);
                 return Document::default();
             }
@@ -116,6 +111,10 @@ impl File<'_> {
         if let (_, Some(line)) = first_document(text) {
             let message = "is ignored: only the first YAML document of a file is read";
             report.warning(self.name, "this content", message, line);
+        }
+        // Each environment expands only its own variables.
+        if self.is_project {
+            root.remove_at(&[super::environments::KEY.to_owned()]);
         }
         let mut warnings = Warnings::default();
         let mut faults = Faults::default();
@@ -222,6 +221,8 @@ impl File<'_> {
     fn complete_service(&self, path: &[&str; 2], service: &mut Service, report: &mut Report) {
         let own = std::mem::take(&mut service.environment.0);
         let mut variables = BTreeMap::new();
+        self.environment
+            .replace_default(&mut service.env_file, self.directory, report);
         for file in &service.env_file {
             // A bare name is dropped if the client's environment does not have it.
             let given = self.list_file(&[path[0], path[1], "env_file"], file, report);
@@ -349,7 +350,10 @@ impl File<'_> {
             }
 
             let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
-            let mut environment = Environment::read(&files, &directory, report);
+            let mut environment = match self.environment.replacement_of(&directory.join(".env")) {
+                Some(_) if files.is_empty() => Environment::default(),
+                _ => Environment::read(&files, &directory, report),
+            };
             // The including project's variables take precedence.
             environment.override_with(self.environment);
             let file = File {
@@ -468,6 +472,14 @@ fn read_valid_parts(root: &mut Node, faults: &mut Faults) -> Project {
             return Project::default();
         }
     }
+}
+
+/// Parses a file within the limits. An error has its line.
+pub(super) fn parse_yaml(text: &str) -> Result<Node, (usize, String)> {
+    if let Some(exceeded) = limits::exceeded(first_document(text).0) {
+        return Err(exceeded);
+    }
+    Node::parse(text).map_err(|error| syntax_error(&error, text))
 }
 
 /// Returns the line of a YAML syntax error, and its message with a hint.

@@ -9,6 +9,7 @@ mod command_line;
 mod dotenv;
 mod dotted_names;
 mod environment;
+mod environments;
 mod fault;
 mod field;
 mod file;
@@ -46,6 +47,7 @@ use field::Field;
 use file::{Document, File};
 use node::Node;
 
+pub(crate) use environments::Outline;
 pub(crate) use field::Ignored;
 pub(crate) use model::{
     Build, Deploy, DeviceRequest, FileObject, HealthCheck, Network, Project, RestartPolicy,
@@ -91,6 +93,15 @@ pub(crate) struct Sources {
     /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
     #[arg(skip)]
     pub(crate) keeps_name_variable: bool,
+    /// The entry of `x-environments` that has set these files.
+    #[arg(skip)]
+    chosen: Option<Box<environments::Chosen>>,
+    /// `env_file` is an environment's default, which may be missing.
+    #[arg(skip)]
+    env_file_is_optional: bool,
+    /// The client's variables are meant for another environment.
+    #[arg(skip)]
+    ignores_shell: bool,
 }
 
 impl Sources {
@@ -210,7 +221,10 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
             .unwrap_or(here),
     };
     let mut report = Report::default();
-    let mut environment = Environment::read(&sources.env_file, &directory, &mut report);
+    let mut environment = match &sources.chosen {
+        Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),
+        None => Environment::read(&sources.env_file, &directory, &mut report),
+    };
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
         let overrides = sources.is_project && !sources.keeps_name_variable;

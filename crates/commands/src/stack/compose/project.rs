@@ -40,6 +40,7 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
     }
 
     let mut loaded = load_named(&sources, name)?;
+    super::environments::separation::check(&sources, &mut loaded)?;
     loaded.report.ignored_override = ignored_override;
     Ok(loaded)
 }
@@ -66,7 +67,7 @@ fn load_named(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
 }
 
 /// Derives a project name from its directory.
-fn name_of(directory: &Path) -> String {
+pub(super) fn name_of(directory: &Path) -> String {
     let name = directory.file_name().unwrap_or_default();
     let mut name = name.to_string_lossy().to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use super::{
@@ -57,6 +57,8 @@ pub(crate) struct Report {
     pub(crate) pwd_sources: BTreeMap<String, String>,
     /// The variables that env files derive from `$PWD`.
     pub(super) pwd_variables: BTreeSet<String>,
+    /// The env files that the project uses, even if they do not exist.
+    pub(super) env_files: BTreeSet<PathBuf>,
     /// The commands that Compose's rules have changed: the service, the new and the original words.
     pub(crate) rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// Informational lines for the plan of `shoal deploy`.

@@ -205,7 +205,11 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         }
         TopCommand::ContainerShortcut(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
-        TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
+        TopCommand::Ps(args) => {
+            container::run(session, ContainerCommand::Ls(args)).await?;
+            Box::pin(project::hints::after_ps(&session.api)).await;
+            Ok(())
+        }
         TopCommand::Completion { .. } | TopCommand::Context(_) | TopCommand::Manual { .. } => {
             unreachable!("dispatch handles the commands that need no daemon")
         }

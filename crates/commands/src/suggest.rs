@@ -47,6 +47,12 @@ pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
 /// Suggests an object of another kind with the same name, or else one with a similar name.
 async fn similar(api: &Client, missing: &ObjectRef) -> Option<String> {
     let (kind, name) = (kind_named(&missing.kind)?, missing.name.as_str());
+    if kind == Kind::Container
+        && let Some(hint) = Box::pin(crate::project::hints::for_container(api, name)).await
+    {
+        return Some(hint);
+    }
+
     let same_kind = names::list(api, kind).await;
     let near = closest(kind, name, &same_kind);
     for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {

@@ -18,8 +18,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("init", "swarm init"),
     ("join", "swarm join"),
     ("leave", "swarm leave"),
-    ("scale", "service scale"),
-    ("rollback", "service rollback"),
+    ("scale", "project scale, or service scale"),
+    ("rollback", "deploy --rollback, or service rollback"),
     ("up", "deploy"),
     ("dashboard", "web"),
     ("ui", "web"),
@@ -38,7 +38,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("swarm stop", "swarm leave"),
     ("swarm rm", "swarm leave"),
     ("stack stop", "stack rm"),
-    ("stack restart", "service update --force SERVICE"),
+    ("stack restart", "project -p STACK restart"),
     ("node logs", "service logs SERVICE"),
     ("image rename", "image tag"),
     ("builder rm", "builder prune"),
@@ -54,6 +54,12 @@ const COMMANDS: &[(&str, &str)] = &[
     ("service stop", "service scale SERVICE=0"),
     ("service exec", "exec SERVICE"),
     ("stack logs", "service logs STACK_SERVICE"),
+    ("project up", "deploy"),
+    ("project deploy", "deploy"),
+    ("project rollback", "deploy --rollback"),
+    ("project ls", "stack ls"),
+    ("project start", "project scale SERVICE=1"),
+    ("project stop", "project scale SERVICE=0"),
     ("stack create", "stack deploy"),
     ("stack update", "stack deploy"),
 ];
@@ -106,6 +112,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     match typed {
         "compose" => {
             return "\nDeploy a Compose file with: shoal deploy\n\
+                    Then work with its services with: shoal project COMMAND\n\
                     Docker Compose works too, with DOCKER_HOST set to Shoal's socket"
                 .to_owned();
         }
@@ -207,6 +214,15 @@ fn flag_advice(path: &str, word: &str) -> Option<&'static str> {
         ("run" | "create", "--replicas" | "--secret" | "--constraint" | "--mode") => {
             "This flag belongs to shoal service create"
         }
+        ("project run", "-d" | "--detach") => {
+            "A one-off command ends with its client: deploy a job for unattended work"
+        }
+        ("project run", "-P" | "--publish" | "--service-ports" | "--use-aliases") => {
+            "A one-off command gets no traffic. To reach a service, use shoal project forward"
+        }
+        ("project run", "-v" | "--volume") => {
+            "The command runs on a server: pass files through its input and output"
+        }
         ("run" | "create" | "service create", "--image") => {
             "Give the image as an argument after the flags"
         }
@@ -242,6 +258,8 @@ fn flag_advice(path: &str, word: &str) -> Option<&'static str> {
             "Omit this flag: it is the default behavior"
         }
         ("cp", "-r" | "-R") => "Omit this flag: directories are always copied recursively",
+        ("project restart", "-t" | "--timeout") => "Set stop_grace_period in the Compose file",
+        ("project ps", "--filter") => "Did you mean --status?",
         ("service scale", "--replicas") => "Example: shoal service scale web=5",
         _ => return None,
     })
@@ -359,6 +377,7 @@ mod tests {
     fn what_is_typed_elsewhere_leads_to_what_does_it_here() {
         for (line, meant) in [
             ("init", "swarm init"),
+            ("rollback", "deploy --rollback, or service rollback"),
             ("node drain a", "node update --availability drain NODE"),
             ("volume delete a", "rm"),
             ("remove a", "rm"),

@@ -3,6 +3,7 @@
 mod forward;
 mod cluster;
 mod exec;
+pub(crate) mod hints;
 mod history;
 mod logs;
 pub(crate) mod maintenance;

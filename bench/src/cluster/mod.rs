@@ -7,6 +7,7 @@ mod alert;
 mod creates;
 mod etcd;
 mod failover;
+mod forward;
 mod heal;
 mod hiccup;
 mod hub;
@@ -66,6 +67,8 @@ pub(crate) enum Case {
     Router,
     /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
     Bodies,
+    /// A forwarded port, compared with `ssh -L`.
+    Forward,
     /// The overview of 20,000 tasks.
     Overview,
     /// Hundreds of agents on three managers.
@@ -154,6 +157,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         eprintln!("bench: {:?}", Case::Bodies);
         if let Err(error) = router::measure_bodies(plan, &ours, report).await {
             report.note(format!("{:?}: {error:#}", Case::Bodies));
+        }
+    }
+    if plan.wants(Case::Forward) {
+        eprintln!("bench: {:?}", Case::Forward);
+        if let Err(error) = forward::measure(plan, &ours, report).await {
+            report.note(format!("{:?}: {error:#}", Case::Forward));
         }
     }
     if plan.wants(Case::Storage) {
@@ -320,6 +329,7 @@ async fn one_swarm(
             // These cases create their own swarms.
             Case::Agents
             | Case::Creates
+            | Case::Forward
             | Case::Overview
             | Case::Router
             | Case::Bodies

@@ -58,6 +58,12 @@ fn services(host: &Host, api: &mut Client<'_>) {
     api.call("shareImage", &[("name", "mine"), ("from", node.trim())]);
     api.call("listImageCopies", &[WEB]);
 
+    let job = api.send_json("createOneOff", &[("id", "job")], json!({}));
+    shoal(host, &format!("service rm {}", job["ID"].as_str().unwrap()));
+    for id in ["startOneOff", "forwardPorts"] {
+        api.attempt(id, &[("id", container)], &[]).unwrap_err();
+    }
+
     let missing = api.attempt("getServiceUsage", &[("id", "none")], &[]);
     assert_eq!(missing.unwrap_err()["object"]["kind"], "service");
 }

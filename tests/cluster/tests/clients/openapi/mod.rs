@@ -82,6 +82,19 @@ fn routes(api: &mut Client<'_>) {
     api.call("retryCertificate", &[("host", "shop.localhost")]);
     api.call("getRouterLogs", &[("tail", "1")]);
 
+    let shop = ("name", "shop");
+    api.send_json(
+        "startMaintenance",
+        &[shop],
+        json!({"Allow": ["192.0.2.0/24"]}),
+    );
+    assert_eq!(
+        api.call("getOverview", &[])["Maintenance"][0]["Stack"],
+        "shop"
+    );
+    assert_eq!(api.call("endMaintenance", &[shop])["WasOn"], true);
+    api.call("getStackResponses", &[shop]);
+
     // The version changes when the leader creates the CA for local names.
     let update = || {
         let router = api.call("getRouter", &[]);

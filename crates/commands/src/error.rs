@@ -40,6 +40,9 @@ pub enum CliError {
     Usage(String),
     #[error("{0}")]
     Message(String),
+    /// Another deployment was faster, and this one has changed nothing.
+    #[error("{0}")]
+    Overtaken(String),
     /// Exits with `code`: the exit code of a container, or one that tells a script why the container did not run. An empty
     /// message is not printed.
     #[error("{message}")]

@@ -17,6 +17,7 @@ mod audit;
 mod backup;
 mod build;
 mod check;
+mod ci;
 mod cli;
 mod complete;
 mod config;
@@ -160,6 +161,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Backup(command) => Box::pin(backup::run(session, command)).await,
         TopCommand::Alert(command) => alert::run(session, command).await,
         TopCommand::Builder(command) => build::cache::run(session, command).await,
+        TopCommand::Ci(command) => Box::pin(ci::run(session, command)).await,
         TopCommand::Config(command) => object::run_config(session, command).await,
         TopCommand::Container(command) => container::run(session, command).await,
         TopCommand::Image(command) => image::run(session, command).await,

@@ -23,14 +23,29 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn of(target: &Target<'_>, config: Config) -> Result<Self> {
         let (context, endpoint) = target.resolve(&config)?;
-        let api = Client::new(endpoint)
+        let mut api = Client::new(endpoint)
             .with_headers(config.headers())
             .on_warning(warn_of_stale_response);
+        if let Some(stack) = std::env::var("SHOAL_STACK")
+            .ok()
+            .filter(|name| !name.is_empty())
+        {
+            api = api.with_stack(&stack);
+        }
         Ok(Self {
             api,
             config,
             context,
         })
+    }
+
+    /// Returns a session in which a token for a pattern acts on `stack`.
+    pub(crate) fn for_stack(&self, stack: &str) -> Self {
+        Self {
+            api: self.api.clone().with_stack(stack),
+            config: self.config.clone(),
+            context: self.context.clone(),
+        }
     }
 
     /// Returns the format of a list: `--format`, or else the value of `key` in the configuration file.

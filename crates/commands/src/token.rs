@@ -1,11 +1,14 @@
 //! `shoal token`: the access tokens of the API.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use shoal_api_types::{
-    client::ClientError,
+    client::{Client, ClientError, Filters},
     wire::{self, Time},
 };
+use shoal_types::{object::Grant, spec::stack_of};
 
 use crate::{
     error::{CliError, Result},
@@ -39,24 +42,33 @@ pub(crate) enum TokenCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    limits: Limits,
+    /// Role of the token ("discover"|"read"|"deploy"|"admin")
+    #[arg(long, value_name = "string", value_parser = ["discover", "read", "deploy", "admin"], hide_possible_values = true)]
+    role: String,
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Limits {
     /// Exception to the restrictions of the deploy role, such as exec, network=NAME or port=8080
     #[arg(long, value_name = "list")]
     allow: Vec<String>,
     /// Lifetime, such as 12h or 90d (default: the token does not expire)
     #[arg(long, value_name = "duration", value_parser = lifetime)]
     expires: Option<i64>,
-    /// Role of the token ("discover"|"read"|"deploy"|"admin")
-    #[arg(long, value_name = "string", value_parser = ["discover", "read", "deploy", "admin"], hide_possible_values = true)]
-    role: String,
-    /// Limit the token to this stack; required for the deploy role
+    /// Limit the token to this stack, or to a pattern such as 'pr-*'
     #[arg(long, value_name = "string", value_parser = stack)]
-    stack: Option<String>,
-    #[arg(value_name = "NAME")]
-    name: String,
+    pub(crate) stack: Option<String>,
+    /// Default and longest lifetime of the stacks of a pattern, such as 7d (default: no limit)
+    #[arg(long, value_name = "duration", value_parser = lifetime)]
+    stack_expires: Option<i64>,
 }
 
 /// Parses a positive duration into nanoseconds.
-fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
+pub(crate) fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
     let nanos = text.parse::<GoDuration>().ok().map(i64::from);
     let nanos = nanos.filter(|nanos| *nanos > 0);
     nanos.ok_or_else(|| BadValue::new("expected a positive duration, such as 12h or 90d"))
@@ -89,18 +101,10 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
     match command {
         TokenCommand::Ca => output::write(api.api_authority().await.map_err(explain)?.certificate),
         TokenCommand::Create(args) => {
-            let spec = wire::TokenSpec {
-                name: args.name,
-                role: args.role,
-                stack: args.stack.unwrap_or_default(),
-                allow: args.allow,
-                expires_in: args.expires.unwrap_or(0),
-            };
-            let created = api.create_token(&spec).await.map_err(without_field);
-            output::line(created.map_err(explain)?.token)?;
+            output::line(create(api, args.name, args.role, args.limits).await?)?;
             if output::is_terminal() {
                 output::note(
-                    "\nStore this token now: it cannot be shown again. Use it with a manager that has --api-addr:\n  \
+                    "\nStore this token now: it cannot be shown again. After \"shoal ci enable --no-token\", or with --api-addr, use it like this:\n  \
                      SHOAL_HOST=tcp://MANAGER:2376 SHOAL_TOKEN=TOKEN shoal service ls",
                 );
             }
@@ -130,6 +134,57 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
             for_each_name(&names, false, |name| api.remove_token(name)).await
         }
     }
+}
+
+/// Creates a token, and returns its text.
+pub(crate) async fn create(
+    api: &Client,
+    name: String,
+    role: String,
+    limits: Limits,
+) -> Result<String> {
+    let grant = Grant {
+        stack: limits.stack.clone(),
+        ..Grant::DISCOVER
+    };
+    let spec = wire::TokenSpec {
+        name,
+        role,
+        stack: limits.stack.unwrap_or_default(),
+        allow: limits.allow,
+        expires_in: limits.expires.unwrap_or(0),
+        stack_lifetime: limits.stack_expires.unwrap_or(0),
+    };
+    // An older daemon would ignore the limit.
+    if limits.stack_expires.is_some() {
+        api.stacks()
+            .await
+            .map_err(crate::stack::purge::unsupported("--stack-expires"))?;
+    }
+    let created = api
+        .create_token(&spec)
+        .await
+        .map_err(without_field)
+        .map_err(explain)?;
+
+    if let Some(pattern) = grant.pattern() {
+        let services = api
+            .services(&Filters::default(), false)
+            .await
+            .unwrap_or_default();
+        let stacks = services
+            .iter()
+            .filter_map(|service| stack_of(&service.spec.labels));
+        for stack in stacks
+            .filter(|stack| grant.covers(stack))
+            .collect::<BTreeSet<_>>()
+        {
+            output::note(format!(
+                "WARNING: {pattern} also matches the existing stack {stack}"
+            ));
+        }
+    }
+    Ok(created.token)
 }
 
 /// Removes the name of the API field from errors about the stack and the exceptions, whose messages are written for the command line.
@@ -166,11 +221,19 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
             format!("in {}", left.to_lowercase())
         }
     };
+    let stack = match token.stack_lifetime / 1_000_000_000 {
+        0 => token.stack.clone(),
+        seconds => format!(
+            "{} (for {})",
+            token.stack,
+            human::duration(seconds).to_lowercase()
+        ),
+    };
     Row::default()
         .with("ID", &token.id)
         .with("Name", &token.name)
         .with("Role", token.role.as_str())
-        .with("Stack", &token.stack)
+        .with("Stack", stack)
         .with("Allow", token.allow.join(", "))
         .with("CreatedAt", human::ago(token.created_at.to_jiff(), now))
         .with("Expires", expires)

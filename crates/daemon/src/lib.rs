@@ -11,6 +11,7 @@
 mod address;
 mod advertise;
 mod api_tls;
+mod ci_listener;
 mod config;
 mod directories;
 mod disk_pressure;
@@ -197,6 +198,13 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         serving.spawn(api::serve(listener, api, stop.clone()));
     }
     let api = api::Api::new(backend);
+    serving.spawn(ci_listener::run(
+        membership.clone(),
+        api.clone(),
+        node.agent().clone(),
+        config.api_addr,
+        stop.clone(),
+    ));
     if let Some(listener) = for_tokens {
         let listener = token_listener::with_tls(listener, membership)?;
         serving.spawn(api::serve_tokens(listener, api.clone(), stop.clone()));

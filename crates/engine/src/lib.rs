@@ -32,6 +32,7 @@ mod names;
 pub mod network;
 mod owner;
 pub mod plugins;
+mod purge;
 mod row;
 mod sampling;
 mod shutdown;

@@ -78,6 +78,14 @@ pub enum Denial {
     AllStacks { stack: String },
     #[error("access denied: the object does not belong to the token's stack {stack}")]
     OtherStack { stack: String },
+    #[error(
+        "access denied: the token is for the stacks {pattern}, and this request must select one: set SHOAL_STACK, or send the header X-Shoal-Stack"
+    )]
+    NoSelection { pattern: String },
+    #[error(
+        "access denied: the stack {stack:?} does not match the token's pattern {pattern}, where * stands for lowercase letters, digits and '-'"
+    )]
+    NoMatch { stack: String, pattern: String },
 }
 
 impl Denial {
@@ -106,6 +114,20 @@ pub fn authenticate<'a>(
     Ok(token)
 }
 
+/// Returns the grant for one of the stacks that `grant` covers.
+pub fn narrow(grant: &Grant, stack: &str) -> Result<Grant, Denial> {
+    if !grant.covers(stack) {
+        return Err(Denial::NoMatch {
+            stack: stack.chars().take(100).collect(),
+            pattern: grant.stack.clone().unwrap_or_default(),
+        });
+    }
+    Ok(Grant {
+        stack: Some(stack.to_owned()),
+        ..grant.clone()
+    })
+}
+
 /// Decides whether a caller with `grant` may do something that needs `permission` to `target`.
 pub fn decide(grant: &Grant, permission: Permission, target: Target<'_>) -> Result<(), Denial> {
     let role = grant.role;
@@ -129,12 +151,17 @@ pub fn decide(grant: &Grant, permission: Permission, target: Target<'_>) -> Resu
     if permission == Permission::Exec && !grant.allow.contains(&Allow::Exec) {
         return Err(Denial::NoExec);
     }
+    if permission > Permission::Read && grant.pattern().is_some() {
+        return Err(Denial::NoSelection {
+            pattern: own.clone(),
+        });
+    }
     match target {
         Target::Own => Ok(()),
         Target::Cluster => Err(Denial::AllStacks { stack: own.clone() }),
         Target::Object(object) => {
             let is_shared = permission == Permission::Inspect && may_use(grant, object);
-            if is_shared || object.stack == Some(own.as_str()) {
+            if is_shared || object.stack.is_some_and(|stack| grant.covers(stack)) {
                 return Ok(());
             }
             Err(Denial::OtherStack { stack: own.clone() })
@@ -255,5 +282,21 @@ mod tests {
         assert_eq!(check(8, 99), Err(Denial::UnknownToken));
         let name = "ci".to_owned();
         assert_eq!(check(7, 100), Err(Denial::Expired { name }));
+    }
+
+    #[test]
+    fn a_pattern_writes_only_to_the_selected_stack() {
+        let pattern = grant(AccessRole::Deploy, Some("pr-*"), &["exec"]);
+        let selected = narrow(&pattern, "pr-1").unwrap();
+        for (stack, expected) in [
+            ("pr-1", ["yy---", "yyyy-"]),
+            ("pr-2", ["yy---", "-----"]),
+            ("pr-1_x", ["-----"; 2]),
+            ("pr-*", ["-----"; 2]),
+        ] {
+            let found = [&pattern, &selected].map(|own| granted(own, network("", Some(stack))));
+            assert_eq!(found, expected, "{stack}");
+        }
+        assert!(narrow(&pattern, "shop").is_err());
     }
 }

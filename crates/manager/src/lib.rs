@@ -45,6 +45,7 @@ mod replicate;
 mod root_rotation;
 mod routing;
 mod schedule;
+pub mod stacks;
 #[cfg(test)]
 mod testing;
 pub mod time_zone;

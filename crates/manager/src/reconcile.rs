@@ -37,6 +37,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
                 () = lead(&store, &hub) => {}
                 () = autoscale::run(&store, &hub) => {}
                 () = crate::check_cleanup::run(&store) => {}
+                () = Box::pin(crate::stacks::run(&store, &hub)) => {}
             }
             hub.end_term();
             if *leadership.borrow() == now {

@@ -440,6 +440,12 @@ impl Agent {
             .describe(|node| &mut node.extensions.trusted_roots, fingerprints);
     }
 
+    /// Reports the ports on which this node accepts access tokens.
+    pub fn set_api_listeners(&self, listeners: shoal_types::object::ApiListeners) {
+        self.inner
+            .describe(|node| &mut node.extensions.api_listeners, listeners);
+    }
+
     /// Replaces the engine labels that managers see.
     pub fn set_labels(&self, labels: BTreeMap<String, String>) {
         self.inner.describe(|node| &mut node.engine_labels, labels);

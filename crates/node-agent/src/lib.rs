@@ -17,6 +17,7 @@ mod lease;
 mod network;
 mod outbox;
 mod pass;
+mod purge;
 mod recovery;
 mod reply;
 mod restart;

@@ -104,6 +104,8 @@ extensions! {
         53 => clock_set_back: std::time::Duration, level HOSTING;
         /// Set if `shoal recover` has filled the cluster from a backup.
         85 => recovery: Option<Box<crate::object::Recovery>>, level STORAGE;
+        /// The port on which every manager accepts access tokens, or 0.
+        140 => api_port: u16, level WORKFLOWS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -156,6 +158,7 @@ extensions! {
         100 => replicas: BTreeMap<String, crate::wire::ReplicaCopy>, level BASE;
         /// The storage programs that are not installed: `restic` or `btrfs`.
         105 => missing_programs: std::collections::BTreeSet<String>, level BASE;
+        141 => api_listeners: crate::object::ApiListeners, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -268,6 +271,8 @@ extensions! {
         120 => protect_version: u64, level STORAGE;
         /// The secret holds the value of this variable of its stack.
         135 => variable: Option<Box<crate::variable::Variable>>, level WORKFLOWS;
+        /// The default and the longest lifetime of the stacks that a token deploys.
+        142 => stack_lifetime: Option<std::time::Duration>, level WORKFLOWS;
         /// The deployments of a stack, in its newest record and its lease. No node acts on them.
         157 => history: Vec<crate::object::HistoryEntry>, level EXTENSIONS;
     }

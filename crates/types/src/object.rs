@@ -15,6 +15,7 @@ mod replication;
 pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
+mod stack;
 mod token;
 pub(crate) mod volume;
 
@@ -55,6 +56,10 @@ pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
+pub use stack::{
+    ApiListeners, Expiry, PurgeReport, PurgeRequest, PurgeVerdict, StackData, StackRemoval,
+    StackState,
+};
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};
 
 /// The settings of the swarm. There is exactly one such object.

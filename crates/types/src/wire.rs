@@ -214,6 +214,8 @@ pub enum Open {
     Traffic,
     /// [`SearchFrame`]s. Sent only to nodes that support feature level `WORKFLOWS`.
     SearchLogs(Box<LogSearch>),
+    /// One [`PurgeReport`](crate::object::PurgeReport). Needs feature level `WORKFLOWS`.
+    PurgeStack(Box<crate::object::PurgeRequest>),
 }
 
 /// Selects the records of a task's output.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     percent,
-    wire::{AccessToken, ErrorBody, LEASE_HEADER, json},
+    wire::{AccessToken, ErrorBody, LEASE_HEADER, STACK_HEADER, json},
 };
 
 /// The API version that this client requests. Every release of the daemon accepts it.
@@ -67,6 +67,15 @@ impl Client {
         // The daemon refuses an empty value.
         let value = HeaderValue::from_str(id).unwrap_or_else(|_| HeaderValue::from_static(""));
         self.headers.insert(LEASE_HEADER, value);
+        self
+    }
+
+    /// Selects one stack of a token for a pattern. It has no effect on other callers.
+    #[must_use]
+    pub fn with_stack(mut self, stack: &str) -> Self {
+        // No pattern matches an empty value.
+        let value = HeaderValue::from_str(stack).unwrap_or_else(|_| HeaderValue::from_static(""));
+        self.headers.insert(STACK_HEADER, value);
         self
     }
 

@@ -13,6 +13,7 @@ mod plugins;
 mod recovery;
 mod routes;
 mod snapshots;
+mod stacks;
 mod swarm;
 mod system;
 mod tokens;

@@ -39,6 +39,8 @@ object! {
         holder: String = "Holder";
         /// The stack has been changed since its last finished deployment.
         is_partial: bool = "Partial";
+        /// The holder has given up.
+        is_released: bool = "Released" omitempty;
         /// The IDs of the services that deployments have created since then.
         created: Vec<String> = "CreatedServices" omitempty;
     }
@@ -50,6 +52,9 @@ object! {
         user: String = "User" omitempty;
         /// For a rollback, the ID of the record that it restores.
         restore: String = "Restore" omitempty;
+        /// The nanoseconds until the stack is removed with its volumes. 0 renews the current
+        /// lifetime, and -1 removes it.
+        lifetime: i64 = "Lifetime" omitempty;
         /// Adds the deployment to the history.
         details: Option<DeploymentDetails> = "Details" omitempty;
     }

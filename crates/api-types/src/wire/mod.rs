@@ -33,6 +33,7 @@ pub mod schema;
 mod secret;
 mod service;
 mod snapshot;
+mod stack;
 mod state;
 mod stats;
 mod swarm;
@@ -70,6 +71,7 @@ pub use self::{
     secret::*,
     service::*,
     snapshot::*,
+    stack::*,
     state::*,
     stats::*,
     swarm::*,

@@ -20,6 +20,8 @@ object! {
         allow: Vec<String> = "Allow" omitempty;
         /// The token's lifetime in nanoseconds. With 0, it does not expire.
         expires_in: i64 = "ExpiresIn" omitempty;
+        /// The default and the longest lifetime of a pattern's stacks, in nanoseconds.
+        stack_lifetime: i64 = "StackLifetime" omitempty;
     }
 
     /// A token as listed, without its text.
@@ -31,6 +33,8 @@ object! {
         allow: Vec<String> = "Allow" omitempty;
         created_at: Time = "CreatedAt";
         expires_at: Option<Time> = "ExpiresAt" omitempty;
+        /// The default and the longest lifetime of a pattern's stacks, in nanoseconds.
+        stack_lifetime: i64 = "StackLifetime" omitempty;
     }
 
     /// The CA that signs the certificates of `--api-addr`.

@@ -78,6 +78,9 @@ pub(crate) enum TopCommand {
     /// Manage builds
     #[command(subcommand)]
     Builder(BuilderCommand),
+    /// Manage the access of CI jobs
+    #[command(subcommand)]
+    Ci(crate::ci::CiCommand),
     /// Manage Swarm configs
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -14,6 +14,8 @@ const GIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Origin<'a> {
     pub(super) commit: Option<DeploymentCommit>,
     pub(super) cause: String,
+    /// The value of `--expires` in the API's form, or 0.
+    pub(super) lifetime: i64,
     /// Replaces the name of the user who runs this process.
     pub(super) user: Option<String>,
     /// Set by the web page, and called when the lease is held. Its server handles the signals.

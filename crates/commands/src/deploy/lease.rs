@@ -42,11 +42,13 @@ impl<'a> Lease<'a> {
         restored: Option<&Record>,
         user: String,
         details: DeploymentDetails,
+        lifetime: i64,
     ) -> Result<Self> {
         let spec = LeaseSpec {
             name: stack.0.to_owned(),
             user,
             details: Some(details),
+            lifetime,
             restore: restored.map(|record| record.id.clone()).unwrap_or_default(),
         };
 
@@ -158,22 +160,27 @@ pub(super) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack
     if *first.get_or_insert(lease.version) == lease.version {
         return Ok(());
     }
-    Err(CliError::message(format!(
+    Err(CliError::Overtaken(format!(
         "{holder} is deploying {stack} now; try again when that deployment has ended"
     )))
 }
 
 /// Returns the name of the person who runs this command, or who has started its CI job.
 pub(super) fn local_user() -> String {
-    let variables = [
-        "GITHUB_ACTOR",
-        "GITLAB_USER_LOGIN",
-        "SUDO_USER",
-        "USER",
-        "USERNAME",
-    ];
-    let mut names = variables
-        .into_iter()
-        .filter_map(|name| std::env::var(name).ok());
-    names.find(|name| !name.is_empty()).unwrap_or_default()
+    let first = |names: &[&str]| {
+        names
+            .iter()
+            .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    };
+    // Containers and cron jobs often lack the variables.
+    let account = first(&["USER", "USERNAME"]).or_else(|| {
+        let id = std::process::Command::new("id").arg("-un").output().ok()?;
+        Some(String::from_utf8_lossy(&id.stdout).trim().to_owned())
+    });
+
+    let account = account.unwrap_or_default();
+    if matches!(account.as_str(), "" | "root" | "runner" | "gitlab-runner") {
+        return first(&["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "SUDO_USER"]).unwrap_or(account);
+    }
+    account
 }

@@ -29,6 +29,7 @@ mod prepare;
 mod probe;
 mod proxies;
 mod pull_policy;
+mod queue;
 mod restore;
 mod rollback;
 mod route_keys;
@@ -45,7 +46,7 @@ mod watch;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 
 use self::{
     history::History, journal::Origin, prepare::Prepared, restore::Restore,
@@ -59,6 +60,7 @@ use crate::{
         compose::{self, Loaded},
         convert::Stack,
         deploy::check_new_name,
+        expiry,
         plan::{self, Mode},
         retry::retry,
         route_order,
@@ -77,6 +79,12 @@ pub(crate) struct DeployArgs {
     /// Use the cluster, stack, files and variables of this entry of x-environments
     #[arg(long, value_name = "string")]
     pub(crate) env: Option<String>,
+    /// Remove a new stack with its volumes this long after its last deployment, such as 3d; "never" ends that
+    #[arg(long, value_name = "duration", value_parser = expiry::parse, conflicts_with = "rollback")]
+    expires: Option<i64>,
+    /// Wait this long for another deployment of the stack to end (15m without a value)
+    #[arg(long, value_name = "duration", value_parser = crate::token::lifetime, num_args = 0..=1, default_missing_value = "15m")]
+    lock_wait: Option<i64>,
     /// Do not use the cache when building images
     #[arg(long)]
     no_cache: bool,
@@ -114,9 +122,34 @@ pub(crate) struct DeployArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
+    let Some(wait) = args.lock_wait else {
+        return attempt(session, args)
+            .boxed_local()
+            .await
+            .map_err(|error| match error {
+                CliError::Overtaken(_) => error.wrap("", ", or pass --lock-wait"),
+                error => error,
+            });
+    };
+    if args.sources.has_pipe() {
+        return Err(CliError::message(
+            "--lock-wait may read the files again, so it cannot use a pipe: save the input to a file",
+        ));
+    }
+
+    let name = match &args.project_name {
+        Some(name) => name.clone(),
+        None => compose::load_project(&args.sources, None)?.name,
+    };
+    let api = session.for_stack(&name).api;
+    queue::run(&api, &name, wait, &|| attempt(session, args).boxed_local()).await
+}
+
+async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     let Some(number) = args.rollback else {
         let loaded = upgraded::load_project(&session.api, &args.sources, given).await?;
+        let session = &session.for_stack(&loaded.name);
         return deploy(session, args, loaded).boxed_local().await;
     };
     // A rollback needs only the name, so errors in the files do not prevent it.
@@ -125,7 +158,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         None => compose::load_project(&args.sources, None)?.name,
     };
     check_new_name(&name)?;
-    roll_back(session, args, &Stack(&name), number)
+    roll_back(&session.for_stack(&name), args, &Stack(&name), number)
         .boxed_local()
         .await
 }
@@ -137,6 +170,13 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     let commit = journal::commit(&loaded.directory).await;
     let ignored = loaded.report.ignored_override.clone();
     let explain_override = || ignored.iter().for_each(output::note);
+    let (expiry, prepared) = futures_util::future::try_join(
+        expiry::plan(api, &name, args.expires),
+        prepare::run(session, args, loaded, Stack(&name))
+            .inspect_err(|_| explain_override())
+            .boxed_local(),
+    )
+    .await?;
     let Prepared {
         mut deployment,
         mut existing,
@@ -145,9 +185,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         standing_notes,
         mut service_notes,
         protection,
-    } = prepare::run(session, args, loaded, Stack(&name))
-        .await
-        .inspect_err(|_| explain_override())?;
+    } = prepared;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
     let submitter = submitter(session, args);
@@ -172,8 +210,10 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         completions
             .iter()
             .chain(&restrictions)
+            .chain(&expiry)
             .for_each(output::note);
     } else {
+        lines.extend(expiry);
         lines.extend(completions);
         lines.extend(restrictions);
         if !args.no_check {
@@ -206,6 +246,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         restored: None,
         origin: Origin {
             commit,
+            lifetime: args.expires.unwrap_or(0),
             ..Origin::default()
         },
         names: lasting.map(|spec| spec.name.clone()).collect(),

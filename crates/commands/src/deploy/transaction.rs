@@ -81,6 +81,7 @@ impl Transaction<'_> {
             self.restored,
             user,
             details,
+            self.origin.lifetime,
         )
         .await?;
 
@@ -131,7 +132,7 @@ impl Transaction<'_> {
         };
         if before.services.len() != self.planned.len() || !before.services.iter().all(is_planned) {
             let message = "the stack has changed since the plan was made; nothing was deployed. Run the command again";
-            return Err(CliError::message(message).into());
+            return Err(CliError::Overtaken(message.to_owned()).into());
         }
 
         let rollout = async {

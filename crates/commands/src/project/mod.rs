@@ -1,15 +1,15 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
-mod forward;
 mod cluster;
 mod exec;
+mod forward;
 pub(crate) mod hints;
 mod history;
 mod logs;
 pub(crate) mod maintenance;
-mod run;
 mod ps;
 mod restart;
+mod run;
 mod scale;
 pub(crate) mod selection;
 
@@ -56,6 +56,7 @@ enum ProjectCommand {
 
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
+    let session = &session.for_stack(&name);
     let project = &Project { session, name };
     match &args.command {
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,

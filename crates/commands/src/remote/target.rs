@@ -65,9 +65,9 @@ impl Reach {
         match matches.subcommand() {
             // On a fallback, `exec` accepts only the containers of tasks.
             Some((
-                "alert" | "audit" | "backup" | "config" | "deploy" | "exec" | "migrate" | "node"
-                | "project" | "route" | "router" | "secret" | "service" | "stack" | "status"
-                | "token" | "web",
+                "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "exec" | "migrate"
+                | "node" | "project" | "route" | "router" | "secret" | "service" | "stack"
+                | "status" | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {

@@ -71,6 +71,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
             "The stack needs a name: shoal stack deploy [OPTIONS] STACK",
         ));
     }
+    let session = &session.for_stack(&name);
     let stack = Stack(&name);
     let desired = Desired::of(&mut loaded, &stack)?;
     loaded.warn();

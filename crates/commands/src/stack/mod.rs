@@ -11,11 +11,13 @@ pub(crate) mod dry_run;
 mod conflicts;
 mod dependencies;
 pub(crate) mod desired;
+pub(crate) mod expiry;
 mod file_keys;
 pub(crate) mod objects;
 mod order;
 pub(crate) mod plan;
 pub(crate) mod pre_start;
+pub(crate) mod purge;
 pub(crate) mod retry;
 pub(crate) mod rollout;
 pub(crate) mod route_order;
@@ -90,6 +92,9 @@ pub(crate) struct RemoveArgs {
     /// Exit without waiting for the stack's tasks to stop (default true)
     #[arg(short, long, value_name = "bool")]
     detach: Option<bool>,
+    /// Also delete the stack's volumes, variables, logs and images on every node, and wait for that
+    #[arg(short, long)]
+    volumes: bool,
     #[arg(required = true, value_name = "STACK")]
     stacks: Vec<String>,
 }
@@ -116,9 +121,11 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
         }
         StackCommand::Deploy(args) => deploy::run(session, &args).await,
         StackCommand::Ls { format } => ls(session, &format).await,
-        StackCommand::Ps { tasks, stack } => ps(session, &stack, &tasks).await,
+        StackCommand::Ps { tasks, stack } => ps(&session.for_stack(&stack), &stack, &tasks).await,
         StackCommand::Rm(args) => rm(session, &args).await,
-        StackCommand::Services { list, stack } => services(session, &stack, &list).await,
+        StackCommand::Services { list, stack } => {
+            services(&session.for_stack(&stack), &stack, &list).await
+        }
     }
 }
 
@@ -128,10 +135,29 @@ const COLUMNS: Columns = Columns {
     table: "{{.Name}}\t{{.Services}}",
 };
 
+/// Docker's columns are extended only while a stack expires or is being removed.
+const EXPIRY_COLUMNS: Columns = Columns {
+    titles: &[
+        ("Name", "NAME"),
+        ("Services", "SERVICES"),
+        ("Expires", "EXPIRES"),
+    ],
+    table: "{{.Name}}\t{{.Services}}\t{{.Expires}}",
+    ..COLUMNS
+};
+
 async fn ls(session: &Session, format: &str) -> Result {
     let filters = Filters::default().with("label", NAMESPACE);
-    let services = session.api.services(&filters, false).await?;
-    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let (services, expiring) = tokio::join!(
+        session.api.services(&filters, false).into_future(),
+        session.api.stacks().into_future()
+    );
+    // Docker and older releases lack the second route.
+    let (services, expiring) = (services?, expiring.unwrap_or_default());
+    let shows_expiry = !expiring.is_empty() || format.contains(".Expires");
+
+    let mut counts: BTreeMap<&str, u64> =
+        expiring.iter().map(|own| (own.name.as_str(), 0)).collect();
     for service in &services {
         let stack = service.spec.labels.get(NAMESPACE);
         *counts.entry(stack.map_or("", String::as_str)).or_default() += 1;
@@ -139,12 +165,25 @@ async fn ls(session: &Session, format: &str) -> Result {
     let mut stacks: Vec<(&str, u64)> = counts.into_iter().collect();
     stacks.sort_by(|(a, _), (b, _)| human::natural(a, b));
     let row = |(stack, services): &(&str, u64)| {
-        Row::default()
+        let row = Row::default()
             .with("Name", stack)
-            .with("Services", services)
+            .with("Services", services);
+        if !shows_expiry {
+            return row;
+        }
+        let status = expiring.iter().find(|own| own.name == *stack);
+        row.with(
+            "Expires",
+            status.map_or_else(|| "never".to_owned(), expiry::column),
+        )
     };
     let rows: Vec<Row> = stacks.iter().map(row).collect();
-    table::print(format, false, &COLUMNS, &rows)
+    let columns = if shows_expiry {
+        &EXPIRY_COLUMNS
+    } else {
+        &COLUMNS
+    };
+    table::print(format, false, columns, &rows)
 }
 
 async fn ps(session: &Session, stack: &str, args: &TaskListArgs) -> Result {
@@ -179,6 +218,14 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for stack in &args.stacks {
         Stack::checked(stack)?;
     }
+    if args.volumes {
+        let mut errors = Vec::new();
+        for stack in &args.stacks {
+            errors.extend(Box::pin(purge::run(session, stack)).await.err());
+        }
+        return CliError::all(errors);
+    }
+
     let mut found = Vec::new();
     let mut named = BTreeSet::new();
     for stack in args.stacks.iter().filter(|stack| named.insert(*stack)) {
@@ -188,7 +235,8 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
             own.push((
                 kind,
                 stack,
-                kind.list(&session.api, &Stack(stack).filters()).await?,
+                kind.list(&session.for_stack(stack).api, &Stack(stack).filters())
+                    .await?,
             ));
         }
         if own.iter().all(|(.., objects)| objects.is_empty()) {
@@ -200,13 +248,13 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     found.sort_by_key(|(kind, ..)| matches!(kind, Kind::Network));
     let mut failed = BTreeSet::new();
     for (kind, stack, objects) in found {
-        if !remove(&session.api, kind, objects).await? {
+        if !remove(&session.for_stack(stack).api, kind, objects).await? {
             failed.insert(stack);
         }
     }
     if args.detach == Some(false) {
         for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
-            wait_until_ended(&session.api, stack, None).await?;
+            wait_until_ended(&session.for_stack(stack).api, stack, None).await?;
         }
     }
     let error = |stack| format!("failed to remove some resources from stack: {stack}");

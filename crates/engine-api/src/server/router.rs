@@ -140,6 +140,7 @@ async fn dispatch(
     request: Request,
 ) -> ApiResult<Response> {
     caller.authorize(route.permission, route.subject.target())?;
+    subject::check_selection(&caller, route.subject, route.path)?;
     match caller.origin {
         Origin::Client => {
             if caller.stack().is_some() {

@@ -24,6 +24,7 @@ mod verify;
 
 pub(crate) use self::{
     node::{Activity, call, list},
+    records::commit,
     repository::{repository_at, volume_repository},
     run::run,
 };

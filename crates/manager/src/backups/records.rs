@@ -156,7 +156,7 @@ pub(super) async fn update(
 type Decide<'a> = &'a (dyn Fn(&State) -> Result<Vec<Change>, ControlError> + Sync);
 
 /// Commits the changes that `decide` returns, and decides again after a concurrent write.
-pub(super) async fn commit(store: &Store, decide: Decide<'_>) -> Result<(), ControlError> {
+pub(crate) async fn commit(store: &Store, decide: Decide<'_>) -> Result<(), ControlError> {
     for _ in 0..MAX_CONFLICTS {
         let changes = decide(&store.state())?;
         if changes.is_empty() {

@@ -31,6 +31,9 @@ type Checked = Result<(), ControlError>;
 /// Validates the spec of service `id`, or of a new service.
 pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
     object_name(&spec.name)?;
+    if let Some(stack) = shoal_types::spec::stack_of(&spec.labels) {
+        crate::stacks::check_free(state, stack)?;
+    }
     size(spec)?;
     mode(spec.mode)?;
     constraints(state, id, spec)?;

@@ -16,7 +16,10 @@ use super::{
     history::{self, LEASE_BUDGET, RECORD_BUDGET, Report},
     records::{records, union},
 };
-use crate::control::ControlError;
+use crate::{
+    control::ControlError,
+    stacks::{self, LifetimeRequest},
+};
 
 #[derive(Debug, Clone)]
 pub enum LeaseRequest {
@@ -27,6 +30,7 @@ pub enum LeaseRequest {
         restore: Option<String>,
         /// The client's part of the entry in the history. Older clients send none.
         entry: Option<Box<HistoryEntry>>,
+        lifetime: LifetimeRequest,
     },
     Renew,
     Release(Outcome, Report),
@@ -60,6 +64,7 @@ pub(crate) fn decide(
             holder,
             restore,
             entry,
+            lifetime,
         } => {
             let body = LeaseState {
                 holder: holder.clone(),
@@ -80,7 +85,16 @@ pub(crate) fn decide(
                 ));
             }
             lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
-            acquire(state, lease, now)
+
+            let mut changes = acquire(state, lease, now)?;
+            changes.extend(stacks::renew(
+                state,
+                stack,
+                id.erase().into(),
+                *lifetime,
+                now,
+            )?);
+            Ok(changes)
         }
         LeaseRequest::Renew => Ok(vec![set_renewal(held()?, Some(now))]),
         LeaseRequest::Release(outcome, report) => Ok(release(state, held()?, outcome, report, now)),

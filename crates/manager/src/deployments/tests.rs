@@ -61,6 +61,7 @@ impl Cluster {
                 holder,
                 restore,
                 entry: self.entry.clone().map(Box::new),
+                lifetime: crate::stacks::LifetimeRequest::default(),
             },
         )?;
         Ok(id)

@@ -19,6 +19,7 @@ mod restore;
 mod routes;
 mod run;
 mod services;
+mod stacks;
 mod tasks;
 #[cfg(test)]
 mod tests;

@@ -77,6 +77,7 @@ kinds! {
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;
     DeploymentUnfinished: "deployment_unfinished", "stack", critical false;
+    RemovalStalled: "removal_stalled", "stack", critical false;
     UpdatePaused: "update_paused", "service", critical false;
     RolledBack: "rolled_back", "service", critical false;
     RunMissed: "run_missed", "service", critical false;

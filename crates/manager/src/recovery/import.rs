@@ -200,6 +200,7 @@ impl Import<'_> {
         self.copy::<kind::Token>(draft, |_| {})?;
         self.copy::<kind::Deployment>(draft, |_| {})?;
         self.copy::<kind::Lease>(draft, |lease| lease.renewed_at = None)?;
+        self.copy::<kind::StackRecord>(draft, |stack| stack.epoch = None)?;
         // Host paths keep their lost nodes, so their tasks wait until a user has copied the files.
         self.copy::<kind::Homes>(draft, |homes| homes.members.clear())?;
         self.copy::<kind::Certificate>(draft, |certificate| {

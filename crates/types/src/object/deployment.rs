@@ -98,17 +98,17 @@ impl LeaseState {
 }
 
 /// Stores a value as JSON, so that its type can gain fields as it can in an extension field.
-mod as_json {
+pub(super) mod as_json {
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-    pub(super) fn serialize<T: Serialize, S: Serializer>(
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(
         value: &T,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&serde_json::to_string(value).map_err(ser::Error::custom)?)
     }
 
-    pub(super) fn deserialize<'de, T: de::DeserializeOwned, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, T: de::DeserializeOwned, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<T, D::Error> {
         serde_json::from_str(&String::deserialize(deserializer)?).map_err(de::Error::custom)

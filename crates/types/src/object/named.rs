@@ -15,6 +15,7 @@ use super::{
     homes::HomesState,
     maintenance::MaintenanceState,
     meta::Meta,
+    stack::StackState,
     token::TokenState,
     volume::VolumeState,
 };
@@ -207,6 +208,8 @@ named_kinds! {
     BackupRecord(BackupState): "backup", level STORAGE, check check_backup_record;
     /// The routes of the stack with this name answer with the maintenance page.
     Maintenance(MaintenanceState): "maintenance", level WORKFLOWS, check check_stack_object;
+    /// The expiry or the removal of the stack with this name.
+    StackRecord(StackState): "stack", level WORKFLOWS, check check_stack_object;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -224,6 +227,7 @@ impl Kind {
             | Self::Deployment
             | Self::Lease
             | Self::BackupRecord
+            | Self::StackRecord
             | Self::Maintenance => name.to_owned(),
             _ => name.to_lowercase(),
         }

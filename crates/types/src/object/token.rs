@@ -4,10 +4,16 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allow, Timestamp, spec::check_name};
+use crate::{
+    Allow, Timestamp,
+    format::{self, FeatureLevel},
+    spec::check_name,
+};
 
 /// The maximum number of entries in [`Grant::allow`].
 const MAX_ALLOW: usize = 64;
+/// Leaves room for the names of a branch and a service.
+const MAX_PREFIX: usize = 50;
 
 /// The role of an API client. Each role includes the roles before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,10 +62,30 @@ impl FromStr for AccessRole {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub role: AccessRole,
-    /// The only stack that the client can see and change. `None` means all stacks.
+    /// The only stack that the client can see and change. `None` means all stacks. A token may
+    /// have a pattern such as `pr-*`, from which each request selects one stack.
+    #[serde(serialize_with = "serialize_stack")]
     pub stack: Option<String>,
     /// The exceptions to the restrictions of the deploy role.
     pub allow: Vec<Allow>,
+}
+
+/// An older manager would take a pattern for the name of a stack.
+#[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn serialize_stack<S: serde::Serializer>(
+    stack: &Option<String>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if stack.as_ref().is_some_and(|stack| stack.ends_with('*')) {
+        format::require_level(FeatureLevel::WORKFLOWS);
+    }
+    stack.serialize(serializer)
+}
+
+/// The hyphen keeps `pr*` from matching `production`.
+fn is_pattern(text: &str) -> bool {
+    let prefix = text.strip_suffix("-*");
+    prefix.is_some_and(|prefix| prefix.len() <= MAX_PREFIX && check_name(prefix).is_ok())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -74,6 +100,10 @@ pub enum InvalidGrant {
         "the stack name must have 1 to 63 letters, digits, '-' and '_', with a letter or digit at both ends"
     )]
     StackName,
+    #[error(
+        "a stack pattern must be a name of at most {MAX_PREFIX} characters followed by \"-*\", such as 'pr-*'"
+    )]
+    Pattern,
     #[error("--allow applies only to the deploy role")]
     AllowWithoutDeploy,
     #[error("a token can have at most {MAX_ALLOW} values of --allow")]
@@ -85,7 +115,7 @@ impl InvalidGrant {
     pub fn field(self) -> &'static str {
         match self {
             Self::UnknownRole => "Role",
-            Self::MissingStack | Self::AdminWithStack | Self::StackName => "Stack",
+            Self::MissingStack | Self::AdminWithStack | Self::StackName | Self::Pattern => "Stack",
             Self::AllowWithoutDeploy | Self::TooManyAllowed => "Allow",
         }
     }
@@ -104,11 +134,35 @@ impl Grant {
         }
     }
 
+    /// Returns the pattern, if the grant has one instead of a stack.
+    pub fn pattern(&self) -> Option<&str> {
+        self.stack.as_deref().filter(|stack| stack.ends_with('*'))
+    }
+
+    /// Returns whether `stack` is the grant's stack, or matches its pattern.
+    ///
+    /// `*` matches no underscore and no capital letter. The names of objects ignore case and start
+    /// with `STACK_`, so two matching stacks can never want the same name.
+    pub fn covers(&self, stack: &str) -> bool {
+        let Some(pattern) = self.pattern() else {
+            return self.stack.as_deref() == Some(stack);
+        };
+        let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        let rest = stack.strip_prefix(pattern.trim_end_matches('*'));
+        check_name(stack).is_ok() && rest.is_some_and(|rest| rest.bytes().all(is_plain))
+    }
+
     pub fn validate(&self) -> Result<(), InvalidGrant> {
         match (self.role, &self.stack) {
             (AccessRole::Deploy, None) => Err(InvalidGrant::MissingStack),
             (AccessRole::Admin, Some(_)) => Err(InvalidGrant::AdminWithStack),
-            (_, Some(stack)) if check_name(stack).is_err() => Err(InvalidGrant::StackName),
+            (_, Some(stack)) if check_name(stack).is_err() && !is_pattern(stack) => {
+                Err(if stack.contains(['*', '?', '[']) {
+                    InvalidGrant::Pattern
+                } else {
+                    InvalidGrant::StackName
+                })
+            }
             (AccessRole::Deploy, _) if self.allow.len() > MAX_ALLOW => {
                 Err(InvalidGrant::TooManyAllowed)
             }
@@ -141,6 +195,13 @@ mod tests {
             (Read, None, 0, Ok(())),
             (Discover, Some("shop"), 0, Ok(())),
             (Deploy, Some("shop"), MAX_ALLOW, Ok(())),
+            (Deploy, Some("pr-*"), 0, Ok(())),
+            (Deploy, Some("*"), 0, Err(Pattern)),
+            (Deploy, Some("pr*"), 0, Err(Pattern)),
+            (Deploy, Some("pr_*"), 0, Err(Pattern)),
+            (Deploy, Some("*-pr"), 0, Err(Pattern)),
+            (Deploy, Some("pr-*-*"), 0, Err(Pattern)),
+            (Deploy, Some("pr-?"), 0, Err(Pattern)),
             (Deploy, None, 0, Err(MissingStack)),
             (Admin, Some("shop"), 0, Err(AdminWithStack)),
             (Read, Some(""), 0, Err(StackName)),
@@ -154,6 +215,20 @@ mod tests {
                 allow: vec![Allow::Exec; allowed],
             };
             assert_eq!(grant.validate(), expected, "{role} {stack:?} {allowed}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_covers_only_names_that_cannot_collide() {
+        let grant = Grant {
+            stack: Some("pr-*".to_owned()),
+            ..Grant::of(Deploy)
+        };
+        assert!(grant.covers("pr-1") && grant.covers("pr-fix-login"));
+        for other in [
+            "", "pr", "pr-", "pr-*", "prod", "pr-1_x", "pr-A", "PR-1", "pr-1/a",
+        ] {
+            assert!(!grant.covers(other), "{other}");
         }
     }
 }

@@ -105,6 +105,17 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
+    /// Returns whether a source can be read only once.
+    pub(crate) fn has_pipe(&self) -> bool {
+        let is_special = |file: &String| {
+            Path::new(file)
+                .metadata()
+                .is_ok_and(|found| !found.is_file())
+        };
+        let mut files = self.compose_file.iter().chain(&self.env_file);
+        files.any(|file| file == "-" || (file != "/dev/null" && is_special(file)))
+    }
+
     pub(crate) fn files(compose_file: Vec<String>) -> Self {
         Self {
             compose_file,

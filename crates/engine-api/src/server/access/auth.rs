@@ -23,7 +23,7 @@ use shoal_types::{
 
 use crate::{
     server::error::{ApiError, ApiResult},
-    wire::Map,
+    wire::{Map, STACK_HEADER},
 };
 
 /// The caller of a forwarded request, as JSON in base64. Without this header, the caller is an admin without a token.
@@ -65,16 +65,31 @@ impl Caller {
         Self::of(origin, Identity { grant, token: None })
     }
 
-    pub(in crate::server) fn with_token(token: &Token) -> Self {
+    /// A token for a pattern becomes a token for the stack that `headers` select.
+    pub(in crate::server) fn with_token(token: &Token, headers: &HeaderMap) -> Self {
+        let (mut grant, mut failure) = (token.body.grant.clone(), None);
+        if let Some(stack) = headers
+            .get(STACK_HEADER)
+            .filter(|_| grant.pattern().is_some())
+        {
+            match access::narrow(&grant, &String::from_utf8_lossy(stack.as_bytes())) {
+                Ok(narrowed) => grant = narrowed,
+                Err(denial) => failure = Some(Arc::new(ApiError::from(denial))),
+            }
+        }
+
         let identity = Identity {
-            grant: token.body.grant.clone(),
+            grant,
             token: Some(TokenUsed {
                 id: token.id.to_string(),
                 name: token.name.clone(),
                 expires_at: token.body.expires_at,
             }),
         };
-        Self::of(Origin::Client, identity)
+        Self {
+            failure,
+            ..Self::of(Origin::Client, identity)
+        }
     }
 
     pub(in crate::server) fn unauthenticated(origin: Origin, error: ApiError) -> Self {

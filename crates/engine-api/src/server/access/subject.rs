@@ -3,7 +3,7 @@
 use http::StatusCode;
 use shoal_manager::{
     State,
-    access::{Object, ObjectKind, Target},
+    access::{Denial, Object, ObjectKind, Target},
     deployments::configs,
 };
 use shoal_types::{
@@ -60,6 +60,25 @@ impl Subject {
             self,
             Self::Service | Self::Task | Self::Network | Self::Secret | Self::Config
         )
+    }
+}
+
+/// Fails if the caller has a pattern, and the route's handler might take it for a stack's name.
+pub(in crate::server) fn check_selection(
+    caller: &Caller,
+    subject: Subject,
+    path: &str,
+) -> ApiResult<()> {
+    const LISTS: &str =
+        "/configs /networks /secrets /services /swarm/routes /swarm/stacks /tasks /volumes";
+    match caller.grant().pattern() {
+        Some(pattern)
+            if subject == Subject::Filtered && !LISTS.split(' ').any(|list| list == path) =>
+        {
+            let pattern = pattern.to_owned();
+            Err(Denial::NoSelection { pattern }.into())
+        }
+        _ => Ok(()),
     }
 }
 

@@ -127,6 +127,10 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if matches!(object, AnyNamed::Lease(_)) {
                 return None;
             }
+            // The events of a stack's objects show its removal.
+            if matches!(object, AnyNamed::StackRecord(_)) {
+                return None;
+            }
             // The homes of groups are internal to the scheduler.
             if matches!(object, AnyNamed::Homes(_)) {
                 return None;

@@ -218,6 +218,20 @@ fn deployments() -> Vec<Operation> {
             .required::<String>("stack", "The name of the stack.")
             .accepts(json::<wire::VariableUpdate>())
             .returns(200, json::<Vec<wire::Variable>>()),
+        Operation::new("GET /swarm/stacks", "listStacks")
+            .doc("Lists the stacks that expire or are being removed.")
+            .returns(200, json::<Vec<wire::StackStatus>>()),
+        Operation::new("GET /swarm/stacks/{name}/expiry", "planStackExpiry")
+            .doc("Returns the expiry that a new lease would set, or the reason for refusing it.")
+            .optional::<String>("lifetime", "The `Lifetime` of that lease.")
+            .returns(200, json::<wire::ExpiryPlan>()),
+        Operation::new("POST /swarm/stacks/{name}/removal", "removeStack")
+            .doc("Starts to remove a stack with its volumes, variables, logs and images.")
+            .returns(204, Body::Empty),
+        Operation::new("GET /swarm/stacks/{name}/removal", "getStackRemoval")
+            .doc("Returns the progress of a removal, and its result for ten minutes.")
+            .optional::<bool>("plan", "Lists the volumes that a removal would concern.")
+            .returns(200, json::<wire::StackRemoval>()),
         Operation::new("POST /project-files", "storeProjectFiles")
             .doc(
                 "Stores a project's files as an image, and returns its ID. The archive must be \
@@ -478,6 +492,12 @@ fn access() -> Vec<Operation> {
         Operation::new("GET /swarm/api-authority", "getApiAuthority")
             .doc("Returns the API's CA. The status is 404 while the cluster has none.")
             .returns(200, json::<wire::ApiAuthority>()),
+        Operation::new("GET /swarm/api-access", "getApiAccess")
+            .doc("Returns the ports on which the managers accept tokens.")
+            .returns(200, json::<wire::ApiAccess>()),
+        Operation::new("POST /swarm/api-access", "setApiAccess")
+            .doc("Opens or closes a port for tokens on every manager.")
+            .accepts(json::<wire::ApiAccess>()),
         Operation::new("GET /swarm/tokens", "listTokens")
             .doc("Lists the tokens, without their text.")
             .returns(200, json::<Vec<wire::Token>>()),

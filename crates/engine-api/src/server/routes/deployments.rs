@@ -78,6 +78,7 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
         version: convert::version(&lease.meta),
         holder: lease.body.holder.to_string(),
         is_partial: lease.body.is_partial(),
+        is_released: lease.body.renewed_at.is_none(),
         created: lease.body.created.iter().map(ToString::to_string).collect(),
     })
 }
@@ -91,7 +92,9 @@ pub(crate) async fn acquire(
     check_text("User", &spec.user)?;
 
     let id = LeaseId::from_random(rand::random());
+    let state = backend.manager()?.basis().await?;
     let request = LeaseRequest::Acquire {
+        lifetime: super::stacks::lifetime_request(&state, &caller, spec.lifetime)?,
         stack: spec.name,
         holder: Deployer {
             user: spec.user,

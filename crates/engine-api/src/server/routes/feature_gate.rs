@@ -113,6 +113,19 @@ pub(crate) async fn overview(
     Ok(response)
 }
 
+/// Forwards a new token. One for previews needs [`FeatureLevel::WORKFLOWS`].
+pub(crate) async fn token(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::OPERATIONS)?;
+    let spec = json::from_slice::<wire::TokenSpec>(leader.body()).unwrap_or_default();
+    if spec.stack.ends_with('*') || spec.stack_lifetime != 0 {
+        require(&backend, FeatureLevel::WORKFLOWS)?;
+    }
+    leader.send().await
+}
+
 /// Forwards the update of a secret or config.
 pub(crate) async fn replacement(
     backend: Backend,

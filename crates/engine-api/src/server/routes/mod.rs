@@ -1,6 +1,7 @@
 //! The handlers of the API, and the [`table`] that maps requests to them.
 
 mod alerts;
+mod api_access;
 mod audit;
 mod backups;
 mod build;
@@ -30,6 +31,7 @@ mod route_labels;
 mod route_status;
 mod secrets;
 mod services;
+mod stacks;
 mod swarm;
 mod swarm_input;
 mod swarm_router;

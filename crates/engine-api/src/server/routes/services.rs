@@ -207,6 +207,7 @@ pub(crate) async fn create(
     {
         mark_restored(&recorded, None, &mut spec);
     }
+    super::stacks::admit(&backend, &caller, &state, &spec).await?;
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
         id: id.to_string(),

@@ -6,13 +6,13 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, audit, backups, build, configs,
+    alerts, api_access, audit, backups, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     log_search, maintenance, metrics, named, networks, nodes, one_off, overview, plugins,
-    port_forward, recovery, registry_auth, services, swarm, swarm_router, swarm_volumes, system,
-    tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
+    port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router, swarm_volumes,
+    system, tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -165,6 +165,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;
         POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
         POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;
+
+        GET    "/swarm/stacks"                Cluster,                       Inspect(Filtered) => stacks::list;
+        GET    "/swarm/stacks/{name}/expiry"  Cluster,                       Deploy(Filtered) => stacks::plan_expiry;
+        GET    "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::removal;
+        POST   "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::remove;
         GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
         POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;
         POST   "/swarm/variables/update"          Cluster,     Deploy(Filtered) => variables::update;
@@ -213,9 +218,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
 
         GET    "/audit"                SelectedNode,                   Admin   => audit::list;
         GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
-        POST   "/swarm/tokens/create"  both(feature_gate::operations), Admin   => tokens::create;
+        POST   "/swarm/tokens/create"  both(feature_gate::token),      Admin   => tokens::create;
         DELETE "/swarm/tokens/{id}"    both(feature_gate::operations), Admin   => tokens::remove;
         GET    "/swarm/api-authority"  both(feature_gate::operations), Inspect(Shared) => tokens::authority;
+        GET    "/swarm/api-access"     both(feature_gate::workflows),  Read    => api_access::inspect;
+        POST   "/swarm/api-access"     both(feature_gate::workflows),  Admin   => api_access::update;
 
         GET    "/nodes"                           Cluster,     Inspect(Shared) => nodes::list;
         GET    "/nodes/{id}"                      Cluster,     Inspect(Shared) => nodes::inspect;

@@ -11,7 +11,7 @@ use shoal_types::{
     object::{AccessRole, Grant, NamedKind, Token, TokenState, kind},
 };
 
-use super::named::validated;
+use super::{named::validated, stacks};
 use crate::{
     convert::{self, SpecError},
     server::{
@@ -51,6 +51,7 @@ pub(crate) async fn list(backend: Backend) -> ApiResult<Json<Vec<wire::Token>>> 
             allow: grant.allow.iter().map(Allow::to_string).collect(),
             created_at: convert::created(&token.meta),
             expires_at: token.body.expires_at.map(Into::into),
+            stack_lifetime: stacks::as_nanos(token.extensions.stack_lifetime),
         }
     });
     Ok(Json(tokens.collect()))
@@ -102,7 +103,20 @@ fn new_token(spec: wire::TokenSpec) -> ApiResult<Token> {
         },
         expires_at: (lifetime > 0).then(|| now().after(Duration::from_nanos(lifetime))),
     };
-    Ok(Token::new(Id::from_random(rand::random()), spec.name, body))
+    let mut token = Token::new(Id::from_random(rand::random()), spec.name, body);
+
+    if spec.stack_lifetime != 0 {
+        if role != AccessRole::Deploy || token.body.grant.pattern().is_none() {
+            let message =
+                "--stack-expires needs the deploy role and a pattern, such as --stack 'pr-*'";
+            return Err(ApiError::bad_request(message).with_field("StackLifetime"));
+        }
+        token.extensions.stack_lifetime = Some(stacks::checked_lifetime(
+            "StackLifetime",
+            spec.stack_lifetime,
+        )?);
+    }
+    Ok(token)
 }
 
 pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {

@@ -122,6 +122,13 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
 
     let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
     api.send_json("releaseLease", &[lease], outcome);
+
+    for id in ["planStackExpiry", "removeStack", "getStackRemoval"] {
+        api.call(id, &[("name", "preview")]);
+    }
+    api.call("listStacks", &[]);
+    api.send_json("setApiAccess", &[], json!({"Port": 0}));
+    api.call("getApiAccess", &[]);
     assert!(api.call("listDeployments", &[STACK])["Records"][0].is_object());
     assert!(api.call("getDeploymentHistory", &[STACK])["Entries"][0].is_object());
 }

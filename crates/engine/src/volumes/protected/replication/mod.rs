@@ -2,6 +2,7 @@
 
 mod damage;
 mod home;
+mod purge;
 mod replica;
 mod rounds;
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A file in the image's top level, with the labels that a promotion gives to the volume.
-const LABELS: &str = "labels.json";
+pub(super) const LABELS: &str = "labels.json";
 
 impl Engine {
     pub(super) fn receive_round(

@@ -1,0 +1,64 @@
+//! The expiry and removal of stacks, and the port for CI jobs. Docker lacks these objects.
+
+use super::{
+    common::{Map, object},
+    time::Time,
+};
+
+/// The request header that selects one stack of a token for a pattern, such as `pr-*`.
+pub const STACK_HEADER: &str = "x-shoal-stack";
+
+/// The lifetime that removes a stack's expiry.
+pub const NEVER_EXPIRES: i64 = -1;
+
+object! {
+    /// A stack that expires, or that is being removed.
+    StackStatus {
+        name: String = "Name";
+        /// An estimate. It is absent during a removal, and while the expiry is suspended.
+        expires_at: Option<Time> = "ExpiresAt" omitempty;
+        is_removing: bool = "Removing";
+    }
+
+    /// The expiry that a deployment would give to its stack.
+    ExpiryPlan {
+        /// In nanoseconds. With 0, the stack will not expire.
+        lifetime: i64 = "Lifetime";
+        /// The stack has an expiry now.
+        has_expiry: bool = "HasExpiry";
+    }
+
+    /// The progress of a stack's removal.
+    StackRemoval {
+        /// The kinds and names of up to 1,000 objects, such as `volume shop_data`.
+        removed: Vec<String> = "Removed";
+        /// The objects that stay, each with the reason.
+        kept: Map = "Kept";
+        /// The hostnames of the nodes that delete their part when they return.
+        down_nodes: Vec<String> = "DownNodes";
+        /// The last error of each node that has failed. The leader keeps trying.
+        errors: Map = "Errors";
+        /// Tasks are stopping, or nodes are deleting data.
+        is_running: bool = "Running";
+    }
+
+    /// The port on which all managers accept tokens.
+    ApiAccess {
+        /// 0 closes the port.
+        port: u16 = "Port";
+        /// Ignored in a request.
+        managers: Vec<ApiListener> = "Managers" omitempty;
+    }
+
+    ApiListener {
+        hostname: String = "Hostname";
+        addr: String = "Addr";
+        is_down: bool = "Down";
+        /// The setting that the manager has acted on.
+        port: u16 = "Port";
+        /// Why the manager does not listen on `Port`.
+        error: String = "Error" omitempty;
+        /// The port of the manager's own `api-addr`.
+        configured_port: u16 = "ConfiguredPort" omitempty;
+    }
+}

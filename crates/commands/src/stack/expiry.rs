@@ -1,0 +1,61 @@
+//! Parses and describes the expiry of a stack.
+
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::Client,
+    wire::{NEVER_EXPIRES, StackStatus, Time},
+};
+
+use super::purge::unsupported;
+use crate::{error::Result, opts::BadValue, output::human, token};
+
+/// Parses the value of `--expires` into the API's lifetime.
+pub(crate) fn parse(text: &str) -> Result<i64, BadValue> {
+    if text == "never" {
+        return Ok(NEVER_EXPIRES);
+    }
+    token::lifetime(text)
+        .map_err(|_| BadValue::new("expected a duration such as 12h or 3d, or never"))
+}
+
+/// Returns the plan's line about the expiry. Fails if the leader would refuse the deployment.
+pub(crate) async fn plan(api: &Client, stack: &str, wanted: Option<i64>) -> Result<Option<String>> {
+    let plan = match api.plan_expiry(stack, wanted.unwrap_or(0)).await {
+        // The leader may be an older release. Other requests explain an unreachable one better.
+        Err(error) if wanted.is_none() && error.status() != Some(400) => return Ok(None),
+        plan => plan.map_err(unsupported("--expires"))?,
+    };
+
+    if plan.lifetime == 0 {
+        return Ok(plan
+            .has_expiry
+            .then(|| format!("{stack} will no longer expire")));
+    }
+    let lifetime = human::duration(plan.lifetime / 1_000_000_000).to_lowercase();
+    Ok(Some(format!(
+        "{stack} expires {lifetime} after this deployment, and is then removed with its volumes"
+    )))
+}
+
+/// Returns a sentence about the stack's expiry, if it has one.
+pub(crate) async fn note(api: &Client, stack: &str) -> Option<String> {
+    let stacks = api.stacks().await.ok()?;
+    let own = stacks
+        .iter()
+        .find(|own| own.name == stack && own.expires_at.is_some())?;
+    Some(format!(
+        "{stack} expires {}, and is then removed with its volumes",
+        column(own)
+    ))
+}
+
+pub(super) fn column(status: &StackStatus) -> String {
+    match status.expires_at.and_then(Time::to_jiff) {
+        Some(end) => {
+            let left = human::duration(end.as_second() - Timestamp::now().as_second());
+            format!("in {}", left.to_lowercase())
+        }
+        None if status.is_removing => "being removed".to_owned(),
+        None => "suspended".to_owned(),
+    }
+}

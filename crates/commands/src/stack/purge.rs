@@ -1,0 +1,103 @@
+//! Removes a stack with its volumes. The leader does the work, so an interruption does not stop it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use shoal_api_types::client::ClientError;
+
+use super::retry::retry;
+use crate::{
+    error::{CliError, Result},
+    output,
+    session::Session,
+};
+
+const POLL: Duration = Duration::from_millis(200);
+/// The number of polls after which the command explains why it is waiting.
+const SLOW: u32 = 15;
+
+/// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
+pub(crate) async fn preview(session: &Session, stack: &str) -> Result<Vec<String>> {
+    let api = session.api.clone().with_stack(stack);
+    let plan = api
+        .stack_removal(stack)
+        .flag("plan", true)
+        .await
+        .map_err(unsupported("--volumes"))?;
+
+    let deleted = plan.removed.iter().map(|object| format!("delete {object}"));
+    let kept = plan
+        .kept
+        .iter()
+        .map(|(object, reason)| format!("keep {object}: {reason}"));
+    Ok(deleted.chain(kept).collect())
+}
+
+/// Removes the stack, and waits for all nodes that are up.
+pub(crate) async fn run(session: &Session, stack: &str) -> Result {
+    let api = session.api.clone().with_stack(stack);
+    retry(async |_| {
+        api.remove_stack(stack)
+            .await
+            .map_err(unsupported("--volumes"))
+    })
+    .await?;
+
+    let (mut printed, mut polls) = (BTreeSet::new(), 0);
+    let removal = loop {
+        let removal = match retry(async |_| Ok(api.stack_removal(stack).await?)).await {
+            Err(error) if error.is_not_found() => {
+                return Err(CliError::message(format!(
+                    "stack {stack} was deployed again during its removal"
+                )));
+            }
+            removal => removal?,
+        };
+        for object in &removal.removed {
+            if printed.insert(object.clone()) {
+                output::line(format!("Removed {object}"))?;
+            }
+        }
+        if !removal.is_running {
+            break removal;
+        }
+
+        polls += 1;
+        if polls == SLOW {
+            output::note(
+                "Waiting for the tasks to stop and the nodes to delete the data. This continues if you press Ctrl-C",
+            );
+        }
+        tokio::time::sleep(POLL).await;
+    };
+
+    for (object, reason) in &removal.kept {
+        output::line(format!("Kept {object}: {reason}"))?;
+    }
+    for node in &removal.down_nodes {
+        output::note(format!(
+            "WARNING: {node} is down. It deletes its data of {stack} when it returns"
+        ));
+    }
+    if removal == Default::default() {
+        super::warn_empty(session, stack).await;
+    }
+
+    let errors = removal.errors.iter().map(|(node, error)| {
+        CliError::message(format!(
+            "failed to delete the data of {stack} on {node}, which keeps trying: {error}"
+        ))
+    });
+    CliError::all(errors.collect())
+}
+
+/// Explains the response of a daemon that lacks a route.
+pub(crate) fn unsupported(feature: &'static str) -> impl Fn(ClientError) -> CliError {
+    move |error| {
+        if error.is_not_found() {
+            return CliError::message(format!(
+                "the cluster does not support {feature}: upgrade its nodes to the release of this client"
+            ));
+        }
+        error.into()
+    }
+}

@@ -1,0 +1,157 @@
+//! Deletes the volumes, logs and images of a removed stack.
+
+use std::{fs, path::Path, time::Duration};
+
+use futures_util::future::BoxFuture;
+use shoal_image::Removal;
+use shoal_types::{
+    object::{PurgeReport, PurgeRequest, PurgeVerdict},
+    spec::stack_of,
+    text::error_chain,
+};
+use tracing::{info, warn};
+
+use crate::{
+    engine::Engine, error::EngineError, json_file, owner::Stage, row::Row, spawn::blocking,
+    volumes::Volume,
+};
+
+/// Holds the answers to completed requests, below the directory of the volumes. Restored managers
+/// may repeat a request when the name belongs to another stack.
+const ANSWERS: &str = ".purged";
+const ANSWERS_KEPT: Duration = Duration::from_hours(90 * 24);
+
+impl Engine {
+    /// Returns whether a task of `stack` still has a container.
+    pub fn has_tasks_of(&self, stack: &str) -> bool {
+        let rows = self.inner.containers().all();
+        rows.iter().any(|(_, row)| match row {
+            Row::Managed(owner) if owner.stage() != Stage::Removed => owner
+                .describe()
+                .is_some_and(|own| stack_of(&own.blueprint.spec.labels) == Some(stack)),
+            _other => false,
+        })
+    }
+
+    /// Deletes the data of a stack that has no tasks on this node.
+    pub fn purge_stack<'a>(&'a self, request: &'a PurgeRequest) -> BoxFuture<'a, PurgeReport> {
+        Box::pin(async move {
+            let directory = self.volumes().dir().join(ANSWERS);
+            let path = directory.join(format!("{:016x}", request.key));
+            if let Ok(Some(report)) = json_file::read(&path) {
+                return report;
+            }
+
+            let mut report = PurgeReport::default();
+            match self.list_volumes().await {
+                Ok(volumes) => {
+                    for volume in volumes {
+                        self.purge_volume(request, volume, &mut report).await;
+                    }
+                }
+                Err(error) => report.error = Some(error_chain(&error)),
+            }
+            if let Err(error) = self.remove_stack_logs(&request.stack).await {
+                report.error = Some(format!("failed to delete the logs: {error}"));
+            }
+            self.purge_images(request).await;
+
+            let (volumes, request) = (self.volumes().clone(), request.clone());
+            blocking(move || {
+                volumes.purge_replicas(&request, &mut report);
+                if report.error.is_none() {
+                    store_answer(&directory, &path, &report);
+                }
+                report
+            })
+            .await
+        })
+    }
+
+    async fn purge_volume(&self, request: &PurgeRequest, volume: Volume, report: &mut PurgeReport) {
+        let (name, has_plugin) = (volume.name, volume.plugin.is_some());
+        let is_mounted = || {
+            self.records()
+                .iter()
+                .any(|record| record.blueprint.volumes().any(|used| used.name == name))
+        };
+
+        let reason = match request.judge(&name, &volume.labels) {
+            PurgeVerdict::Unrelated => return,
+            PurgeVerdict::Keep(reason) => reason.to_owned(),
+            PurgeVerdict::Delete if is_mounted() => "a container mounts it".to_owned(),
+            // A plugin's volume gets the label on each node that mounts it, whoever created it.
+            PurgeVerdict::Delete
+                if has_plugin && !name.starts_with(&format!("{}_", request.stack)) =>
+            {
+                "it has a plugin and a name of its own".to_owned()
+            }
+            PurgeVerdict::Delete => match self.remove_volume(&name, false).await {
+                Ok(()) | Err(EngineError::Missing(_)) => {
+                    info!(
+                        volume.name = name,
+                        stack = request.stack,
+                        "deleted a volume of a removed stack"
+                    );
+                    report.removed.insert(name);
+                    return;
+                }
+                // Another node may have deleted it already, so a retry might never succeed.
+                Err(error) if has_plugin => error_chain(&error),
+                Err(error) => {
+                    report.error = Some(error_chain(&error));
+                    return;
+                }
+            },
+        };
+        report.kept.insert(name, reason);
+    }
+
+    /// Removes the images that were built or copied for the stack, unless something else needs them.
+    async fn purge_images(&self, request: &PurgeRequest) {
+        let stack = request.stack.as_str();
+        let (private, built) = (format!("stack.invalid/{stack}/"), format!("{stack}-"));
+        for image in self.images().list() {
+            let is_listed = request.data.images.contains(image.id.as_str());
+            let mut names = image.repo_tags.clone();
+            names.retain(|tag| tag.starts_with(&private) || (is_listed && tag.starts_with(&built)));
+            if image.repo_tags.is_empty() && (is_listed || image.files_stack() == Some(stack)) {
+                names.push(image.id.to_string());
+            }
+            if names.is_empty()
+                || self
+                    .kept_images()
+                    .is_none_or(|kept| kept.contains(&image.id))
+            {
+                continue;
+            }
+
+            for name in names {
+                if let Err(error) = self.remove_image(&name, Removal::default()).await {
+                    info!(image = name, %error, "failed to remove an image of a removed stack");
+                }
+            }
+        }
+    }
+}
+
+/// A failure is only logged, because a full disk must not prevent a removal.
+fn store_answer(directory: &Path, path: &Path, report: &PurgeReport) {
+    let _ = fs::create_dir_all(directory);
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let written = entry.metadata().and_then(|metadata| metadata.modified());
+        if written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ANSWERS_KEPT)) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+
+    // The removed volumes must not return after a power cut.
+    let stored =
+        json_file::sync_parent(directory).and_then(|()| json_file::write_durably(path, report));
+    if let Err(error) = stored {
+        warn!(
+            error = error_chain(&error),
+            "failed to record the removal of a stack"
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! Stacks that should disappear and do not.
+
+use shoal_types::object::kind;
+
+use super::{
+    findings::{Findings, quoted},
+    problem::ProblemKind,
+};
+use crate::stacks;
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    for record in state.list::<kind::StackRecord>() {
+        let mut pending = record
+            .body
+            .removal
+            .iter()
+            .flat_map(|removal| &removal.pending);
+        let failure = pending.find(|(_, error)| !error.is_empty());
+        let name = quoted(&record.name);
+
+        let (message, command) = if let Some((node, error)) = failure {
+            let node = state
+                .node(node)
+                .map_or("a node", |node| node.description.hostname.as_str());
+            (
+                format!("{node} failed to delete its data: {error}"),
+                format!("shoal stack rm --volumes {name}"),
+            )
+        } else if record.body.expiry.is_some() && !stacks::is_current(state, record) {
+            let message = "its expiry is suspended, because the managers were restored. Remove it, \
+                           or deploy it with --expires and a duration or \"never\"";
+            (message.to_owned(), format!("shoal stack services {name}"))
+        } else {
+            continue;
+        };
+
+        let finding = findings.add(ProblemKind::RemovalStalled, &record.name, &message, command);
+        finding.problem.stack.clone_from(&record.name);
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides which stacks expire, and when.
+
+use std::time::Duration;
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Id, Timestamp,
+    format::FeatureLevel,
+    object::{Expiry, LeaseState, StackRecord, StackState, kind},
+};
+
+use super::{check_free, check_room, forget, inventory, is_current, record, replace, update};
+use crate::ControlError;
+
+/// The bounds of the time between two writes of a countdown. A new leader loses at most that time.
+const MIN_CHECKPOINT: Duration = Duration::from_secs(5);
+const MAX_CHECKPOINT: Duration = Duration::from_mins(10);
+
+/// The lifetime that a deployment asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Lifetime {
+    #[default]
+    Unchanged,
+    Unlimited,
+    Limited(Duration),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LifetimeRequest {
+    pub wanted: Lifetime,
+    /// The default and the maximum of the caller's token.
+    pub limit: Option<Duration>,
+}
+
+/// Returns the lifetime of `stack` after a deployment, or `None` if it will not expire.
+pub fn lifetime(
+    state: &State,
+    stack: &str,
+    request: LifetimeRequest,
+) -> Result<Option<Duration>, ControlError> {
+    check_free(state, stack)?;
+    let stored = record(state, stack);
+    let expiry = stored.and_then(|stored| stored.body.expiry.as_ref());
+    // After `stack rm` or a restore, the name may belong to a stack that is meant to stay.
+    let inherited = expiry
+        .filter(|_| stored.is_some_and(|stored| is_current(state, stored)))
+        .filter(|_| inventory::has_services(state, stack))
+        .map(|expiry| expiry.lifetime);
+
+    let lifetime = match (request.wanted, request.limit) {
+        (Lifetime::Unchanged, None) => return Ok(inherited),
+        (Lifetime::Unlimited, None) => return Ok(None),
+        (Lifetime::Unchanged, Some(limit)) => inherited.map_or(limit, |old| old.min(limit)),
+        (Lifetime::Limited(wanted), None) => wanted,
+        (Lifetime::Limited(wanted), Some(limit)) if wanted <= limit => wanted,
+        (_, Some(limit)) => {
+            return Err(ControlError::precondition(format!(
+                "the stacks of this token must expire within {}: shorten or omit --expires",
+                as_flag(limit)
+            )));
+        }
+    };
+
+    if expiry.is_none() {
+        state.admit(FeatureLevel::WORKFLOWS)?;
+        check_room(state, stack)?;
+        if let Some(evidence) = inventory::evidence(state, stack) {
+            let subject = match request.limit {
+                Some(_) => "this token deploys only stacks that expire",
+                None => "only a new stack can get an expiry",
+            };
+            return Err(ControlError::precondition(format!(
+                "{subject}, but {stack} has no expiry and already has {evidence}: choose another name with --project-name"
+            )));
+        }
+    }
+    Ok(Some(lifetime))
+}
+
+fn as_flag(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (size, unit) = units
+        .find(|(size, _)| seconds.is_multiple_of(*size))
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / size)
+}
+
+/// Returns the changes that accompany a new lease. The expiry thus precedes the first service, and
+/// covers a deployment that fails.
+pub(crate) fn renew(
+    state: &State,
+    stack: &str,
+    id: Id<kind::StackRecord>,
+    request: LifetimeRequest,
+    now: Timestamp,
+) -> Result<Vec<Change>, ControlError> {
+    let stored = record(state, stack);
+    let Some(lifetime) = lifetime(state, stack, request)? else {
+        let stays_suspended = |stored: &StackRecord| {
+            request.wanted == Lifetime::Unchanged && !is_current(state, stored)
+        };
+        return Ok(stored
+            .filter(|stored| !stays_suspended(stored))
+            .map(forget)
+            .unwrap_or_default());
+    };
+
+    let earlier_volumes = match stored.and_then(|stored| stored.body.expiry.as_ref()) {
+        Some(expiry) => expiry.earlier_volumes.clone(),
+        None => inventory::known_volumes(state, stack),
+    };
+    let body = StackState {
+        expiry: Some(Expiry {
+            lifetime,
+            remaining: lifetime,
+            counted_at: now,
+            earlier_volumes,
+        }),
+        ..StackState::default()
+    };
+    Ok(replace(state, stack, id, body))
+}
+
+/// Returns the changes that precede the creation of a service without a lease, as by
+/// `stack deploy`.
+pub(super) fn before_service(
+    state: &State,
+    stack: &str,
+    must_expire: bool,
+) -> Result<Vec<Change>, ControlError> {
+    match record(state, stack).filter(|stored| stored.body.expiry.is_some()) {
+        None if must_expire => Err(ControlError::precondition(format!(
+            "this token deploys only stacks that expire: create {stack} with shoal deploy"
+        ))),
+        Some(stored) if !must_expire && !inventory::has_services(state, stack) => {
+            Ok(forget(stored))
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Returns whether the stack has expired. Its record and lease have not changed for `idle`.
+pub(super) fn is_due(state: &State, stack: &str, expiry: &Expiry, idle: Duration) -> bool {
+    let lease = state.get_by_name::<kind::Lease>(stack);
+    let is_held = lease.is_some_and(|lease| lease.body.renewed_at.is_some());
+    idle >= expiry.remaining && !(is_held && idle < LeaseState::EXPIRY)
+}
+
+/// Returns the change that stores the progress of the countdown, if that is due.
+pub(super) fn checkpoint(
+    record: &StackRecord,
+    expiry: &Expiry,
+    idle: Duration,
+    now: Timestamp,
+) -> Option<Change> {
+    let interval = (expiry.lifetime / 20).clamp(MIN_CHECKPOINT, MAX_CHECKPOINT);
+    let remaining = expiry
+        .remaining
+        .checked_sub(idle)
+        .filter(|_| idle >= interval)?;
+    let expiry = Expiry {
+        remaining,
+        counted_at: now,
+        ..expiry.clone()
+    };
+    Some(update(record, |body| body.expiry = Some(expiry)))
+}

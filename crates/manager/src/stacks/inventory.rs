@@ -1,0 +1,190 @@
+//! Finds the volumes and images of a stack in the state. Only nodes know the labels of volumes, so
+//! they make the final decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    image::digest_of,
+    object::{NodeState, PurgeRequest, Service, StackData},
+    spec::{Mount, MountKind, stack_of},
+    template,
+};
+
+use super::record;
+use crate::deployments;
+
+pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
+    let all = state.services().map(|service| &**service);
+    all.filter(move |service| stack_of(&service.spec.labels) == Some(stack))
+}
+
+pub(super) fn has_services(state: &State, stack: &str) -> bool {
+    services(state, stack).next().is_some()
+}
+
+pub fn is_down(state: &State, node: NodeId) -> bool {
+    state
+        .node(&node)
+        .is_none_or(|node| node.status.state == NodeState::Down)
+}
+
+/// Returns whether `name` has the prefix of `stack`, and not that of a stack with a longer name.
+fn is_named_after(state: &State, name: &str, stack: &str) -> bool {
+    let has_prefix = |stack: &str| {
+        name.strip_prefix(stack)
+            .is_some_and(|rest| rest.starts_with('_'))
+    };
+    let mut others = state
+        .services()
+        .filter_map(|service| stack_of(&service.spec.labels));
+    has_prefix(stack) && !others.any(|other| other.len() > stack.len() && has_prefix(other))
+}
+
+/// Returns the volumes that have the stack's prefix, or that its services have used.
+pub(super) fn known_volumes(state: &State, stack: &str) -> BTreeSet<String> {
+    let is_own = |name: &String| is_named_after(state, name, stack);
+    let reported = state.nodes().flat_map(|node| {
+        let described = &node.description.extensions;
+        described.volumes.keys().chain(described.replicas.keys())
+    });
+    let used = state
+        .volumes()
+        .filter(|volume| is_own(&volume.name) || volume.body.users.keys().any(is_own));
+
+    let names = reported.filter(|name| is_own(name));
+    names
+        .chain(used.map(|volume| &volume.name))
+        .cloned()
+        .collect()
+}
+
+/// Describes something that shows that the stack is not new.
+pub(super) fn evidence(state: &State, stack: &str) -> Option<String> {
+    if has_services(state, stack) {
+        return Some("services".to_owned());
+    }
+    let mut volumes = known_volumes(state, stack).into_iter();
+    volumes
+        .any(|name| is_named_after(state, &name, stack))
+        .then(|| "volumes".to_owned())
+}
+
+/// Returns the nodes that have the volume or a replica of it.
+pub(super) fn holders(state: &State, name: &str) -> Vec<NodeId> {
+    let home = state.volume(name).and_then(|volume| volume.body.home);
+    let nodes = state.nodes().filter(|node| {
+        let described = &node.description.extensions;
+        home == Some(node.id)
+            || described.volumes.contains_key(name)
+            || described.replicas.contains_key(name)
+    });
+    nodes.map(|node| node.id).collect()
+}
+
+fn named_volume(mount: &Mount) -> Option<(&String, &BTreeMap<String, String>)> {
+    match &mount.kind {
+        MountKind::Volume { name, labels, .. } | MountKind::PluginVolume { name, labels, .. } => {
+            (!name.is_empty()).then_some((name, labels))
+        }
+        _other => None,
+    }
+}
+
+/// Returns `name`, and for a template also its values in the service's tasks.
+fn expansions(state: &State, service: &Service, name: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::from([name.to_owned()]);
+    if name.contains("{{") {
+        names.extend(state.tasks_of(service.id).filter_map(|task| {
+            template::expand(name, task, &state.node(&task.node?)?.description).ok()
+        }));
+    }
+    names
+}
+
+pub(super) fn data(state: &State, stack: &str) -> StackData {
+    let mut data = StackData::default();
+    for service in services(state, stack) {
+        let task = &service.spec.task;
+        data.images.extend(task.cluster_image().map(str::to_owned));
+        data.declared.extend(
+            state
+                .tasks_of(service.id)
+                .filter_map(|task| task.anonymous_volume())
+                .filter(|name| state.volume(name).is_some()),
+        );
+
+        for (name, labels) in task.container.mounts.iter().filter_map(named_volume) {
+            let names = expansions(state, service, name);
+            if stack_of(labels) != Some(stack) {
+                data.external.extend(names);
+                continue;
+            }
+            // A token can declare any name with its prefix, so its word is not enough.
+            if service.spec.extensions.confined.is_none() && is_named_after(state, name, stack) {
+                data.adopted.extend(names.clone());
+            }
+            data.declared.extend(names);
+        }
+    }
+
+    for deployment in deployments::records(state, stack) {
+        let ids = deployment
+            .body
+            .images
+            .iter()
+            .filter_map(|image| digest_of(image));
+        data.images.extend(ids.map(str::to_owned));
+    }
+
+    if let Some(stored) = record(state, stack) {
+        if let Some(expiry) = &stored.body.expiry {
+            data.external.extend(expiry.earlier_volumes.iter().cloned());
+        }
+        // A repeated removal no longer has the specs.
+        if let Some(earlier) = &stored.body.removal {
+            data.external
+                .extend(earlier.data.external.difference(&data.declared).cloned());
+        }
+    }
+    data
+}
+
+/// Returns a request without its key.
+pub(super) fn request(state: &State, stack: &str, data: StackData) -> PurgeRequest {
+    let mut shared = BTreeSet::new();
+    for service in state
+        .services()
+        .filter(|other| stack_of(&other.spec.labels) != Some(stack))
+    {
+        let mounts = service.spec.task.container.mounts.iter();
+        for (name, _) in mounts.filter_map(named_volume) {
+            shared.extend(expansions(state, service, name));
+        }
+    }
+    PurgeRequest {
+        stack: stack.to_owned(),
+        key: 0,
+        data,
+        shared,
+    }
+}
+
+/// Returns the volumes that a removal would concern, each with the reason for keeping it, if any.
+pub fn forecast(state: &State, stack: &str) -> BTreeMap<String, Option<&'static str>> {
+    let request = request(state, stack, data(state, stack));
+    let mut names = known_volumes(state, stack);
+    let declared = request.data.declared.iter();
+    names.extend(
+        declared
+            .filter(|name| !holders(state, name).is_empty())
+            .cloned(),
+    );
+
+    let judged = names.into_iter().map(|name| {
+        let obstacle = request.obstacle(&name);
+        (name, obstacle)
+    });
+    judged.collect()
+}

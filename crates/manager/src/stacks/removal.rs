@@ -1,0 +1,346 @@
+//! Decides the steps of a stack's removal.
+
+use std::time::Duration;
+
+use shoal_raft_store::{Change, State, VolumeChange};
+use shoal_types::{
+    Id, NodeId,
+    object::{
+        Homes, Kind, NamedKind, PurgeReport, PurgeRequest, StackRecord, StackRemoval, StackState,
+        Volume, kind,
+    },
+    spec::stack_of,
+};
+
+use super::{check_room, forget, inventory, is_current, is_down, record, replace, update};
+use crate::{ControlError, draft::Draft};
+
+/// How long clients can read the result of a removal.
+const RESULT_KEPT: Duration = Duration::from_mins(10);
+/// The most objects that a record lists as removed.
+const MAX_LISTED: usize = 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remover {
+    Admin,
+    Token,
+    /// A token whose stacks must expire.
+    PreviewToken,
+}
+
+/// Fails unless `remover` may delete the data of `stack`.
+pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(), ControlError> {
+    // The stack may have become permanent after the backup from which its record was restored.
+    let expires = record(state, stack)
+        .is_some_and(|stored| stored.body.expiry.is_some() && is_current(state, stored));
+    if remover == Remover::Admin || expires || in_progress(state, stack).is_some() {
+        return Ok(());
+    }
+    check_room(state, stack)?;
+
+    let doomed = doomed_volumes(state, stack);
+    let is_protected = |name: &String| {
+        state
+            .volume(name)
+            .is_some_and(|volume| volume.extensions.protect.is_some())
+    };
+    let reason = if remover == Remover::PreviewToken
+        && (inventory::has_services(state, stack) || !doomed.is_empty())
+    {
+        "has no expiry"
+    } else if doomed.iter().any(is_protected) {
+        "has a protected volume"
+    } else {
+        return Ok(());
+    };
+    Err(ControlError::precondition(format!(
+        "access denied: stack {stack} {reason}, so this token cannot delete its volumes: ask an administrator"
+    )))
+}
+
+fn doomed_volumes(state: &State, stack: &str) -> Vec<String> {
+    let all = inventory::forecast(state, stack).into_iter();
+    all.filter_map(|(name, obstacle)| obstacle.is_none().then_some(name))
+        .collect()
+}
+
+pub(super) fn in_progress<'a>(
+    state: &'a State,
+    stack: &str,
+) -> Option<(&'a StackRecord, &'a StackRemoval)> {
+    let stored = record(state, stack).filter(|stored| is_current(state, stored))?;
+    let removal = stored.body.removal.as_ref()?;
+    (!removal.is_finished && !inventory::has_services(state, stack)).then_some((stored, removal))
+}
+
+/// Fails while a new stack of this name could get the old one's data, or lose its own.
+pub(crate) fn check_free(state: &State, stack: &str) -> Result<(), ControlError> {
+    let Some((_, removal)) = in_progress(state, stack) else {
+        return Ok(());
+    };
+    if removal.sweep == 0 || removal.pending.keys().any(|node| !is_down(state, *node)) {
+        return Err(ControlError::precondition(format!(
+            "stack {stack} is being removed: wait for that with shoal stack rm --volumes {stack}, and try again"
+        )));
+    }
+
+    let waiting = removal
+        .pending
+        .keys()
+        .filter(|node| removal.holders.contains(*node));
+    let names: Vec<&str> = waiting
+        .filter_map(|node| Some(state.node(node)?.description.hostname.as_str()))
+        .collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(ControlError::precondition(format!(
+        "the removed stack {stack} still has volumes on a node that is down ({}): start the node, remove it with shoal node rm, or use another name",
+        names.join(", ")
+    )))
+}
+
+/// Returns the command that starts a removal. For one in progress, it clears the nodes' errors.
+pub(super) fn start(state: &State, stack: &str, id: Id<kind::StackRecord>) -> Vec<Change> {
+    if let Some((stored, removal)) = in_progress(state, stack) {
+        let mut removal = removal.clone();
+        removal.pending.values_mut().for_each(String::clear);
+        return vec![update(stored, |body| body.removal = Some(removal))];
+    }
+
+    let doomed = doomed_volumes(state, stack);
+    let mut step = Step::new(
+        state,
+        StackRemoval {
+            data: inventory::data(state, stack),
+            holders: doomed
+                .iter()
+                .flat_map(|name| inventory::holders(state, name))
+                .collect(),
+            ..StackRemoval::default()
+        },
+    );
+    for service in inventory::services(state, stack) {
+        step.remove(
+            format!("service {}", service.spec.name),
+            Change::RemoveService { id: service.id },
+        );
+    }
+    step.remove_all::<kind::Lease>(state, stack);
+    step.remove_all::<kind::Deployment>(state, stack);
+    step.remove_all::<kind::Maintenance>(state, stack);
+    step.remove_all::<kind::Secret>(state, stack);
+    step.remove_all::<kind::Config>(state, stack);
+
+    let body = StackState {
+        removal: Some(step.removal),
+        ..StackState::default()
+    };
+    let mut changes = replace(state, stack, id, body);
+    changes.extend(step.draft.into_changes());
+    changes
+}
+
+/// Returns the next command of a removal whose record has not changed for `idle`.
+pub(super) fn advance(
+    state: &State,
+    stored: &StackRecord,
+    removal: &StackRemoval,
+    idle: Duration,
+) -> Vec<Change> {
+    let stack = stored.name.as_str();
+    if removal.is_finished {
+        // Only the record still says that such a volume is external.
+        let is_needed = removal
+            .kept
+            .values()
+            .any(|reason| reason == PurgeRequest::EXTERNAL);
+        return if idle < RESULT_KEPT || is_needed {
+            Vec::new()
+        } else {
+            forget(stored)
+        };
+    }
+    if in_progress(state, stack).is_none() {
+        return forget(stored);
+    }
+
+    let mut step = Step::new(state, removal.clone());
+    if removal.sweep == 0 {
+        let mut tasks = state
+            .tasks()
+            .filter(|task| stack_of(&task.service_labels) == Some(stack));
+        if tasks.any(|task| task.node.is_none_or(|node| !is_down(state, node))) {
+            return Vec::new();
+        }
+        for network in state
+            .networks()
+            .filter(|own| stack_of(&own.spec.labels) == Some(stack))
+        {
+            step.remove(
+                format!("network {}", network.spec.name),
+                Change::RemoveNetwork { id: network.id },
+            );
+        }
+        step.start_sweep(state);
+    }
+
+    step.removal
+        .pending
+        .retain(|node, _| state.node(node).is_some());
+    let pending = &step.removal.pending;
+    if pending
+        .keys()
+        .all(|node| is_down(state, *node) && !removal.holders.contains(node))
+    {
+        step.removal.is_finished = pending.is_empty();
+        step.forget_homes(state, stack);
+    }
+    step.into_changes(stored)
+}
+
+/// Returns the command that records a node's answer in the sweep `sweep`.
+pub(super) fn answered(
+    state: &State,
+    stored: &StackRecord,
+    node: NodeId,
+    sweep: u32,
+    report: &PurgeReport,
+) -> Vec<Change> {
+    let Some(removal) = &stored.body.removal else {
+        return Vec::new();
+    };
+    let mut step = Step::new(state, removal.clone());
+    for name in &report.removed {
+        step.list(format!("volume {name}"));
+    }
+    for (name, reason) in &report.kept {
+        step.removal
+            .kept
+            .insert(format!("volume {name}"), reason.clone());
+    }
+
+    if let Some(error) = &report.error {
+        step.removal
+            .pending
+            .insert(node, error.chars().take(500).collect());
+    } else if sweep == removal.sweep {
+        step.removal.pending.remove(&node);
+    }
+
+    let request = inventory::request(state, &stored.name, removal.data.clone());
+    for volume in state
+        .volumes()
+        .filter(|volume| volume.body.home == Some(node))
+    {
+        let name = &volume.name;
+        let is_absent = report.error.is_none()
+            && removal.data.declared.contains(name)
+            && !report.kept.contains_key(name)
+            && request.obstacle(name).is_none();
+        if report.removed.contains(name) || is_absent {
+            step.forget_volume(volume);
+            // Until now, the home could send the volume to a node that had already answered.
+            step.start_sweep(state);
+        }
+    }
+    step.into_changes(stored)
+}
+
+/// One command in preparation.
+struct Step {
+    draft: Draft,
+    removal: StackRemoval,
+}
+
+impl Step {
+    fn new(state: &State, removal: StackRemoval) -> Self {
+        let draft = Draft::new(state.clone(), state.clock());
+        Self { draft, removal }
+    }
+
+    fn list(&mut self, object: String) {
+        if self.removal.removed.len() < MAX_LISTED {
+            self.removal.removed.insert(object);
+        }
+    }
+
+    /// Removes an object unless it is in use. The reason does not name another stack's service.
+    fn remove(&mut self, object: String, change: Change) {
+        if self.draft.push(change).is_err() {
+            self.removal
+                .kept
+                .insert(object, "it is still in use".to_owned());
+        } else {
+            self.list(object);
+        }
+    }
+
+    fn remove_all<K: NamedKind>(&mut self, state: &State, stack: &str) {
+        for object in state
+            .list::<K>()
+            .filter(|own| stack_of(&own.labels) == Some(stack))
+        {
+            let change = Change::remove_named(K::KIND, object.id.erase());
+            match &object.extensions.variable {
+                Some(variable) => self.remove(format!("variable {}", variable.name), change),
+                None if matches!(K::KIND, Kind::Secret | Kind::Config) => {
+                    self.remove(format!("{} {}", K::KIND, object.name), change);
+                }
+                // No service refers to the other kinds.
+                None => drop(self.draft.push(change)),
+            }
+        }
+    }
+
+    fn start_sweep(&mut self, state: &State) {
+        self.removal.sweep += 1;
+        for node in state.nodes() {
+            self.removal.pending.entry(node.id).or_default();
+        }
+    }
+
+    fn forget_volume(&mut self, volume: &Volume) {
+        let (name, epoch) = (volume.name.clone(), volume.body.epoch);
+        // The record is from the draft's own state, so the change applies.
+        let _ = self
+            .draft
+            .push(Change::Volume(VolumeChange::Forget { name, epoch }));
+    }
+
+    /// Removes the records that would make a later stack wait for volumes that no node has.
+    fn forget_homes(&mut self, state: &State, stack: &str) {
+        let request = inventory::request(state, stack, self.removal.data.clone());
+        let removed = self.removal.removed.clone();
+        let is_gone = |name: &str| {
+            (request.data.declared.contains(name) || removed.contains(&format!("volume {name}")))
+                && request.obstacle(name).is_none()
+                && inventory::holders(state, name).is_empty()
+        };
+        for volume in state.volumes().filter(|volume| is_gone(&volume.name)) {
+            self.forget_volume(volume);
+        }
+
+        if let Some(stored) = state.get_by_name::<kind::Homes>(stack) {
+            let mut homes = Homes::clone(stored);
+            homes
+                .body
+                .paths
+                .retain(|path, _| !is_gone(&path.to_string_lossy()));
+            if homes.body != stored.body {
+                let _ = self
+                    .draft
+                    .push(Change::update_named(stored.meta.version, homes.into()));
+            }
+        }
+    }
+
+    fn into_changes(self, stored: &StackRecord) -> Vec<Change> {
+        let Self { draft, removal } = self;
+        let mut changes = draft.into_changes();
+        if !changes.is_empty() || stored.body.removal.as_ref() != Some(&removal) {
+            changes.push(update(stored, |body| body.removal = Some(removal)));
+        }
+        changes
+    }
+}

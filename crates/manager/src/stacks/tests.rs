@@ -1,0 +1,197 @@
+use std::time::Duration;
+
+use shoal_raft_store::Command;
+use shoal_types::{
+    Timestamp, Version,
+    format::FeatureLevel,
+    object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, VolumeCopy},
+    spec::ServiceMode,
+};
+
+use super::*;
+use crate::testing::{cluster_changes, node, node_id, service_id, service_spec};
+
+const DAY: Duration = Duration::from_hours(24);
+
+struct World(State);
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self(State::default());
+        world.apply(cluster_changes());
+        for number in [1, 2] {
+            let mut node = Box::new(node(number));
+            node.description.extensions.feature_level = FeatureLevel::CURRENT;
+            world.apply(vec![Change::CreateNode(node)]);
+        }
+        world
+    }
+
+    fn preview() -> Self {
+        let mut world = Self::new();
+        world.deploy(Lifetime::Limited(DAY), None).unwrap();
+        world.add_service();
+        world
+    }
+
+    fn apply(&mut self, changes: Vec<Change>) {
+        let (version, at) = (Version(self.0.version().0 + 1), Timestamp(1));
+        self.0.apply(version, &Command { at, changes }).unwrap();
+    }
+
+    fn add_service(&mut self) {
+        let mut spec = Box::new(service_spec("pr-1_web", ServiceMode::Global));
+        spec.labels
+            .insert(STACK_LABEL.to_owned(), "pr-1".to_owned());
+        self.apply(vec![Change::CreateService {
+            id: service_id(1),
+            spec,
+        }]);
+    }
+
+    fn add_volume(&mut self) {
+        let id = node_id(2);
+        let mut description = Box::new(self.0.node(&id).unwrap().description.clone());
+        description
+            .extensions
+            .volumes
+            .insert("pr-1_data".to_owned(), VolumeCopy::default());
+        self.apply(vec![Change::SetNodeDescription { id, description }]);
+    }
+
+    fn deploy(&mut self, wanted: Lifetime, limit: Option<Duration>) -> Result<(), ControlError> {
+        let (id, request) = (Id::from_random([1; 17]), LifetimeRequest { wanted, limit });
+        self.apply(renew(&self.0, "pr-1", id, request, Timestamp(1))?);
+        Ok(())
+    }
+
+    /// Returns whether the stack still has its service afterwards.
+    fn wait(&mut self, idle: Duration) -> bool {
+        let changes = record(&self.0, "pr-1").map(|own| run::plan(&self.0, own, idle));
+        self.apply(changes.unwrap_or_default());
+        inventory::has_services(&self.0, "pr-1")
+    }
+
+    fn answer(&mut self, number: u32) {
+        let (stored, report) = (record(&self.0, "pr-1").unwrap(), PurgeReport::default());
+        let changes = removal::answered(&self.0, stored, node_id(number), 1, &report);
+        self.apply(changes);
+    }
+}
+
+#[test]
+fn an_existing_stack_never_gets_an_expiry() {
+    for prepare in [World::add_service, World::add_volume] {
+        let mut world = World::new();
+        prepare(&mut world);
+
+        assert!(world.deploy(Lifetime::Limited(DAY), None).is_err());
+        assert!(world.deploy(Lifetime::Unchanged, Some(DAY)).is_err());
+        assert!(check_remover(&world.0, "pr-1", Remover::PreviewToken).is_err());
+        world.deploy(Lifetime::Unchanged, None).unwrap();
+    }
+}
+
+#[test]
+fn each_deployment_restarts_the_stored_countdown() {
+    let mut world = World::preview();
+    assert!(world.wait(DAY / 2));
+    world.deploy(Lifetime::Unchanged, None).unwrap();
+    assert!(world.wait(DAY / 2));
+    assert!(!world.wait(DAY / 2));
+}
+
+#[test]
+fn a_token_cannot_exceed_its_limit() {
+    let mut world = World::preview();
+    assert!(world.deploy(Lifetime::Unlimited, Some(DAY)).is_err());
+    assert!(world.deploy(Lifetime::Limited(DAY * 2), Some(DAY)).is_err());
+    assert!(expiry::before_service(&world.0, "pr-2", true).is_err());
+
+    world.deploy(Lifetime::Unlimited, None).unwrap();
+    assert!(world.wait(DAY * 9));
+}
+
+#[test]
+fn a_later_stack_does_not_inherit_an_expiry() {
+    for has_lease in [true, false] {
+        let mut world = World::preview();
+        world.apply(vec![Change::RemoveService { id: service_id(1) }]);
+        if has_lease {
+            world.deploy(Lifetime::Unchanged, None).unwrap();
+        } else {
+            world.apply(expiry::before_service(&world.0, "pr-1", false).unwrap());
+        }
+
+        world.add_service();
+        assert!(world.wait(DAY * 9));
+    }
+}
+
+#[test]
+fn a_stack_does_not_expire_during_a_deployment() {
+    let mut world = World::preview();
+    world
+        .deploy(Lifetime::Limited(Duration::from_secs(1)), None)
+        .unwrap();
+    let body = LeaseState {
+        renewed_at: Some(Timestamp(1)),
+        ..LeaseState::default()
+    };
+    world.apply(vec![Change::create_named(Lease::new(
+        Id::from_random([2; 17]),
+        "pr-1",
+        body,
+    ))]);
+
+    assert!(world.wait(LeaseState::EXPIRY / 2));
+    assert!(!world.wait(LeaseState::EXPIRY));
+}
+
+#[test]
+fn restored_managers_suspend_an_expiry() {
+    let mut world = World::preview();
+    let mut cluster = Box::new(Cluster::clone(world.0.cluster().unwrap()));
+    cluster.epoch += 1;
+    world.apply(vec![Change::UpdateCluster {
+        version: cluster.meta.version,
+        cluster,
+    }]);
+
+    assert!(check_remover(&world.0, "pr-1", Remover::PreviewToken).is_err());
+    world.deploy(Lifetime::Unchanged, None).unwrap();
+    assert!(world.wait(DAY * 9));
+    world.deploy(Lifetime::Limited(DAY), None).unwrap();
+    assert!(!world.wait(DAY));
+}
+
+#[test]
+fn a_down_node_reserves_the_name_only_for_volumes() {
+    for has_volume in [true, false] {
+        let mut world = World::preview();
+        if has_volume {
+            world.add_volume();
+        }
+        let mut status = node(2).status;
+        status.state = NodeState::Down;
+        world.apply(vec![Change::SetNodeStatus {
+            id: node_id(2),
+            status,
+        }]);
+
+        world.wait(DAY);
+        world.wait(Duration::ZERO);
+        assert!(check_free(&world.0, "pr-1").is_err());
+        world.answer(1);
+        assert_eq!(check_free(&world.0, "pr-1").is_err(), has_volume);
+
+        if has_volume {
+            world.answer(2);
+            check_free(&world.0, "pr-1").unwrap();
+        } else {
+            world.add_service();
+            assert!(world.wait(Duration::ZERO));
+            assert!(record(&world.0, "pr-1").is_none());
+        }
+    }
+}

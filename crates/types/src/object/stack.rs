@@ -1,0 +1,193 @@
+//! The record of a stack that expires, or that is being removed with its volumes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeId, Timestamp, spec::stack_of};
+
+/// The body of a [`StackRecord`](super::StackRecord).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackState {
+    /// The cluster's epoch in which the record applies. A record from a backup may describe an
+    /// earlier stack of the same name, so it removes nothing.
+    pub epoch: Option<u16>,
+    #[serde(with = "super::deployment::as_json")]
+    pub expiry: Option<Expiry>,
+    #[serde(with = "super::deployment::as_json")]
+    pub removal: Option<StackRemoval>,
+}
+
+/// A countdown, which leaders advance by their monotonic clocks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Expiry {
+    pub lifetime: Duration,
+    pub remaining: Duration,
+    /// When `remaining` was stored. It is only displayed.
+    pub counted_at: Timestamp,
+    /// The volumes that a stack of this name used before it had an expiry.
+    pub earlier_volumes: BTreeSet<String>,
+}
+
+impl Expiry {
+    pub const MIN: Duration = Duration::from_secs(1);
+    pub const MAX: Duration = Duration::from_hours(365 * 24);
+}
+
+/// The progress of a removal. The stack's services are already gone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackRemoval {
+    pub data: StackData,
+    /// 0 while the tasks stop. It rises whenever all nodes must be asked again.
+    pub sweep: u32,
+    /// The nodes that have not completed this sweep, each with its last error or an empty string.
+    pub pending: BTreeMap<NodeId, String>,
+    /// The nodes that are known to have volumes of the stack.
+    pub holders: BTreeSet<NodeId>,
+    /// The kinds and names of the removed objects, such as `volume shop_data`.
+    pub removed: BTreeSet<String>,
+    /// The objects that stay, each with the reason.
+    pub kept: BTreeMap<String, String>,
+    pub is_finished: bool,
+}
+
+/// What the specs of a stack said about its data on the nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackData {
+    /// The volumes that the stack's services declared as their own.
+    pub declared: BTreeSet<String>,
+    /// Those that belong to the stack even without its label, such as imported ones.
+    pub adopted: BTreeSet<String>,
+    /// The names or templates of the volumes that it declared as external.
+    pub external: BTreeSet<String>,
+    /// The IDs of its images.
+    pub images: BTreeSet<String>,
+}
+
+/// Asks a node to delete the volumes, logs and images of a stack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeRequest {
+    pub stack: String,
+    /// Identifies one sweep of one removal. A node completes it only once.
+    pub key: u64,
+    #[serde(with = "super::deployment::as_json")]
+    pub data: StackData,
+    /// The names or templates of the volumes that other services mount.
+    pub shared: BTreeSet<String>,
+}
+
+/// A node's answer to a [`PurgeRequest`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeReport {
+    pub removed: BTreeSet<String>,
+    /// The volumes that stay, each with the reason.
+    pub kept: BTreeMap<String, String>,
+    /// Set if the request must be repeated.
+    pub error: Option<String>,
+}
+
+/// The decision about one copy of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PurgeVerdict {
+    Unrelated,
+    Keep(&'static str),
+    Delete,
+}
+
+impl PurgeRequest {
+    /// The reason for keeping an external volume.
+    pub const EXTERNAL: &str = "it is external";
+
+    /// Decides about the copy of the volume `name` that has these labels.
+    pub fn judge(&self, name: &str, labels: &BTreeMap<String, String>) -> PurgeVerdict {
+        let is_own = match stack_of(labels) {
+            Some(stack) => stack == self.stack,
+            None => self.data.adopted.contains(name),
+        };
+
+        if is_own {
+            self.obstacle(name)
+                .map_or(PurgeVerdict::Delete, PurgeVerdict::Keep)
+        } else if self.data.declared.contains(name) {
+            PurgeVerdict::Keep("the stack did not create it")
+        } else {
+            PurgeVerdict::Unrelated
+        }
+    }
+
+    /// Returns why the volume stays even if the stack created it.
+    pub fn obstacle(&self, name: &str) -> Option<&'static str> {
+        let selects = |entry: &String| match entry.split_once("{{") {
+            Some((prefix, _)) => !prefix.is_empty() && name.starts_with(prefix),
+            None => entry == name,
+        };
+
+        if self.data.external.iter().any(selects) {
+            return Some(Self::EXTERNAL);
+        }
+        self.shared
+            .iter()
+            .any(selects)
+            .then_some("a service outside the stack mounts it")
+    }
+}
+
+/// The ports on which a manager accepts access tokens.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApiListeners {
+    /// The port of `--api-addr`, or 0.
+    pub configured: u16,
+    /// The cluster's setting that the manager has acted on, or 0.
+    pub port: u16,
+    /// Why it does not listen on `port`, or empty.
+    pub error: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::STACK_LABEL;
+
+    #[test]
+    fn only_unshared_volumes_of_the_stack_are_deleted() {
+        let set = |names: &str| names.split(' ').map(str::to_owned).collect();
+        let request = PurgeRequest {
+            stack: "a".to_owned(),
+            key: 0,
+            data: StackData {
+                declared: set("a_imported a_found"),
+                adopted: set("a_imported"),
+                external: set("a_external"),
+                images: BTreeSet::new(),
+            },
+            shared: set("a_shared a_slot-{{.Task.Slot}} {{.Node.ID}}"),
+        };
+
+        for (name, owner, is_deleted) in [
+            ("a_data", Some("a"), true),
+            ("named", Some("a"), true),
+            ("a_imported", None, true),
+            ("a_imported", Some("b"), false),
+            ("a_found", None, false),
+            ("a_x_data", Some("a_x"), false),
+            ("a_external", Some("a"), false),
+            ("a_shared", Some("a"), false),
+            ("a_slot-7", Some("a"), false),
+        ] {
+            let label = owner.map(|owner| (STACK_LABEL.to_owned(), owner.to_owned()));
+            let verdict = request.judge(name, &label.into_iter().collect());
+            assert_eq!(
+                verdict == PurgeVerdict::Delete,
+                is_deleted,
+                "{name} {owner:?}"
+            );
+        }
+    }
+}

@@ -4,6 +4,7 @@ mod archive;
 mod cluster;
 mod failover;
 mod merge;
+mod remove;
 mod restore;
 mod snapshot;
 pub(crate) mod support;
@@ -164,9 +165,7 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
         VolumeCommand::Prune { all, flags } => {
             output::reclaimed(prune(session, all, &flags).await?)
         }
-        VolumeCommand::Rm { force, volumes } => {
-            for_each_name(&volumes, false, |volume| api.remove_volume(volume, force)).await
-        }
+        VolumeCommand::Rm { force, volumes } => Box::pin(remove::run(api, &volumes, force)).await,
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     opts::{TableFormat, reference},
     output::{self, Columns, Row, human, printable, table},
     service::port_hosts,
+    stack::expiry,
 };
 
 const STATES: [&str; 6] = [
@@ -80,10 +81,11 @@ struct Entry<'a> {
 
 pub(super) async fn run(project: &Project<'_>, args: &PsArgs) -> Result {
     let api = &project.session.api;
-    let (services, tasks, nodes) = tokio::join!(
+    let (services, tasks, nodes, expiry) = tokio::join!(
         project.services(),
         api.tasks(&project.stack().filters()).into_future(),
         api.nodes(&Filters::default()).into_future(),
+        expiry::note(api, &project.name),
     );
     let (services, tasks, nodes) = (services?, tasks?, nodes?);
 
@@ -122,6 +124,7 @@ pub(super) async fn run(project: &Project<'_>, args: &PsArgs) -> Result {
         return words.iter().try_for_each(output::line);
     }
     table::print_whole(&args.format, false, args.no_trunc, &COLUMNS, &rows)?;
+    notes.extend(expiry);
     if args.format.is_empty() && !notes.is_empty() {
         notes.dedup();
         output::note(format!("\n{}", notes.join("\n")));

@@ -105,8 +105,12 @@ fn for_deploy(
     let outline = match Outline::read(&args.sources) {
         outline if flags.environment.is_some() => outline?,
         Ok(outline) if given.is_none() || args.rollback.is_none() => outline,
+        Ok(outline) => {
+            let name = given.unwrap_or_default();
+            return Ok(flags.resolve_name(name, Some(&outline), target, config)?.1);
+        }
         // The deployment reports the errors of its files, and a named rollback needs no files.
-        _ => return Ok(None),
+        Err(_) => return Ok(None),
     };
 
     let Some(environment) = flags.environment_in(&outline)? else {
@@ -117,6 +121,7 @@ fn for_deploy(
                 "WARNING: without --env, nothing keeps production's secrets and routes out of the stack {stack}"
             ));
         }
+        flags.advise(&outline, None);
         return Ok(None);
     };
     let (stack, cluster) = flags.enter(&outline, environment, target, config)?;
@@ -151,7 +156,7 @@ impl Flags {
         config: &Config,
     ) -> Result<(String, Option<Selection>)> {
         if let (Some(name), None) = (&self.name, &self.environment) {
-            return Ok((name.clone(), None));
+            return self.resolve_name(name, self.outline().ok().as_ref(), target, config);
         }
 
         let hint = "\nTo work on a stack without its files, pass only --project-name NAME";
@@ -160,6 +165,38 @@ impl Flags {
             Some(environment) => self.enter(&outline, environment, target, config),
             None => Ok((outline.name()?.to_owned(), None)),
         }
+    }
+
+    /// A stack's name needs no file, but an environment that claims it knows its cluster.
+    fn resolve_name(
+        &self,
+        name: &str,
+        outline: Option<&Outline>,
+        target: &Target<'_>,
+        config: &Config,
+    ) -> Result<(String, Option<Selection>)> {
+        if let Some(outline) = outline {
+            if let Some(environment) = outline.owner(name) {
+                return self.enter(outline, environment, target, config);
+            }
+            self.advise(outline, None);
+        }
+        Ok((name.to_owned(), None))
+    }
+
+    /// Makes recommended commands select the same stack, if they would otherwise select another.
+    fn advise(&self, outline: &Outline, environment: Option<&str>) {
+        let name = self
+            .name
+            .as_deref()
+            .filter(|name| outline.name().ok() != Some(*name));
+        let environment = environment.filter(|_| self.environment.is_some() || name.is_some());
+        let flags = [("--env", environment), ("-p", name)].map(|(flag, value)| {
+            value
+                .map(|value| format!(" {flag} {value}"))
+                .unwrap_or_default()
+        });
+        output::advice::set_flags(flags.concat());
     }
 
     fn outline(&self) -> Result<Outline> {
@@ -176,11 +213,11 @@ impl Flags {
     /// `exec --env staging` would set a variable, as in Compose, and run in production.
     fn check_variables(&self, variables: &[String]) -> Result {
         for name in variables.iter().filter(|text| !text.contains('=')) {
-            let is_mistaken = |outline: Outline| {
-                outline.definition(name).is_ok()
-                    || (outline.has_environments && std::env::var_os(name).is_none())
-            };
-            if self.environment.is_none() && self.outline().is_ok_and(is_mistaken) {
+            let is_mistaken = self
+                .outline()
+                .is_ok_and(|outline| outline.definition(name).is_ok())
+                || (!name.contains(char::is_uppercase) && std::env::var_os(name).is_none());
+            if self.environment.is_none() && is_mistaken {
                 return Err(CliError::Usage(format!(
                     "after this command, --env sets a variable. Write {name}=VALUE, or select an environment with: shoal project --env {name} COMMAND"
                 )));
@@ -197,10 +234,7 @@ impl Flags {
         config: &Config,
     ) -> Result<(String, Option<Selection>)> {
         let stack = outline.stack(environment, self.name.as_deref())?;
-        if self.environment.is_some() {
-            let name = self.name.as_ref().map(|name| format!(" -p {name}"));
-            output::advice::set_flags(format!("--env {environment}{}", name.unwrap_or_default()));
-        }
+        self.advise(outline, Some(environment));
 
         let definition = outline.definition(environment)?;
         let named = match (definition.context.as_str(), definition.host.as_str()) {

@@ -187,7 +187,7 @@ impl Shop {
                 try_shoal(host, &format!("volume rm --force {volume}"))
             };
             wait("the volume's removal", remove, |output| {
-                output.status.success()
+                output.status.success() || output.stderr.contains("no such volume on this node")
             });
         }
 

@@ -203,6 +203,12 @@ impl Outline {
         }
     }
 
+    /// Returns the entry of `x-environments` that claims `stack`.
+    pub(crate) fn owner(&self, stack: &str) -> Option<&str> {
+        let owner = self.owners(stack).first().copied();
+        owner.filter(|name| self.environments.contains_key(*name))
+    }
+
     /// Returns the name of an environment's stack, or a pattern such as `pr-*`.
     fn pattern(&self, name: &str) -> Result<String> {
         Ok(match self.environments.get(name) {

@@ -8,6 +8,7 @@ mod history;
 mod logs;
 pub(crate) mod maintenance;
 mod ps;
+mod remove;
 mod restart;
 mod run;
 mod scale;
@@ -44,6 +45,9 @@ enum ProjectCommand {
     Ps(ps::PsArgs),
     /// Replace the tasks of services with a rolling update
     Restart(restart::RestartArgs),
+    /// Remove the project from every node
+    #[command(visible_alias = "down")]
+    Rm(remove::RemoveArgs),
     /// Set the number of replicas until the next deployment
     Scale(scale::ScaleArgs),
     /// List the deployments, or show the changes and migration output of one
@@ -64,6 +68,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Exec(args) => Box::pin(exec::run(project, args)).await,
         ProjectCommand::Ps(args) => Box::pin(ps::run(project, args)).await,
         ProjectCommand::Restart(args) => Box::pin(restart::run(project, args)).await,
+        ProjectCommand::Rm(args) => Box::pin(remove::run(project, args)).await,
         ProjectCommand::Scale(args) => Box::pin(scale::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,

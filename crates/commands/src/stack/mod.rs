@@ -214,6 +214,16 @@ async fn services(session: &Session, stack: &str, args: &ListArgs) -> Result {
     service::print_list(session, args, &services)
 }
 
+/// Removes a stack without its volumes, and waits for its tasks to end.
+pub(crate) async fn remove_and_wait(session: &Session, stack: &str) -> Result {
+    let args = RemoveArgs {
+        detach: Some(false),
+        volumes: false,
+        stacks: vec![stack.to_owned()],
+    };
+    rm(session, &args).await
+}
+
 async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for stack in &args.stacks {
         Stack::checked(stack)?;

@@ -1,4 +1,5 @@
 //! `shoal project`, environments and previews.
+mod daily;
 mod maintenance;
 mod maintenance_slow;
 mod one_off;

@@ -1,0 +1,79 @@
+//! `shoal project rm`: removes the project from every node, after confirmation.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+
+use super::Project;
+use crate::{
+    error::{CliError, Result},
+    output,
+    stack::{self, purge},
+};
+
+#[derive(Debug, Args)]
+pub(super) struct RemoveArgs {
+    /// Also delete the project's volumes and stored variables, on every node
+    #[arg(short, long)]
+    volumes: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// The same as --yes
+    #[arg(short, long)]
+    force: bool,
+}
+
+pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
+    let (session, name) = (project.session, &project.name);
+    let services = session
+        .api
+        .services(&project.stack().filters(), false)
+        .await?;
+    let mut lines: Vec<String> = services
+        .iter()
+        .map(|service| format!("remove service {}", project.short_name(&service.spec.name)))
+        .collect();
+    lines.sort();
+    if args.volumes {
+        lines.extend(purge::preview(session, name).await?);
+    }
+
+    // A script may repeat an interrupted removal, which can have left networks and secrets.
+    let is_confirmed = args.yes || args.force;
+    if lines.is_empty() && !is_confirmed {
+        return Err(project.not_deployed());
+    }
+
+    let (rest, question) = if args.volumes {
+        (
+            "delete its stored variables, logs and images",
+            format!("Remove {name} and delete its data? This cannot be undone."),
+        )
+    } else {
+        (
+            "keep its volumes and stored variables (--volumes deletes them)",
+            format!("Remove {name}?"),
+        )
+    };
+    if !lines.is_empty() {
+        output::line(format!(
+            "Plan for {name} on {}:\n  {}\n  remove its networks, secrets, configs and history\n  {rest}\n",
+            session.api.endpoint(),
+            lines.join("\n  ")
+        ))?;
+    }
+    if !is_confirmed && !output::confirm(&question)? {
+        return Err(CliError::message(if io::stdin().is_terminal() {
+            "Nothing was removed."
+        } else {
+            "\nNothing was removed, because there was no confirmation. Pass --yes to skip the prompt."
+        }));
+    }
+
+    if args.volumes {
+        Box::pin(purge::run(session, name)).await
+    } else {
+        Box::pin(stack::remove_and_wait(session, name)).await
+    }
+}

@@ -1,7 +1,9 @@
 //! `shoal project restart`: replaces the tasks of one service after another.
 
+use std::time::Duration;
+
 use clap::Args;
-use shoal_api_types::wire::Service;
+use shoal_api_types::wire::{Service, ServiceSpec};
 
 use super::{Project, ps::idle_reason};
 use crate::{
@@ -11,6 +13,9 @@ use crate::{
     service::{Operation, WaitFlags, Watch},
     stack::{objects::failed, plan::has_stopped, pre_start, retry::retry},
 };
+
+/// A running deployment renews its lease within this time.
+const RENEWAL_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(super) struct RestartArgs {
@@ -24,9 +29,8 @@ pub(super) struct RestartArgs {
 }
 
 pub(super) async fn run(project: &Project<'_>, args: &RestartArgs) -> Result {
-    let history = project.session.api.deployments(&project.name);
-    let (services, history) = tokio::join!(project.services(), history.into_future());
-    let services = services?;
+    let (services, deployed) = tokio::join!(project.services(), last_deployment(project));
+    let (services, deployed) = (services?, deployed?);
 
     let is_named = !args.services.is_empty();
     let mut chosen = Vec::new();
@@ -46,13 +50,10 @@ pub(super) async fn run(project: &Project<'_>, args: &RestartArgs) -> Result {
         return Err(CliError::message("the project has no service to restart"));
     }
 
-    // A record lists dependencies first. `stack deploy` leaves none.
-    if let Some(record) = history.ok().and_then(|mut history| history.records.pop()) {
-        chosen.sort_by_key(|name| {
-            let position = record.services.iter().position(|spec| spec.name == *name);
-            position.unwrap_or(usize::MAX)
-        });
-    }
+    chosen.sort_by_key(|name| {
+        let position = deployed.iter().position(|spec| spec.name == *name);
+        position.unwrap_or(usize::MAX)
+    });
 
     for (index, name) in chosen.iter().enumerate() {
         if let Err(error) = Box::pin(restart(project, name, args.wait)).await {
@@ -66,6 +67,27 @@ pub(super) async fn run(project: &Project<'_>, args: &RestartArgs) -> Result {
         }
     }
     Ok(())
+}
+
+/// Returns the recorded services, dependencies first. Fails while a deployment runs, which another
+/// update would cause to roll back.
+pub(super) async fn last_deployment(project: &Project<'_>) -> Result<Vec<ServiceSpec>> {
+    let read = || project.session.api.deployments(&project.name);
+    // Docker and older releases store no deployments.
+    let mut history = read().await.unwrap_or_default();
+
+    // The lease of a killed client remains.
+    if let Some(lease) = history.lease.filter(|lease| !lease.is_released) {
+        tokio::time::sleep(RENEWAL_WAIT).await;
+        let now = read().await?.lease;
+        if now.is_some_and(|now| !now.is_released && now.version != lease.version) {
+            return Err(CliError::message(format!(
+                "{} is deploying {} now; try again when that deployment has ended",
+                lease.holder, project.name
+            )));
+        }
+    }
+    Ok(history.records.pop().unwrap_or_default().services)
 }
 
 /// Returns why a service is not restarted. A possible migration runs again only if it is named.

@@ -2,13 +2,19 @@
 
 use clap::Args;
 use futures_util::future::join_all;
-use shoal_api_types::wire::Service;
+use shoal_api_types::{
+    client::Filters,
+    wire::{NodeState, Service, Task, TaskState},
+};
 
-use super::{Project, restart::wait};
+use super::{
+    Project,
+    restart::{last_deployment, wait},
+};
 use crate::{
     error::{CliError, Result},
     opts::BadValue,
-    output,
+    output::{self, progress::POLL},
     service::WaitFlags,
     stack::{changes, objects::failed},
 };
@@ -31,7 +37,9 @@ fn parse(text: &str) -> Result<(String, u64), BadValue> {
 }
 
 pub(super) async fn run(project: &Project<'_>, args: &ScaleArgs) -> Result {
-    let services = project.services().await?;
+    let (services, idle) = tokio::join!(project.services(), last_deployment(project));
+    let services = idle.and(services)?;
+
     let mut names = Vec::new();
     for (short, count) in &args.scales {
         let service = project.find(&services, short)?;
@@ -57,7 +65,46 @@ pub(super) async fn run(project: &Project<'_>, args: &ScaleArgs) -> Result {
     output::note(
         "The next deployment returns to the Compose file's number of replicas. To keep this one, set deploy.replicas.",
     );
-    Box::pin(wait(project, &names, args.wait)).await
+    if args.wait.detach {
+        return Ok(());
+    }
+
+    Box::pin(wait(project, &names, args.wait)).await?;
+    Box::pin(wait_for_surplus(project, &services, &args.scales)).await
+}
+
+/// Waits until the removed replicas have stopped, because the user may now work on their data.
+async fn wait_for_surplus(
+    project: &Project<'_>,
+    services: &[Service],
+    scales: &[(String, u64)],
+) -> Result {
+    let api = &project.session.api;
+    let mut counts = Vec::new();
+    for (short, count) in scales {
+        counts.push((&project.find(services, short)?.id, *count));
+    }
+
+    loop {
+        let (tasks, nodes) = tokio::try_join!(
+            api.tasks(&project.stack().filters()).into_future(),
+            api.nodes(&Filters::default()).into_future(),
+        )?;
+        let is_stopping = |task: &Task| {
+            let is_removed = |count: u64| count == 0 || task.desired_state == TaskState::Remove;
+            matches!(task.status.state, TaskState::Starting | TaskState::Running)
+                && counts
+                    .iter()
+                    .any(|&(id, count)| *id == task.service_id && is_removed(count))
+                && nodes
+                    .iter()
+                    .any(|node| node.id == task.node_id && node.status.state != NodeState::Down)
+        };
+        if !tasks.iter().any(is_stopping) {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 fn obstacle(service: &Service, count: u64) -> Option<&'static str> {
@@ -94,8 +141,9 @@ async fn scale(project: &Project<'_>, name: &str, count: u64) -> Result {
     );
 
     let mut mounts = changes::mounts(&service.spec).iter();
-    let shared =
-        mounts.find(|m| changes::holds_data(m) && !m.read_only && !m.source.contains("{{"));
+    let shared = mounts.find(|m| {
+        m.kind == "volume" && changes::holds_data(m) && !m.read_only && !m.source.contains("{{")
+    });
     if let Some(mount) = shared.filter(|_| before == 1 && count > 1) {
         output::note(format!(
             "WARNING: all replicas of {short} write to {}, which most databases do not support",

@@ -12,6 +12,7 @@ mod heal;
 mod hiccup;
 mod hub;
 mod images;
+mod logs;
 mod loss;
 mod machines;
 mod node;
@@ -69,6 +70,8 @@ pub(crate) enum Case {
     Bodies,
     /// A forwarded port, compared with `ssh -L`.
     Forward,
+    /// A search of 1 GiB of logs, compared with grep.
+    Logs,
     /// The overview of 20,000 tasks.
     Overview,
     /// Hundreds of agents on three managers.
@@ -170,6 +173,11 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         if let Err(error) = storage::measure(plan, &ours, report).await {
             report.note(format!("{:?}: {error:#}", Case::Storage));
         }
+    }
+    if plan.wants(Case::Logs)
+        && let Err(error) = logs::measure(plan, &ours, report).await
+    {
+        report.note(format!("{:?}: {error:#}", Case::Logs));
     }
     let mut many = Vec::new();
     if plan.wants(Case::Agents) {
@@ -330,6 +338,7 @@ async fn one_swarm(
             Case::Agents
             | Case::Creates
             | Case::Forward
+            | Case::Logs
             | Case::Overview
             | Case::Router
             | Case::Bodies

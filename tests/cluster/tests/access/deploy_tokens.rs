@@ -53,7 +53,7 @@ impl<'a> Holder<'a> {
     }
 
     /// Like [`Self::post`], with more arguments for curl.
-    fn post_with(&self, args: &[&str], path: &str, body: &Value) -> String {
+    pub(crate) fn post_with(&self, args: &[&str], path: &str, body: &Value) -> String {
         let mut curl = self.host.in_network("curl");
         curl.args(args);
         curl.args(["-sSk", "-w", " %{http_code}", "--json", &body.to_string()])

@@ -1,5 +1,7 @@
 //! `shoal project`, environments and previews.
 mod daily;
+mod logs;
+mod logs_slow;
 mod maintenance;
 mod maintenance_slow;
 mod one_off;

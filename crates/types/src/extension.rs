@@ -112,6 +112,9 @@ extensions! {
     pub struct NodeExtensions {
         /// The address of the node's router in each routed network.
         1 => router_addresses: BTreeMap<NetworkId, Ipv4Addr>, level ROUTES;
+        /// The stacks whose removal ended without this node, each with its time. The node may still
+        /// have their logs, which a later stack of the same name must not see.
+        130 => missed_removals: BTreeMap<String, crate::Timestamp>, level WORKFLOWS;
     }
 
     /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every storage format can encode these fields,

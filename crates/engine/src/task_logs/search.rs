@@ -23,7 +23,7 @@ use super::{
     files::{BLOCK, Files},
     name::LogName,
     pattern::Pattern,
-    store::{MAX_SEARCHES, TaskLogs},
+    store::TaskLogs,
 };
 use crate::clock;
 
@@ -38,8 +38,8 @@ impl TaskLogs {
     /// Starts a search, which runs until it is complete or the receiver is dropped.
     pub fn search(self: &Arc<Self>, query: LogSearch) -> mpsc::Receiver<SearchFrame> {
         let (frames, receiver) = mpsc::channel(2);
-        let Ok(permit) = self.searches.clone().try_acquire_owned() else {
-            let reason = format!("it already serves {MAX_SEARCHES} log searches");
+        let Some(permit) = self.admit(query.stack.as_deref().unwrap_or_default()) else {
+            let reason = "it serves too many log searches; end some of them".to_owned();
             let _ = frames.try_send(SearchFrame::Failed(reason));
             return receiver;
         };
@@ -131,6 +131,8 @@ impl Search {
         // A log is kept before its task stops being live, so this order misses none.
         let stack = self.query.stack.as_deref();
         let mut names = self.logs.live_names(stack);
+        let is_current = |name: &LogName| Some(name.created_at) > self.query.removed_at;
+        names.retain(is_current);
         let generation = self.logs.generation.load(Ordering::SeqCst);
         if self.generation.replace(generation) == Some(generation) {
             return Ok(names);
@@ -138,7 +140,7 @@ impl Search {
 
         let live: BTreeSet<TaskId> = names.iter().map(|name| name.task).collect();
         let mut ended = BTreeSet::new();
-        for name in self.logs.kept_names(stack)? {
+        for name in self.logs.kept_names(stack)?.into_iter().filter(is_current) {
             let task = name.task;
             if !live.contains(&task) && ended.insert(task) && !self.ended.contains(&task) {
                 names.push(name);
@@ -184,7 +186,7 @@ impl Search {
             if newest.len() == count {
                 match newest.first() {
                     Some((oldest, _)) if *oldest <= span.last => {
-                        span.first = span.first.max(*oldest)
+                        span.first = span.first.max(*oldest);
                     }
                     _ => break,
                 }

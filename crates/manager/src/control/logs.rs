@@ -17,7 +17,7 @@ use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
     format::FeatureLevel,
-    object::{Node, NodeState},
+    object::{Node, NodeState, kind},
     text::error_chain,
     wire::{FoundLine, LogSearch, Open, SearchFrame},
 };
@@ -30,6 +30,7 @@ use super::handle::Control;
 
 /// A node sends at least two frames a second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest expected time between a line's timestamp and its arrival in the file.
 const WRITE_DELAY: Duration = Duration::from_secs(5);
@@ -100,6 +101,22 @@ impl Control {
             .nodes()
             .filter(|node| only.is_none_or(|id| id == node.id));
         nodes.cloned().collect()
+    }
+
+    /// Returns when `stack` was last removed with its data, if the node may still have its logs.
+    fn missed_removal(&self, node: NodeId, stack: &str) -> Option<Timestamp> {
+        let state = self.store.state();
+        if let Some(record) = state.get_by_name::<kind::StackRecord>(stack)
+            && record.body.removal.is_some()
+        {
+            return Some(record.meta.created_at);
+        }
+        state
+            .node(&node)?
+            .extensions
+            .missed_removals
+            .get(stack)
+            .copied()
     }
 
     /// Sends new lines as they arrive, also from nodes that join later.
@@ -201,8 +218,24 @@ impl Source {
             return self.fail("its release cannot search logs; upgrade it");
         }
 
-        let open = Open::SearchLogs(Box::new(query.clone()));
-        let Some(stream) = control.hub.open_stream(self.node.id, open).await else {
+        let open = Open::SearchLogs(Box::new(LogSearch {
+            removed_at: query
+                .stack
+                .as_deref()
+                .and_then(|stack| control.missed_removal(self.node.id, stack)),
+            ..query.clone()
+        }));
+        let id = self.node.id;
+        // After an election or a restart, the node needs a moment to open its session.
+        let connect = async {
+            loop {
+                if let Some(stream) = control.hub.open_stream(id, open.clone()).await {
+                    return stream;
+                }
+                sleep(RETRY_INTERVAL / 10).await;
+            }
+        };
+        let Ok(stream) = timeout(CONNECT_TIMEOUT, connect).await else {
             return self.fail("it does not answer");
         };
         (self.link, self.failure) = (Some(session::open(stream)), None);

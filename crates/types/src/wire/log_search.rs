@@ -13,6 +13,8 @@ pub struct LogSearch {
     pub service_id: Option<ServiceId>,
     pub task: Option<TaskId>,
     pub replica: Option<u64>,
+    /// Tasks that were created up to this time belong to an earlier stack of the same name.
+    pub removed_at: Option<Timestamp>,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
     /// Only this many of the newest stored lines that match.

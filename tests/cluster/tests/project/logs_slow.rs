@@ -70,6 +70,16 @@ fn logs_of_two_nodes_survive_restarts_and_reboots() {
     });
     wait_logged(cluster.host(0), "c");
     assert_eq!(logs(cluster.host(0), "a b c"), "a\nb\nc\n");
+
+    // A node that misses the stack's removal must not show its logs to the name's next owner.
+    cluster.host_mut(1).cut_power();
+    cluster.wait_status(0, 1, "Down");
+    let removal = try_shoal(cluster.host(0), "project -p shop rm --volumes --yes");
+    eprintln!("{removal:?}");
+    service(cluster.host(0), "shop_a", "", "echo successor; sleep 999");
+    cluster.host_mut(1).boot();
+    wait_logged(cluster.host(0), "successor");
+    assert_eq!(logs(cluster.host(0), "--tail all"), "successor\n");
 }
 
 #[test]

@@ -6,7 +6,10 @@ use axum::{Extension, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
-use shoal_engine::{clock::to_jiff, task_logs::Pattern};
+use shoal_engine::{
+    clock::{now, to_jiff},
+    task_logs::Pattern,
+};
 use shoal_manager::{
     LogEvent, State,
     access::{Object, ObjectKind, Target},
@@ -86,6 +89,7 @@ fn parse(query: &Query) -> ApiResult<LogSearch> {
         service_id: optional(query, "service-id", "a service's full ID")?,
         task: optional(query, "task", "a task's full ID")?,
         replica: optional(query, "replica", "a number")?,
+        removed_at: None,
         since: query.time("since")?,
         until: query.time("until")?,
         tail: optional(query, "tail", "a number")?,
@@ -128,7 +132,7 @@ fn check_names(search: &LogSearch, state: &State, mut known: BTreeSet<String>) -
         return Ok(());
     };
     let specs = state.services().map(|service| &service.spec);
-    let specs = specs.filter(|spec| stack_of(&spec.labels) == Some(stack));
+    let specs = specs.filter(|spec| stack_of(&spec.labels) == Some(stack) && !spec.is_one_off());
     known.extend(specs.map(|spec| spec.name.clone()));
 
     let is_unknown = |name: &&String| !known.iter().any(|service| search.selects(name, service));
@@ -165,6 +169,7 @@ fn entry(event: LogEvent, search: &LogSearch) -> LogEntry {
         },
         LogEvent::CaughtUp => LogEntry {
             caught_up: true,
+            time: format!("{:.9}", to_jiff(now())),
             ..LogEntry::default()
         },
     }

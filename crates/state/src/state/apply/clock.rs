@@ -68,6 +68,9 @@ fn rewrite(state: &State, mut edit: impl FnMut(&mut Timestamp)) -> Vec<ObjectCha
         let node = Arc::make_mut(node);
         edit_meta(&mut node.meta, edit);
         edit(&mut node.status.since);
+        for at in node.extensions.missed_removals.values_mut() {
+            edit(at);
+        }
     }));
     changes.extend(edited(state.networks(), ObjectChange::network, |network| {
         edit_meta(&mut Arc::make_mut(network).meta, edit);

@@ -64,8 +64,29 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
             user: service.spec.name.clone(),
         });
     }
+    if let AnyNamed::StackRecord(record) = &object {
+        note_missed_removal(tx, record);
+    }
     tx.set(ObjectChange::named(Some(object), None));
     Ok(())
+}
+
+/// Records on each node that has not deleted the stack's data that its logs are outdated.
+fn note_missed_removal(tx: &mut Transaction<'_>, record: &shoal_types::object::StackRecord) {
+    const MAX_PER_NODE: usize = 1000;
+
+    let removal = record.body.removal.iter();
+    for id in removal.flat_map(|removal| removal.pending.keys()) {
+        // It fails only for a node that was removed.
+        let _ = super::node::update(tx, *id, |node| {
+            let missed = &mut node.extensions.missed_removals;
+            missed.insert(record.name.clone(), record.meta.created_at);
+            if missed.len() > MAX_PER_NODE {
+                let oldest = missed.values().min().copied();
+                missed.retain(|_, at| Some(*at) > oldest);
+            }
+        });
+    }
 }
 
 pub(super) fn use_lease(

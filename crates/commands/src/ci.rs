@@ -15,7 +15,7 @@ use crate::{
     output::{self, human},
     session::Session,
     stack::{
-        compose::{self, Sources},
+        compose::{Outline, Sources},
         purge::unsupported,
     },
     token,
@@ -93,13 +93,14 @@ fn describe(manager: &ApiListener) -> String {
 
 async fn enable(api: &Client, mut args: EnableArgs) -> Result {
     if !args.no_token && args.limits.stack.is_none() {
-        let name = compose::load_project(&Sources::default(), None).map(|loaded| loaded.name);
+        let name = default_stack();
         args.limits.stack = Some(name.map_err(|_| {
             CliError::message("the token needs a stack: run this in the project's directory, or pass --stack NAME")
         })?);
     }
     let read = try_join(api.api_access().into_future(), api.tokens().into_future());
     let (before, tokens) = read.await.map_err(unsupported("shoal ci"))?;
+    let connected = api.info().await?.swarm.node_addr;
     let port = args.port.unwrap_or(if before.port == 0 {
         DEFAULT_PORT
     } else {
@@ -127,7 +128,7 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
         }
     };
 
-    let addresses = addresses(&api.endpoint().to_string(), &access);
+    let addresses = addresses(&api.endpoint().to_string(), &connected, &access);
     let mut address = addresses.first();
     if let Some((name, stack, text)) = &created {
         let answers = join_all(addresses.iter().map(|address| answers(address, text))).await;
@@ -147,6 +148,15 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
     created.map_or(Ok(()), |(.., text)| {
         output::line(format!("SHOAL_TOKEN={text}"))
     })
+}
+
+/// Returns the stack that `shoal deploy` would deploy from the working directory.
+fn default_stack() -> Result<String> {
+    let outline = Outline::read(&Sources::default())?;
+    match outline.implied(None)? {
+        Some(environment) => outline.stack(environment, None),
+        None => outline.name().map(str::to_owned),
+    }
 }
 
 /// Stores the port, and waits until every manager that is up has acted on it.
@@ -202,18 +212,20 @@ fn free_name(stack: &str, taken: &[&str]) -> String {
 }
 
 /// Returns the addresses that a job might use. The host of `endpoint` comes first, because the
-/// managers' own addresses are often private.
-fn addresses(endpoint: &str, access: &ApiAccess) -> Vec<String> {
+/// managers' own addresses are often private. The `connected` manager follows, because it has the
+/// images that the user has built or loaded.
+fn addresses(endpoint: &str, connected: &str, access: &ApiAccess) -> Vec<String> {
     let uri = endpoint.parse::<http::Uri>().ok();
     let own = uri
         .as_ref()
         .and_then(http::Uri::host)
         .map(|host| host.trim_matches(['[', ']']));
-    let up = access.managers.iter().filter(|manager| !manager.is_down);
+    let mut up: Vec<_> = access.managers.iter().filter(|own| !own.is_down).collect();
+    up.sort_by_key(|manager| manager.addr != connected);
 
     let mut hosts: Vec<&str> = own
         .into_iter()
-        .chain(up.map(|manager| manager.addr.as_str()))
+        .chain(up.iter().map(|manager| manager.addr.as_str()))
         .collect();
     hosts.sort_by_key(|host| matches!(*host, "" | "localhost" | "127.0.0.1" | "::1"));
     hosts
@@ -250,7 +262,13 @@ mod tests {
         };
         let access = ApiAccess {
             port: 2376,
-            managers: vec![manager],
+            managers: vec![
+                ApiListener {
+                    addr: "10.0.0.2".to_owned(),
+                    ..manager.clone()
+                },
+                manager,
+            ],
         };
         for (endpoint, expected) in [
             ("ssh://root@one.example:22", "one.example:2376"),
@@ -258,7 +276,7 @@ mod tests {
             ("ssh://localhost", "10.0.0.1:2376"),
             ("unix:///run/shoal.sock", "10.0.0.1:2376"),
         ] {
-            assert_eq!(addresses(endpoint, &access)[0], expected);
+            assert_eq!(addresses(endpoint, "10.0.0.1", &access)[0], expected);
         }
     }
 }

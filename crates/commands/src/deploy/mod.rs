@@ -81,7 +81,7 @@ pub(crate) struct DeployArgs {
     pub(crate) env: Option<String>,
     /// Remove a new stack with its volumes this long after its last deployment, such as 3d; "never" ends that
     #[arg(long, value_name = "duration", value_parser = expiry::parse, conflicts_with = "rollback")]
-    expires: Option<i64>,
+    pub(crate) expires: Option<i64>,
     /// Wait this long for another deployment of the stack to end (15m without a value)
     #[arg(long, value_name = "duration", value_parser = crate::token::lifetime, num_args = 0..=1, default_missing_value = "15m")]
     lock_wait: Option<i64>,
@@ -139,7 +139,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
 
     let name = match &args.project_name {
         Some(name) => name.clone(),
-        None => compose::load_project(&args.sources, None)?.name,
+        None => compose::Outline::read(&args.sources)?.name()?.to_owned(),
     };
     let api = session.for_stack(&name).api;
     queue::run(&api, &name, wait, &|| attempt(session, args).boxed_local()).await

@@ -124,6 +124,11 @@ fn for_deploy(
         flags.advise(&outline, None);
         return Ok(None);
     };
+    if args.expires > Some(0) && outline.implied(None)? == Some(environment) {
+        return Err(CliError::message(format!(
+            "the environment {environment} cannot expire: remove --expires, or select another with --env"
+        )));
+    }
     let (stack, cluster) = flags.enter(&outline, environment, target, config)?;
     args.project_name = Some(stack);
     args.sources = outline.sources(environment);

@@ -109,6 +109,10 @@ if [ ! -x "$backups/bin/rclone" ]; then
     micromamba create --quiet --yes --prefix "$backups" --channel conda-forge rclone restic
 fi
 
+# For the workflow in docs/ci.md.
+actionlint=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/actionlint
+[ -x "$actionlint/bin/actionlint" ] || micromamba create --quiet --yes --prefix "$actionlint" --channel conda-forge actionlint
+
 # Install Docker's Python SDK and Compose in a virtual environment. Their tests fail if this step
 # cannot download them.
 python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python

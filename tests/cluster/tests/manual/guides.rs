@@ -1,6 +1,6 @@
 //! Runs the examples in the guides to tokens, CI, alerts and production.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use cluster_tests::{Cluster, Host, Runbook, Webhook, line::contains_all, wait_for};
 
@@ -98,14 +98,65 @@ fn the_deploy_token_in_the_confinement_guide_is_restricted_as_documented() {
 
 #[test]
 fn the_ci_example_needs_only_an_address_and_a_token() {
-    let [create, deploy] = examples("docs/ci.md");
-    let mut client = TokenClient::new(&create);
-    let file = "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 1s}}}}\n";
-    fs::write(client.cluster.host(0).desk().join("compose.yaml"), file).unwrap();
+    let [enable, deploy] = examples("docs/ci.md");
+    let [enable_previews, preview, remove] = examples("docs/previews.md");
+    let mut host = Host::local();
+    let compose = "name: shop\nservices: {web: {image: shoal/hello, deploy: {update_config: {monitor: 100ms}}}}\n";
 
-    let printed = client.run(&format!("exec 2>&1\n{deploy}"));
+    let [production, previews] = [enable, enable_previews].map(|script| host.operate(&script, &[]));
+    let file = host.desk().join("compose.yaml");
+    fs::write(&file, compose).unwrap();
+    let mut job = |secrets: &str, script: &str| {
+        let variables: Vec<_> = secrets
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .collect();
+        host.operate(&format!("PREVIEW=pr-7\n{script}"), &variables)
+    };
 
-    contains_all(&printed, &["tcp://", "Deployed shop (deployment 1)"]);
+    contains_all(
+        &job(&production, &deploy),
+        &["tcp://", "Deployed shop (deployment 1)"],
+    );
+    contains_all(&job(&previews, &preview), &["EXPIRES", "in 3 days"]);
+    contains_all(&job(&previews, &remove), &["Removed service pr-12_web"]);
+
+    let [environments, workflow] = ci_files();
+    fs::write(&file, format!("{compose}{environments}")).unwrap();
+    let steps = workflow
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- run: "));
+    let steps: Vec<&str> = steps.filter(|step| step.starts_with("shoal ")).collect();
+    contains_all(&job(&production, steps[0]), &["Deployed shop"]);
+    contains_all(&job(&previews, steps[1]), &["Deployed pr-7"]);
+    contains_all(&job(&previews, steps[2]), &["Removed service pr-7_web"]);
+}
+
+/// Returns the YAML blocks of the guide to CI.
+fn ci_files() -> [String; 2] {
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/ci.md")).unwrap();
+    let blocks = page
+        .split("```")
+        .filter_map(|part| part.strip_prefix("yaml"));
+    blocks
+        .map(str::to_owned)
+        .collect::<Vec<_>>()
+        .try_into()
+        .unwrap()
+}
+
+#[test]
+fn the_github_workflow_passes_actionlint() {
+    let [_, workflow] = ci_files();
+    let script = r#"printf %s "$1" | "${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/actionlint/bin/actionlint" -"#;
+
+    let output = Command::new("sh")
+        .args(["-c", script, "sh", &workflow])
+        .output()
+        .unwrap();
+
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

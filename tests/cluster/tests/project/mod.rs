@@ -6,3 +6,5 @@ mod maintenance;
 mod maintenance_slow;
 mod one_off;
 mod one_off_slow;
+mod previews;
+mod previews_slow;

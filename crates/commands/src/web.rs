@@ -34,7 +34,8 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
     let mut interrupts =
         platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
     let port = args.port.unwrap_or(0);
-    let server = LocalServer::bind(port, api.clone(), viewer).await;
+    let context = Some(session.context.clone()).filter(|name| name != "default");
+    let server = LocalServer::bind(port, api.clone(), viewer, context.unwrap_or_default()).await;
     let server = server.map_err(CliError::file(format!(
         "failed to listen on 127.0.0.1:{port}"
     )))?;
@@ -42,6 +43,11 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
     output::line(server.link())?;
     tokio::select! {
         never = server.serve() => match never {},
-        _ = interrupts.recv() => Ok(()),
+        _ = interrupts.recv() => {}
+    }
+
+    tokio::select! {
+        () = crate::deploy::page::finish() => Ok(()),
+        _ = interrupts.recv() => Err(CliError::INTERRUPTED),
     }
 }

@@ -2,6 +2,9 @@
 
 use crate::query::Fields;
 
+/// The action that rolls back the stack `target`. Its form also has the fields `number` and `plan`.
+pub(crate) const RESTORE: &str = "restore";
+
 /// A change to one service or node. Its form has the fields `action` and `target`, and `replicas` for `Scale`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {

@@ -3,11 +3,14 @@
 //! `views`, `terminal` and `patch` are pure. `server` does all IO.
 
 mod action;
+mod deployer;
 mod location;
+mod log_filter;
 mod patch;
 mod query;
 mod server;
 mod terminal;
 mod views;
 
+pub use self::deployer::{Deployer, PlanResult, RollbackPlan, RollbackRequest};
 pub use self::server::{Body, LocalServer, Site, is_page_path, without_colors};

@@ -6,7 +6,10 @@ use std::fmt;
 
 use shoal_api_types::wire::{OverviewQuery, OverviewTable as Table};
 
-use crate::query::{self, Fields};
+use crate::{
+    log_filter::LogFilter,
+    query::{self, Fields},
+};
 
 /// The number of rows on one page of a list.
 pub(crate) const PAGE_ROWS: u64 = 100;
@@ -26,6 +29,9 @@ pub(crate) struct Location {
     pub(crate) page: u32,
     /// The charts show a day instead of an hour.
     pub(crate) day: bool,
+    /// The deployment that a rollback restores.
+    pub(crate) number: Option<u64>,
+    pub(crate) logs: LogFilter,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,6 +41,9 @@ pub(crate) enum View {
     Problems,
     Stacks,
     Stack,
+    Deployments,
+    Rollback,
+    StackLogs,
     Services,
     Service,
     Logs,
@@ -48,11 +57,14 @@ pub(crate) enum View {
 }
 
 impl View {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Overview,
         Self::Problems,
         Self::Stacks,
         Self::Stack,
+        Self::Deployments,
+        Self::Rollback,
+        Self::StackLogs,
         Self::Services,
         Self::Service,
         Self::Logs,
@@ -71,6 +83,9 @@ impl View {
             Self::Problems => "problems",
             Self::Stacks => "stacks",
             Self::Stack => "stack",
+            Self::Deployments => "deployments",
+            Self::Rollback => "rollback",
+            Self::StackLogs => "stack-logs",
             Self::Services => "services",
             Self::Service => "service",
             Self::Logs => "logs",
@@ -82,6 +97,18 @@ impl View {
             Self::Runs => "runs",
             Self::Events => "events",
         }
+    }
+
+    /// Whether the view is a tab of one stack.
+    pub(crate) fn is_of_stack(self) -> bool {
+        matches!(
+            self,
+            Self::Stack | Self::Deployments | Self::Rollback | Self::StackLogs
+        )
+    }
+
+    pub(crate) fn has_logs(self) -> bool {
+        matches!(self, Self::Logs | Self::StackLogs)
     }
 
     /// The location of a view that lists objects.
@@ -109,11 +136,16 @@ impl Location {
             sort: fields.get("sort").to_owned(),
             page: fields.get("page").parse().unwrap_or(0),
             day: fields.get("period") == "day",
+            number: match fields.get("number") {
+                "" => None,
+                number => Some(number.parse().ok()?),
+            },
+            logs: LogFilter::parse(fields),
         };
         let is_complete = match location.view {
-            View::Stack | View::Service | View::Logs | View::Node => !location.name.is_empty(),
+            View::Service | View::Logs | View::Node => !location.name.is_empty(),
             View::Shell => !location.name.is_empty() && !location.task.is_empty(),
-            _ => true,
+            view => !view.is_of_stack() || !location.name.is_empty(),
         };
         is_complete.then_some(location)
     }
@@ -128,7 +160,7 @@ impl Location {
             ..OverviewQuery::default()
         };
         match self.view {
-            View::Stack => query.stack.clone_from(&self.name),
+            view if view.is_of_stack() => query.stack.clone_from(&self.name),
             View::Service | View::Logs | View::Shell => query.service.clone_from(&self.name),
             View::Node => query.node.clone_from(&self.name),
             _ => {}
@@ -150,6 +182,9 @@ impl Location {
                 Table::Routes,
                 Table::Volumes,
             ],
+            View::Deployments | View::Rollback | View::StackLogs => {
+                &[Table::Services, Table::Stacks]
+            }
             View::Services | View::Logs => &[Table::Services],
             View::Service => &[
                 Table::Tasks,
@@ -178,15 +213,20 @@ impl fmt::Display for Location {
             view => view.path(),
         };
         let page = self.page.to_string();
+        let number = self
+            .number
+            .map(|number| number.to_string())
+            .unwrap_or_default();
         let fields = [
             ("name", self.name.as_str()),
             ("task", &self.task),
             ("q", &self.search),
             ("sort", &self.sort),
             ("page", if self.page == 0 { "" } else { &page }),
+            ("number", &number),
             ("period", if self.day { "day" } else { "" }),
         ];
-        query::write(f, path, &fields)
+        query::write(f, path, &[&fields[..], &self.logs.fields()[..]].concat())
     }
 }
 
@@ -203,6 +243,11 @@ mod tests {
                 search: name.into(),
                 page: 3,
                 day: true,
+                number: Some(7),
+                logs: LogFilter {
+                    grep: name.into(),
+                    ..LogFilter::default()
+                },
                 ..view.of(name)
             };
             let link = location.to_string();

@@ -121,6 +121,8 @@ object! {
         tag: String = "Tag";
         /// The daemon's time.
         now: Time = "Now";
+        /// The hostname of the oldest manager, which names the cluster.
+        cluster: String = "Cluster" omitempty;
         /// The totals for the selected stack, service or node, or else for the swarm.
         counts: OverviewCounts = "Counts";
         /// The number of rows in the first table before paging.
@@ -193,6 +195,11 @@ object! {
         problems: u64 = "Problems";
         /// Without the digest.
         image: String = "Image";
+        image_digest: String = "ImageDigest" omitempty;
+        /// Why no task runs, if the service has lost its tasks.
+        outage: String = "Outage" omitempty;
+        /// `shoal deploy` has deployed the service.
+        is_project: bool = "Project" omitempty;
         /// `replicated`, `global`, `replicated job` or `global job`.
         mode: String = "Mode";
         running_tasks: u64 = "RunningTasks";
@@ -236,6 +243,7 @@ object! {
         node: String = "Node";
         /// Without the digest.
         image: String = "Image";
+        image_digest: String = "ImageDigest" omitempty;
         /// As in `GET /tasks`, or `lost` if the task was active when its node went down.
         state: TaskState = "State";
         desired_state: TaskState = "DesiredState";

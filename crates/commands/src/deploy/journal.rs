@@ -2,7 +2,10 @@
 
 use std::{cmp::Reverse, path::Path, process::Stdio, time::Duration};
 
-use shoal_api_types::wire::{DeploymentCommit, DeploymentDetails, Service};
+use shoal_api_types::{
+    client::DataKind,
+    wire::{DeploymentCommit, DeploymentDetails, Service},
+};
 use tokio::{process::Command, time::timeout};
 
 use crate::stack::step::{Plan, Step};
@@ -79,7 +82,7 @@ async fn git(directory: &Path, args: &[&str]) -> Option<String> {
         .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Replaces the values of the services' variables with `${NAME}`.
+/// Replaces the values of the services' variables and secrets with `${NAME}`.
 pub(super) struct Mask(Vec<(String, String)>);
 
 impl Mask {
@@ -90,11 +93,18 @@ impl Mask {
         });
         let specs = submitted.chain(existing.iter().map(|service| &service.spec));
         let containers = specs.filter_map(|spec| spec.task_template.container_spec.as_ref());
-        Self::new(
-            containers
-                .flat_map(|container| &container.env)
-                .map(String::as_str),
-        )
+        let secrets = plan.steps.iter().filter_map(|step| match step {
+            Step::Store(DataKind::Secret, spec, _) => Some(format!(
+                "secret:{}={}",
+                spec.name,
+                str::from_utf8(&spec.data).ok()?.trim()
+            )),
+            _ => None,
+        });
+        let secrets: Vec<String> = secrets.collect();
+
+        let variables = containers.flat_map(|container| &container.env);
+        Self::new(variables.chain(&secrets).map(String::as_str))
     }
 
     fn new<'a>(variables: impl Iterator<Item = &'a str>) -> Self {
@@ -114,22 +124,21 @@ impl Mask {
     }
 
     pub(super) fn text(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, (value, name)| {
+        let text = self.0.iter().fold(text.to_owned(), |text, (value, name)| {
             text.replace(value, name)
-        })
+        });
+        // The client does not know the values that the cluster stores, such as a database's URL.
+        text.split_inclusive(char::is_whitespace)
+            .map(without_password)
+            .collect()
     }
 
     /// Commands and options may hold interpolated values that no service has as a variable.
     fn change(&self, line: &str) -> String {
-        const FREE_TEXT: [&str; 7] = [
-            "command",
-            "args",
-            "entrypoint",
-            "test",
-            "options",
-            "opts",
-            "label",
-        ];
+        const FREE_TEXT: [&str; 6] = ["command", "args", "entrypoint", "test", "options", "label"];
+        if let Some((before, _)) = line.split_once("driver_opts") {
+            return format!("{before}driver_opts: changed");
+        }
         match line.split_once(": ") {
             Some((key, _)) if has_word(key, &FREE_TEXT) => format!("{key}: changed"),
             Some((key, value)) if !has_word(key, &["image", "route"]) => {
@@ -138,6 +147,16 @@ impl Mask {
             _ => line.to_owned(),
         }
     }
+}
+
+fn without_password(word: &str) -> String {
+    let masked = || {
+        let (scheme, rest) = word.split_once("://")?;
+        let (credentials, host) = rest.rsplit_once('@')?;
+        let (user, _) = credentials.split_once(':')?;
+        Some(format!("{scheme}://{user}:***@{host}"))
+    };
+    masked().unwrap_or_else(|| word.to_owned())
 }
 
 fn has_word(text: &str, words: &[&str]) -> bool {
@@ -158,6 +177,7 @@ mod tests {
             mask.text("1 try at db://app:hunter2@db with hunter2"),
             "1 try at ${URL} with ${DB_PASSWORD}"
         );
+        assert_eq!(mask.text("at db://a:b@c now"), "at db://a:***@c now");
         for (line, stored) in [
             ("Update service web", "Update service web"),
             ("  command: a -> a --password other", "  command: changed"),

@@ -21,6 +21,7 @@ mod labels;
 mod lease;
 mod migrations;
 pub(crate) mod one_shot;
+pub(crate) mod page;
 mod paths;
 #[cfg(test)]
 mod plan_tests;

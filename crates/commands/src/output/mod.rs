@@ -11,6 +11,7 @@ pub(crate) mod table;
 pub mod tabs;
 
 use std::{
+    cell::Cell,
     io::{self, IsTerminal, Write},
     process::ExitCode,
 };
@@ -19,8 +20,20 @@ use crate::error::{CliError, Result};
 
 pub(crate) use table::{Columns, Row};
 
+thread_local! {
+    static IS_MUTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Discards the output of this thread, which runs a command inside a server.
+pub(crate) fn mute_thread() {
+    IS_MUTED.set(true);
+}
+
 /// Writes to standard output.
 pub fn write(bytes: impl AsRef<[u8]>) -> Result {
+    if IS_MUTED.get() {
+        return Ok(());
+    }
     let mut out = io::stdout().lock();
     out.write_all(bytes.as_ref())
         .and_then(|()| out.flush())
@@ -39,7 +52,9 @@ pub(crate) fn line(text: impl AsRef<str>) -> Result {
 
 /// Writes to standard error. Errors are ignored, because there is nowhere to report them.
 pub fn write_error(bytes: impl AsRef<[u8]>) {
-    let _ = io::stderr().lock().write_all(bytes.as_ref());
+    if !IS_MUTED.get() {
+        let _ = io::stderr().lock().write_all(bytes.as_ref());
+    }
 }
 
 /// Writes a message to standard error. Control characters are escaped, because the message may quote untrusted text.

@@ -152,7 +152,9 @@ pub(super) fn end(
         && !lease.body.follows_unfinished
         && last_success(earlier)
             .is_some_and(|live| entry.commit.is_none() || live.commit == entry.commit);
-    if !is_repetition {
+    // Such a client has found its plan outdated, or was stopped at once.
+    let has_withdrawn = matches!(outcome, Outcome::Unfinished) && !lease.body.has_written;
+    if !is_repetition && !has_withdrawn {
         entries.push(entry);
     }
     entries

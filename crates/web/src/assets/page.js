@@ -35,6 +35,12 @@ function closest(event, selector) {
   return element instanceof HTMLElement ? element : null;
 }
 
+/**
+ * Formats a time in the browser's zone, as `2026-01-02 13:23:37`.
+ * @param {string} time
+ */
+const localTime = (time) => new Date(time).toLocaleString("sv-SE");
+
 // Live updates
 
 /** @param {Node} node */
@@ -90,9 +96,10 @@ function appendLog(html) {
   const follows = log.scrollHeight - log.scrollTop - log.clientHeight < 24;
   const lines = parse(html);
   for (const time of lines.querySelectorAll("time")) {
-    if (time.dateTime) time.textContent = new Date(time.dateTime).toTimeString().slice(0, 8);
+    if (time.dateTime) time.textContent = localTime(time.dateTime).slice(5);
   }
   log.append(lines);
+  log.ariaBusy = "false";
   for (let extra = log.childElementCount - MAX_LOG_LINES; extra > 0; extra--) log.firstElementChild?.remove();
   if (follows) log.scrollTop = log.scrollHeight;
 }
@@ -141,7 +148,13 @@ function connect() {
     delete document.documentElement.dataset.connection;
   });
   on("log", appendLog);
-  on("clear-log", () => byId("log")?.replaceChildren());
+  on("log-error", (/** @type {string} */ text) => {
+    if (!byId("log-error")?.textContent?.includes(text)) byId("log-error")?.append(`${text}\n`);
+  });
+  on("clear-log", () => {
+    for (const id of ["log", "log-error"]) byId(id)?.replaceChildren();
+    byId("log")?.setAttribute("aria-busy", "true");
+  });
   on("ping", () => {});
   on("static", disconnect);
   on("signed-out", () => location.reload());
@@ -152,8 +165,12 @@ function connect() {
 
 // Forms
 
-/** Shows the value of an input wherever its form has a `data-mirror` element. */
+/** Shows the value of an input wherever its form has a `data-mirror` element, and fills new time inputs. */
 function mirrorInputs() {
+  for (const input of document.querySelectorAll("input")) {
+    if (input.dataset.time) input.value = localTime(input.dataset.time).slice(0, 16);
+    delete input.dataset.time;
+  }
   for (const mirror of document.querySelectorAll("[data-mirror]")) {
     const input = mirror.closest("form")?.elements.namedItem(mirror.getAttribute("data-mirror") ?? "");
     if (input instanceof HTMLInputElement && mirror.textContent !== input.value) mirror.textContent = input.value;
@@ -172,6 +189,7 @@ async function submitAction(form) {
     body.set("key", sessionKey());
     const response = await fetch("action", { method: "POST", body });
     if (response.status === 401) return location.reload();
+    if (response.ok && form.dataset.next) return location.assign(form.dataset.next);
     const text = await response.text();
     const notice = parse(text).firstElementChild;
     if (!notice) return alert(text);
@@ -192,6 +210,9 @@ function applyFilter(form) {
   clearTimeout(filterTimer);
   const url = new URL(location.href);
   url.search = new URLSearchParams([...fieldsOf(form)].filter(([, value]) => value)).toString();
+  for (const { type, name, value } of form.querySelectorAll("input")) {
+    if (type === "datetime-local" && value) url.searchParams.set(name, new Date(value).toJSON() ?? value);
+  }
   history.replaceState(null, "", url);
   connect();
 }
@@ -204,12 +225,20 @@ document.addEventListener("submit", (event) => {
   else void submitAction(form);
 });
 
+document.addEventListener("formdata", (event) => {
+  if (closest(event, "[action=download]")) event.formData.set("key", sessionKey());
+});
+
 document.addEventListener("input", (event) => {
   mirrorInputs();
   const form = closest(event, "form[data-filter]");
   if (!(form instanceof HTMLFormElement)) return;
   clearTimeout(filterTimer);
-  filterTimer = setTimeout(applyFilter, 150, form);
+  // A period and exact times exclude each other.
+  if (closest(event, "[name=last]")) form.since.value = form.until.value = "";
+  if (closest(event, "[type=datetime-local]")) form.last.value = "";
+  // Each search of logs makes the nodes read their files.
+  filterTimer = setTimeout(applyFilter, byId("log") ? 400 : 150, form);
 });
 
 document.addEventListener("click", (event) => {

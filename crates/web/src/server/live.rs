@@ -1,7 +1,7 @@
 //! The stream of server-sent events that keeps one tab current.
 //!
-//! The events are `body` (a patch), `log` (HTML to append), `clear-log`, `ping`, `signed-out`, and `static` for a page that never
-//! changes. Their data is JSON.
+//! The events are `body` (a patch), `log` (HTML to append), `log-error`, `clear-log`, `ping`,
+//! `signed-out`, and `static` for a page that never changes. Their data is JSON.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -11,7 +11,10 @@ use http::StatusCode;
 use http_body_util::{BodyExt, StreamBody};
 use maud::html;
 use serde::Serialize;
-use shoal_api_types::{client::Client, wire::json};
+use shoal_api_types::{
+    client::{Client, LogSearch},
+    wire::json,
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, watch},
     time::sleep,
@@ -19,12 +22,13 @@ use tokio::{
 
 use super::{
     load::{self, ApiError},
-    logs,
+    log_search,
+    logs::Update,
     response::{self, Response},
     sessions::Session,
 };
 use crate::{
-    location::View,
+    location::{Location, View},
     patch::Shown,
     views::{self, Data, Frame, Page},
 };
@@ -142,6 +146,7 @@ async fn follow(
 ) -> ApiError {
     let page = Page::Loaded(Box::new(data.clone()));
     out.patch(shown, frame, &page).await;
+    let search = log_search::request(&frame.location, &data.overview);
     let (data, mut changes) = watch::channel(data);
     let patches = async {
         sleep(PATCH_PAUSE).await;
@@ -151,25 +156,35 @@ async fn follow(
             sleep(PATCH_PAUSE).await;
         }
     };
-    let has_log = frame.location.view == View::Logs;
+    let has_log = frame.location.view.has_logs();
     tokio::select! {
         error = load::follow(api, &frame.location, &data) => error,
         () = patches => ApiError::Closed,
-        () = show_logs(api, &frame.location.name, out), if has_log => ApiError::Closed,
+        () = Box::pin(show_logs(api, &frame.location, search, out)), if has_log => ApiError::Closed,
     }
 }
 
-async fn show_logs(api: &Client, service: &str, out: &Events) {
-    out.send("clear-log", &()).await;
-    let (sender, mut batches) = mpsc::channel::<Vec<_>>(1);
+async fn show_logs(
+    api: &Client,
+    location: &Location,
+    search: Result<LogSearch, String>,
+    out: &Events,
+) {
+    let (sender, mut updates) = mpsc::channel(1);
     let forward = async {
-        while let Some(lines) = batches.recv().await {
-            let lines = html! { @for line in &lines { (views::log_line(line)) } };
-            out.send("log", &lines.into_string()).await;
+        while let Some(update) = updates.recv().await {
+            match update {
+                Update::Clear => out.send("clear-log", &()).await,
+                Update::Failed(reason) => out.send("log-error", &reason).await,
+                Update::Lines(lines) => {
+                    let lines = html! { @for line in &lines { (views::log_line(line)) } };
+                    out.send("log", &lines.into_string()).await;
+                }
+            }
         }
     };
     tokio::select! {
-        never = logs::follow(api, service, sender) => match never {},
+        never = log_search::follow(api, location, search, sender) => match never {},
         () = forward => {}
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
 use futures_util::{
     TryStreamExt,
-    future::{self, join},
+    future::{self, join4},
 };
 use http::StatusCode;
 use shoal_api_types::{
@@ -17,6 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use super::details;
 use crate::{
     location::{Location, View},
     views::{self, Data, Page},
@@ -74,10 +75,18 @@ pub(super) async fn call<T>(
 
 pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiError> {
     let overview = call(api.overview(&location.overview_query()));
-    let (overview, history) = join(overview, history(api, location, HISTORY_WAIT)).await;
+    let (overview, history, details, plan) = Box::pin(join4(
+        overview,
+        history(api, location, HISTORY_WAIT),
+        details::load(api, location),
+        details::plan(api, location),
+    ))
+    .await;
     let mut data = Data {
         overview: overview?,
         history,
+        details,
+        plan,
         events: VecDeque::new(),
     };
     if location.view == View::Events {
@@ -100,6 +109,7 @@ pub(super) async fn follow(
     tokio::select! {
         Err(error) = follow_overview(api, location, data) => error,
         Err(error) = follow_events(api, data), if location.view == View::Events => error,
+        never = Box::pin(details::follow(api, location, data)) => match never {},
         never = follow_history(api, location, data), if location.view == View::Service => match never {},
     }
 }

@@ -21,10 +21,15 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Listens on 127.0.0.1. Port 0 selects a free port.
-    pub async fn bind(port: u16, api: Client, viewer: Identity) -> io::Result<Self> {
+    /// Listens on 127.0.0.1. Port 0 selects a free port. The page shows the name of the `context`.
+    pub async fn bind(
+        port: u16,
+        api: Client,
+        viewer: Identity,
+        context: String,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        let (site, path) = Site::for_link(viewer);
+        let (site, path) = Site::for_link(viewer, context);
         let link = format!("http://{}{path}", listener.local_addr()?);
         Ok(Self {
             listener,

@@ -1,4 +1,4 @@
-//! Follows the logs of a service.
+//! Prepares log lines, and follows a service in a cluster that is too old to search its logs.
 
 use std::{collections::HashMap, convert::Infallible, time::Duration};
 
@@ -16,20 +16,24 @@ use super::load::{ApiError, call, unix_time};
 use crate::views::LogLine;
 
 /// The number of past lines that all tasks share. The script keeps as many.
-const BACKLOG: usize = 2000;
-const MAX_BATCH: usize = 1000;
+pub(super) const BACKLOG: usize = 2000;
+pub(super) const MAX_BATCH: usize = 1000;
 /// Lines are collected for this long, and then sent together.
-const BATCH_TIME: Duration = Duration::from_millis(200);
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(2);
 const MAX_LINE_CHARACTERS: usize = 4096;
 const MAX_NAMES: usize = 4096;
 
+pub(super) enum Update {
+    /// Removes the lines and the errors, and shows that others are loading.
+    Clear,
+    Lines(Vec<LogLine>),
+    /// Explains why lines are missing.
+    Failed(String),
+}
+
 /// Sends batches of lines. If the stream ends, it is resumed after the newest line.
-pub(super) async fn follow(
-    api: &Client,
-    service: &str,
-    out: mpsc::Sender<Vec<LogLine>>,
-) -> Infallible {
+pub(super) async fn follow(api: &Client, service: &str, out: mpsc::Sender<Update>) -> Infallible {
     let mut reader = Reader {
         api,
         service,
@@ -47,7 +51,7 @@ pub(super) async fn follow(
                 text: format!("Failed to read the logs: {error}"),
                 ..LogLine::default()
             };
-            reported = out.send(vec![line]).await.is_ok();
+            reported = out.send(Update::Lines(vec![line])).await.is_ok();
         }
         sleep(RETRY).await;
     }
@@ -62,7 +66,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn read(&mut self, out: &mpsc::Sender<Vec<LogLine>>) -> Result<(), ApiError> {
+    async fn read(&mut self, out: &mpsc::Sender<Update>) -> Result<(), ApiError> {
         self.load_names("").await?;
         let resumed_after = self.newest;
         let options = LogOptions {
@@ -77,6 +81,7 @@ impl Reader<'_> {
         };
         let frames = call(self.api.service_logs(self.service, &options)).await?;
         let mut frames = frames.fuse();
+        let _ = out.send(Update::Lines(Vec::new())).await;
         while let Some(first) = frames.next().await {
             let deadline = Instant::now() + BATCH_TIME;
             let rest = frames.by_ref().take(MAX_BATCH - 1);
@@ -95,7 +100,7 @@ impl Reader<'_> {
             }
             // The past lines arrive task by task.
             lines.sort_by_key(|line| line.time);
-            if out.send(lines).await.is_err() {
+            if out.send(Update::Lines(lines)).await.is_err() {
                 break;
             }
             sleep_until(deadline).await;
@@ -166,7 +171,7 @@ pub fn without_colors(text: &str) -> String {
     plain
 }
 
-fn shortened(text: &str) -> String {
+pub(super) fn shortened(text: &str) -> String {
     match text.char_indices().nth(MAX_LINE_CHARACTERS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

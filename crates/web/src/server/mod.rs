@@ -1,9 +1,11 @@
 //! The page's HTTP server.
 
+mod details;
 mod guard;
 mod live;
 mod load;
 mod local;
+mod log_search;
 mod logs;
 mod perform;
 mod response;

@@ -5,7 +5,8 @@ use shoal_api_types::{client::Client, wire::Availability};
 
 use super::load::{ApiError, call};
 use crate::{
-    action::{Action, InvalidAction},
+    action::{Action, InvalidAction, RESTORE},
+    deployer::{self, RollbackRequest},
     query::Fields,
 };
 
@@ -15,6 +16,8 @@ pub(super) enum ActionError {
     Invalid(#[from] InvalidAction),
     #[error("Only replicated services can be scaled here.")]
     NotReplicated,
+    #[error("{0}")]
+    Rollback(String),
     #[error(transparent)]
     Api(#[from] ApiError),
 }
@@ -29,7 +32,15 @@ impl ActionError {
 }
 
 /// Returns the message for the viewer.
-pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, ActionError> {
+pub(super) async fn perform(
+    api: &Client,
+    form: &Fields,
+    is_local: bool,
+) -> Result<String, ActionError> {
+    if form.get("action") == RESTORE {
+        return restore(api, form, is_local).await;
+    }
+
     let (action, target) = (Action::parse(form)?, form.get("target"));
     let edit = || call(api.edit_service(target));
     let (update, message) = match action {
@@ -68,6 +79,28 @@ pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, Actio
     let mut sentences = call(update).await?.warnings.unwrap_or_default();
     sentences.insert(0, message);
     Ok(sentences.join(" "))
+}
+
+async fn restore(api: &Client, form: &Fields, is_local: bool) -> Result<String, ActionError> {
+    let stack = form.get("target");
+    let request = RollbackRequest {
+        api: api.clone(),
+        stack: stack.to_owned(),
+        number: Some(
+            form.get("number")
+                .parse()
+                .map_err(|_| InvalidAction::Unknown)?,
+        ),
+        confirmed: Some(form.get("plan").to_owned()),
+        is_local,
+    };
+    let plan = deployer::roll_back(request)
+        .await
+        .map_err(ActionError::Rollback)?;
+    Ok(format!(
+        "Rolling back {stack} to deployment {}.",
+        plan.number
+    ))
 }
 
 async fn set_availability(

@@ -17,6 +17,7 @@ use super::{
     guard::{self, header_text},
     live,
     load::{call, load},
+    log_search,
     perform::perform,
     response::{self, Response, html, redirect, text, with},
     sessions::{Session, Sessions, secret},
@@ -45,6 +46,8 @@ struct Shared {
     /// The path of the overview, with a slash at both ends.
     base: String,
     access: Access,
+    /// See [`Frame::context`].
+    context: String,
     sessions: Sessions,
 }
 
@@ -58,22 +61,23 @@ enum Access {
 impl Site {
     /// Creates the page of a manager. It must be served over TLS.
     pub fn for_tokens() -> Self {
-        Self::new("/ui/".to_owned(), Access::Tokens)
+        Self::new("/ui/".to_owned(), Access::Tokens, String::new())
     }
 
     /// Creates the page of `shoal web`, and returns it with the path of its one-time link.
-    pub(super) fn for_link(viewer: Identity) -> (Self, String) {
+    pub(super) fn for_link(viewer: Identity, context: String) -> (Self, String) {
         // Browsers send a cookie to every port of its host. A random path keeps it from other local servers.
         let (base, code) = (format!("/{}/", secret()), secret());
         let link = format!("{base}sign-in?code={code}");
         let access = Access::Link(Mutex::new([(code, viewer)].into()));
-        (Self::new(base, access), link)
+        (Self::new(base, access, context), link)
     }
 
-    fn new(base: String, access: Access) -> Self {
+    fn new(base: String, access: Access, context: String) -> Self {
         Self(Arc::new(Shared {
             base,
             access,
+            context,
             sessions: Sessions::default(),
         }))
     }
@@ -183,6 +187,7 @@ impl Shared {
         let frame = |location| Frame {
             location,
             viewer: session.viewer.clone(),
+            context: self.context.clone(),
         };
         let too_many = || {
             text(
@@ -196,14 +201,33 @@ impl Shared {
                 self.sessions.close(session);
                 return self.with_cookie(redirect("./"), "");
             }
-            (true, "action") | (false, "terminal") if fields.get("key") != session.key => {
+            (true, "action" | "download") | (false, "terminal")
+                if fields.get("key") != session.key =>
+            {
                 return text(StatusCode::UNAUTHORIZED, "");
             }
             (true, "action") => {
-                return match perform(&api, fields).await {
+                return match perform(&api, fields, !self.uses_tokens()).await {
                     Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
                     Err(error) => html(error.status(), views::notice(false, &error.to_string())),
                 };
+            }
+            (true, "download") => {
+                let location = Location::parse(fields.get("view"), fields);
+                let Some(location) = location.filter(|location| location.view.has_logs()) else {
+                    return not_found(path, &frame(Location::default()));
+                };
+                let Some(permit) = session.reserve_stream() else {
+                    return too_many();
+                };
+                let api = narrowed(api, &location);
+                let file = log_search::download(&api, &location, session.clone(), permit).await;
+                return file.unwrap_or_else(|error| {
+                    html(
+                        error.status(),
+                        views::document(&frame(location), &error.page()),
+                    )
+                });
             }
             (false, "terminal") => {
                 let open = |permit| shell::open(request, fields, api, session.clone(), permit);
@@ -219,6 +243,7 @@ impl Shared {
                 None => not_found(path, &frame(Location::default())),
             };
         };
+        let api = narrowed(api, &location);
         let frame = frame(location);
         if streamed.is_some() {
             if fields.get("key") != session.key {
@@ -274,6 +299,15 @@ impl Shared {
         let cookie =
             format!("{COOKIE}={id}; Path={base}; HttpOnly; SameSite=Strict{secure}{removal}");
         with(response, header::SET_COOKIE, &cookie)
+    }
+}
+
+/// Selects the stack on which a token for a pattern acts.
+fn narrowed(api: Client, location: &Location) -> Client {
+    if location.view.is_of_stack() {
+        api.with_stack(&location.name)
+    } else {
+        api
     }
 }
 

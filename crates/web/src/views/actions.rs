@@ -4,11 +4,20 @@ use maud::{Markup, html};
 use shoal_api_types::wire::{self, Availability};
 use shoal_types::object::AccessRole;
 
-use super::{context::Context, icons::Icon, widgets};
-use crate::action::Action;
+use super::{context::Context, deployments, icons::Icon, widgets};
+use crate::{action::Action, location::View};
 
 pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Markup {
-    let button = |action| button(action, &service.id, &service.name, &service.name, false);
+    let button = |action| {
+        button(
+            context,
+            action,
+            &service.id,
+            &service.name,
+            &service.name,
+            false,
+        )
+    };
     html! {
         @if context.has_role(AccessRole::Deploy) {
             div.actions {
@@ -16,7 +25,12 @@ pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Marku
                     (button(Action::Scale(service.desired_tasks)))
                 }
                 (button(if service.schedule.is_empty() { Action::Restart } else { Action::Run }))
-                @if service.can_roll_back { (button(Action::Rollback)) }
+                // The services of a project must not run different versions.
+                @if service.is_project {
+                    a.button href=(View::Rollback.of(&service.stack)) { (Icon::ROLL_BACK) "Roll back stack" }
+                } @else if service.can_roll_back {
+                    (button(Action::Rollback))
+                }
             }
         }
     }
@@ -30,7 +44,7 @@ pub(super) fn of_node(context: &Context, node: &wire::NodeRow, in_row: bool) -> 
     };
     // Hostnames need not be unique, so the form names the ID.
     html! {
-        @if context.has_role(AccessRole::Admin) { (button(action, &node.id, &node.hostname, &node.id, in_row)) }
+        @if context.has_role(AccessRole::Admin) { (button(context, action, &node.id, &node.hostname, &node.id, in_row)) }
     }
 }
 
@@ -69,10 +83,18 @@ fn describe(action: Action) -> (Icon, &'static str, &'static str) {
     }
 }
 
-fn button(action: Action, id: &str, name: &str, target: &str, in_row: bool) -> Markup {
+fn button(
+    context: &Context,
+    action: Action,
+    id: &str,
+    name: &str,
+    target: &str,
+    in_row: bool,
+) -> Markup {
     let (icon, label, explanation) = describe(action);
     let dialog = format!("{}-{id}", action.name());
     let title = format!("{label} {name}");
+    let reverted = &context.data.details.reverted;
     let command = action.command(name);
     html! {
         button.button.quiet[in_row] type="button" data-open=(dialog) aria-haspopup="dialog" aria-label=(title) {
@@ -81,6 +103,7 @@ fn button(action: Action, id: &str, name: &str, target: &str, in_row: bool) -> M
         dialog id=(dialog) aria-label=(title) {
             form method="post" action="action" {
                 div { h2 { (title) } p.muted { (explanation) } }
+                @if action == Action::Rollback && !reverted.is_empty() { (deployments::changes(reverted)) }
                 input type="hidden" name="action" value=(action.name());
                 input type="hidden" name="target" value=(target);
                 @if let Action::Scale(replicas) = action {

@@ -56,13 +56,32 @@ pub(super) fn duration(seconds: u64) -> String {
     }
 }
 
+pub(super) fn latency(milliseconds: f32) -> String {
+    match f64::from(milliseconds) {
+        short if short < 999.5 => format!("{} ms", number(short)),
+        long => format!("{} s", number(long / 1000.0)),
+    }
+}
+
+/// Names one version of an image. All builds of a project have the same tag.
+pub(super) fn image(name: &str, digest: &str) -> String {
+    match digest.split_once(':') {
+        Some((_, hex)) => format!("{name}@{hex:.8}"),
+        None => name.to_owned(),
+    }
+}
+
 /// Formats an offset from the present. It has no seconds, because an unchanged view is not rendered every second.
 pub(super) fn relative(offset: i64) -> String {
     match offset {
         ..=-60 => format!("{} ago", duration(offset.unsigned_abs())),
         -59..=1 => "just now".to_owned(),
         2..60 => "within 1 min".to_owned(),
-        _ => format!("in {}", duration(offset.unsigned_abs())),
+        // Otherwise three days would become two after a second.
+        _ => format!(
+            "in {}",
+            duration(offset.unsigned_abs() + (offset.unsigned_abs() / 100).min(3600))
+        ),
     }
 }
 

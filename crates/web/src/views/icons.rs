@@ -32,6 +32,7 @@ impl Icon {
     pub(super) const ROLL_BACK: Self = Self("M5.5 3l-3 3 3 3M2.5 6H10a3.5 3.5 0 0 1 0 7H7");
     pub(super) const RUN: Self = Self("M4.5 3l8 5-8 5z");
     pub(super) const DRAIN: Self = Self("M8 3l5 6H3zM3 12.5h10");
+    pub(super) const DOWNLOAD: Self = Self("M8 2.5V10M5 7.2l3 3 3-3M3 13.5h10");
     pub(super) const SIGN_OUT: Self = Self("M6 2.5H3v11h3M7 8h7M11.5 5.5L14 8l-2.5 2.5");
 }
 

@@ -4,7 +4,7 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::{
     context::Context,
-    events, format,
+    deployments, events, format,
     icons::Icon,
     nodes, output, overview,
     page::{Frame, Page, SignIn},
@@ -33,6 +33,10 @@ pub(crate) fn document(frame: &Frame, page: &Page) -> Markup {
         (view, _) if location.name.is_empty() => format::label(view.path()),
         _ => location.name.clone(),
     };
+    let title = match cluster(frame, page) {
+        "" => title,
+        cluster => format!("{title} · {cluster}"),
+    };
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -48,6 +52,13 @@ pub(crate) fn document(frame: &Frame, page: &Page) -> Markup {
                 div #notices aria-live="polite" {}
             }
         }
+    }
+}
+
+fn cluster<'a>(frame: &'a Frame, page: &'a Page) -> &'a str {
+    match page {
+        Page::Loaded(data) if frame.context.is_empty() => &data.overview.cluster,
+        _ => &frame.context,
     }
 }
 
@@ -72,7 +83,7 @@ pub(crate) fn body(frame: &Frame, page: &Page) -> Markup {
                 let name = &frame.location.name;
                 let kind = match frame.location.view {
                     View::Shell => "This task of",
-                    View::Stack => "The stack",
+                    view if view.is_of_stack() => "The stack",
                     View::Node => "The node",
                     _ => "The service",
                 };
@@ -82,7 +93,7 @@ pub(crate) fn body(frame: &Frame, page: &Page) -> Markup {
         }
         Page::Error { status, message } => (error(*status, message), 0),
     };
-    html! { (sidebar(frame, problems)) main #content tabindex="-1" { (content) } }
+    html! { (sidebar(frame, cluster(frame, page), problems)) main #content tabindex="-1" { (content) } }
 }
 
 /// Returns `None` if the view's object does not exist.
@@ -93,9 +104,12 @@ fn view(context: &Context) -> Option<Markup> {
         View::Problems => problems::view(context),
         View::Stacks => stacks::list(context),
         View::Stack => stacks::view(context, data.stacks.first()?),
+        View::Deployments => deployments::view(context, data.stacks.first()?),
+        View::Rollback => deployments::rollback(context, data.stacks.first()?),
+        View::StackLogs => output::logs(context, stacks::header(context, data.stacks.first()?)),
         View::Services => services::view(context),
         View::Service => service::view(context, data.services.first()?),
-        View::Logs => output::logs(context, data.services.first()?),
+        View::Logs => output::logs(context, service::header(context, data.services.first()?)),
         View::Shell => output::shell(
             data.tasks
                 .iter()
@@ -110,18 +124,21 @@ fn view(context: &Context) -> Option<Markup> {
     })
 }
 
-fn sidebar(frame: &Frame, problems: u64) -> Markup {
+fn sidebar(frame: &Frame, cluster: &str, problems: u64) -> Markup {
     let viewer = &frame.viewer;
     let section = match frame.location.view {
         View::Problems => View::Overview,
-        View::Stack => View::Stacks,
+        view if view.is_of_stack() => View::Stacks,
         View::Service | View::Logs | View::Shell => View::Services,
         View::Node => View::Nodes,
         view => view,
     };
     html! {
         header #sidebar.sidebar {
-            a.brand href="./" { (brand()) }
+            a.brand href="./" {
+                (brand())
+                @if !cluster.is_empty() { span.tag title={ "Cluster " (cluster) } { (cluster) } }
+            }
             nav aria-label="Main" {
                 @for (view, icon, label) in SECTIONS {
                     @if view != View::Nodes || viewer.stack.is_empty() {

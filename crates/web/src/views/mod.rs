@@ -4,8 +4,10 @@
 //! meters and charts are SVG elements whose sizes are attributes.
 
 mod actions;
+mod banners;
 mod chart;
 mod context;
+mod deployments;
 mod events;
 mod format;
 mod icons;
@@ -31,5 +33,5 @@ pub(crate) use self::{
     events::is_listed,
     layout::{body, document, notice, sign_in},
     output::log_line,
-    page::{Data, Frame, LogLine, Page, SignIn},
+    page::{Data, Details, Frame, LogLine, Page, SignIn},
 };

@@ -1,15 +1,15 @@
-//! The logs of a service and the shell in a task. The page's script fills both.
+//! The logs of a stack or service, and the shell in a task. The page's script fills both.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{ServiceRow, TaskRow};
+use shoal_api_types::wire::TaskRow;
 
 use super::{
     context::Context,
+    icons::Icon,
     page::LogLine,
-    service,
     widgets::{self, Heading},
 };
-use crate::{action::shell_word, location::View};
+use crate::{action::shell_word, location::View, log_filter};
 
 /// The keys that a phone's keyboard lacks, and their labels.
 const KEYS: [(&str, &str); 5] = [
@@ -20,16 +20,79 @@ const KEYS: [(&str, &str); 5] = [
     ("ArrowDown", "Down"),
 ];
 
-pub(super) fn logs(context: &Context, service: &ServiceRow) -> Markup {
+const RANGES: [(&str, &str); 5] = [
+    ("", "Any time"),
+    ("15m", "Last 15 minutes"),
+    ("1h", "Last hour"),
+    ("24h", "Last 24 hours"),
+    ("168h", "Last 7 days"),
+];
+
+pub(super) fn logs(context: &Context, header: Markup) -> Markup {
+    let location = context.location;
     html! {
-        (service::header(context, service))
-        section #logs.card {
-            header {
-                h2 { "Logs" }
-                (widgets::command(&format!("shoal service logs -f {}", shell_word(&service.name))))
-            }
+        (header)
+        section #logs.card.filtered[!location.logs.is_empty()] aria-label="Logs" {
+            (filters(context))
+            p #log-error.banner.tinted.warn role="alert" data-keep {}
             // Announcing each line would make a screen reader unusable on a busy service.
-            div #log role="log" aria-live="off" aria-label="Log lines" tabindex="0" data-keep {}
+            div #log role="log" aria-live="off" aria-label="Log lines" aria-busy="true" tabindex="0" data-keep {}
+            form #download.pager method="post" action="download" {
+                input type="hidden" name="view" value=(location.view.path());
+                input type="hidden" name="name" value=(location.name);
+                @for (name, value) in location.logs.fields() { input type="hidden" name=(name) value=(value); }
+                p { "Shows the newest 2,000 lines. The download has all that match." }
+                (widgets::command(&log_filter::command(location)))
+                button.button type="submit" { (Icon::DOWNLOAD) "Download" }
+            }
+        }
+    }
+}
+
+fn filters(context: &Context) -> Markup {
+    let (location, filter) = (context.location, &context.location.logs);
+    let prefix = format!("{}_", location.name);
+    let names = context
+        .overview
+        .services
+        .iter()
+        .map(|service| service.name.as_str());
+    let mut services: Vec<&str> = names
+        .map(|name| name.strip_prefix(&prefix).unwrap_or(name))
+        .collect();
+    // The logs of a removed service can still be selected by their address.
+    services.extend(["", filter.service.as_str()]);
+    services.sort_unstable();
+    services.dedup();
+
+    html! {
+        form #filters.filters method="get" action=(location.view.path()) role="search" data-filter data-keep {
+            input type="hidden" name="name" value=(location.name);
+            label.wide {
+                "Search"
+                input type="search" name="grep" value=(filter.grep) placeholder="Regular expression" maxlength="200"
+                    autocomplete="off" spellcheck="false";
+            }
+            @if location.view == View::StackLogs {
+                label {
+                    "Service"
+                    select name="service" {
+                        @for name in services {
+                            option value=(name) selected[name == filter.service] { @if name.is_empty() { "All" } @else { (name) } }
+                        }
+                    }
+                }
+            }
+            label.narrow { "Replica" input type="number" name="replica" value=(filter.replica) min="1" placeholder="All"; }
+            label {
+                "Period"
+                select name="last" {
+                    @for (value, label) in RANGES { option value=(value) selected[value == filter.last] { (label) } }
+                }
+            }
+            // The script converts these times to and from the browser's time zone.
+            label { "From" input type="datetime-local" name="since" data-time=(filter.since); }
+            label { "To" input type="datetime-local" name="until" data-time=(filter.until); }
         }
     }
 }

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use shoal_api_types::wire::Condition;
 
 use super::{
+    banners,
     context::Context,
     format, nodes, problems, services,
     widgets::{self, Heading},
@@ -25,7 +26,9 @@ pub(super) fn view(context: &Context) -> Markup {
     let node_rows = overview.nodes.get(..ROWS).unwrap_or(&overview.nodes);
     html! {
         (Heading::new("Overview", &summary).with(html! {}))
-        @if overview.problems.is_empty() { (problems::all_clear()) } @else { (problems::summary(context)) }
+        (banners::all(context))
+        @if overview.problems.is_empty() && banners::down(context).is_empty() { (problems::all_clear()) }
+        (problems::summary(context))
         dl #totals.tiles {
             @if counts.nodes > 0 { (total("Nodes ready", counts.ready_nodes, counts.nodes)) }
             (total("Tasks running", counts.running_tasks, counts.desired_tasks))

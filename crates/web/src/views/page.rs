@@ -1,10 +1,10 @@
 //! The input of the views.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use shoal_api_types::wire;
 
-use crate::location::Location;
+use crate::{deployer::PlanResult, location::Location};
 
 /// The address of a page and the viewer who requested it.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +12,8 @@ pub(crate) struct Frame {
     pub(crate) location: Location,
     /// The views offer only the actions that this identity may perform. Its name is empty if the viewer has no token.
     pub(crate) viewer: wire::Identity,
+    /// The name under which the user of `shoal web` knows the cluster, or an empty string.
+    pub(crate) context: String,
 }
 
 /// The data of one view.
@@ -35,6 +37,19 @@ pub(crate) struct Data {
     pub(crate) history: Option<wire::UsageHistory>,
     /// The recent events in the events view, oldest first.
     pub(crate) events: VecDeque<wire::Event>,
+    pub(crate) details: Details,
+    /// The plan in the rollback view.
+    pub(crate) plan: Option<PlanResult>,
+}
+
+/// What the views of a stack or a service show in addition to the overview.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Details {
+    pub(crate) deployments: Option<Result<wire::DeploymentHistory, String>>,
+    /// The names of the variables, each with whether the cluster stores its value.
+    pub(crate) variables: BTreeMap<String, bool>,
+    /// The changes that rolling back the service would make.
+    pub(crate) reverted: Vec<String>,
 }
 
 /// One line of a task's output.

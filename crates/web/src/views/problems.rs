@@ -84,6 +84,7 @@ fn rows(context: &Context, problems: &[wire::Problem]) -> Markup {
 fn location(problem: &wire::Problem) -> Option<Location> {
     Some(match problem.object_type.as_str() {
         "service" => View::Service.of(&problem.object),
+        "stack" => View::Stack.of(&problem.object),
         "node" => View::Node.of(&problem.object),
         "swarm" => View::Nodes.list(),
         "volume" | "backup" => View::Volumes.list(),

@@ -33,6 +33,7 @@ pub(super) fn view(context: &Context) -> Markup {
 pub(super) fn table(context: &Context, paged: bool) -> Markup {
     let rows = context.overview.routes.iter().map(|route| {
         let (condition, status) = match route.state {
+_ if route.maintenance => (Condition::Warning, "maintenance"),
             RouteState::Ready if route.reasons.is_empty() => (Condition::Healthy, "ready"),
             RouteState::Ready => (Condition::Warning, "ready"),
             RouteState::Asleep => (Condition::Idle, "asleep"),

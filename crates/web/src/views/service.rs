@@ -5,7 +5,7 @@ use shoal_api_types::wire::{Condition, ServiceRow, UpdateState, UsagePoint};
 use shoal_types::object::AccessRole;
 
 use super::{
-    actions,
+    actions, banners,
     chart::{Chart, Unit},
     context::Context,
     format,
@@ -26,7 +26,23 @@ pub(super) fn view(context: &Context, service: &ServiceRow) -> Markup {
         (tasks::card(context))
         (widgets::card("Routes", None, routes::table(context, false)))
         (widgets::card("Volumes", None, volumes::table(context, false)))
+        (variables(context))
     }
+}
+
+/// The names of the variables of a service or a stack. Their values never reach the views.
+pub(super) fn variables(context: &Context) -> Markup {
+    let variables = &context.data.details.variables;
+    let content = html! {
+        @if !variables.is_empty() {
+            div.chips {
+                @for (name, is_stored) in variables {
+                    span { code { (name) } @if *is_stored { span.tag title="Set with shoal project env" { "stored" } } }
+                }
+            }
+        }
+    };
+    widgets::card("Variables", None, content)
 }
 
 /// The heading and the tabs, which the logs view shares.
@@ -40,14 +56,13 @@ pub(super) fn header(context: &Context, service: &ServiceRow) -> Markup {
             (service.stack.as_str(), View::Stack.of(&service.stack)),
         ]
     };
+    let image = format::image(&service.image, &service.image_digest);
     let heading = Heading {
         parents,
         status: Some((service.condition, services::status(service))),
-        ..Heading::new(&service.name, &service.image)
+        ..Heading::new(&service.name, &image)
     };
-    let tab = |view: View, label: &str| {
-        html! { a href=(view.of(&service.name)) aria-current=[(view == location.view).then_some("page")] { (label) } }
-    };
+    let tab = |view: View, label: &str| widgets::tab(&view.of(&service.name), location.view, label);
     html! {
         (heading.with(actions::of_service(context, service)))
         nav #tabs.tabs aria-label="Service" {
@@ -62,6 +77,7 @@ pub(super) fn header(context: &Context, service: &ServiceRow) -> Markup {
                 }
             }
         }
+        (banners::all(context))
     }
 }
 
@@ -119,6 +135,16 @@ fn facts(context: &Context, service: &ServiceRow) -> Markup {
                     }
                 }
             }))
+            @if let Some(traffic) = &service.traffic {
+                (fact("Error rate", html! {
+                    span.toned.bad[traffic.errors > 0] { (services::error_rate(traffic)) }
+                    span.detail { (traffic.errors) " of " (traffic.requests) " in 1 min" }
+                }))
+                (fact("Median latency", html! {
+                    (format::latency(traffic.p50_ms))
+                    span.detail { "p95 " (format::latency(traffic.p95_ms)) ", p99 " (format::latency(traffic.p99_ms)) }
+                }))
+            }
             (fact("Ports", html! { (service.ports.join(", ")) }))
             (fact("Limits per task", html! { (limits.join(", ")) }))
             (fact(if is_rolled_back { "Rolled back" } else { "Updated" }, context.time(service.updated_at)))

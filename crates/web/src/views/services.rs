@@ -1,7 +1,7 @@
 //! The list of services.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, ServiceRow, UpdateState};
+use shoal_api_types::wire::{Condition, ServiceRow, Traffic, UpdateState};
 
 use super::{
     context::Context,
@@ -46,7 +46,10 @@ pub(super) fn table(context: &Context, services: &[ServiceRow], paged: bool) -> 
     let rows = services.iter().map(|service| {
         let [cpu, memory] = widgets::usage(service.used);
         let cells = vec![
-            html! { (widgets::link(View::Service, &service.name)) (widgets::detail(Condition::Idle, &service.image)) },
+            html! {
+                (widgets::link(View::Service, &service.name))
+                (widgets::detail(Condition::Idle, &format::image(&service.image, &service.image_digest)))
+            },
             widgets::state(service.condition, status(service)),
             tasks(context, service),
             endpoints(service),
@@ -64,6 +67,7 @@ pub(super) fn status(service: &ServiceRow) -> &'static str {
     let update = service.update.as_ref().map(|update| &update.state);
     let is_job = is_job(service);
     match (service.condition, update) {
+        _ if !service.outage.is_empty() => "down",
         (Condition::Failing, _) => "failing",
         (_, Some(UpdateState::Updating)) => "updating",
         (_, Some(UpdateState::RollbackStarted)) => "rolling back",
@@ -100,7 +104,7 @@ pub(super) fn tasks(context: &Context, service: &ServiceRow) -> Markup {
     }
 }
 
-/// The first URL or published port, and the number of others.
+/// The first URL or published port, the number of others, and the last minute's requests.
 fn endpoints(service: &ServiceRow) -> Markup {
     let others = (service.urls.len() + service.ports.len()).saturating_sub(1);
     html! {
@@ -110,5 +114,20 @@ fn endpoints(service: &ServiceRow) -> Markup {
             span.muted { (port) }
         }
         @if others > 0 { span.tag { "+" (others) } }
+        @if let Some(traffic) = &service.traffic {
+            span.detail {
+                span.toned.bad[traffic.errors > 0] { (error_rate(traffic)) " errors" }
+                " · p95 " (format::latency(traffic.p95_ms))
+            }
+        }
+    }
+}
+
+pub(super) fn error_rate(traffic: &Traffic) -> String {
+    let share = format::float(traffic.errors) / format::float(traffic.requests.max(1));
+    if traffic.errors > 0 && share < 0.001 {
+        "<0.1%".to_owned()
+    } else {
+        format::percent(share)
     }
 }

@@ -2,12 +2,14 @@
 
 use maud::{Markup, html};
 use shoal_api_types::wire::{Condition, StackRow};
+use shoal_types::object::AccessRole;
 
 use super::{
+    banners,
     context::Context,
-    format,
+    deployments, format,
     icons::Icon,
-    problems, routes, services,
+    problems, routes, service, services,
     table::{self, Column},
     volumes,
     widgets::{self, Heading},
@@ -28,7 +30,11 @@ pub(super) fn list(context: &Context) -> Markup {
     let rows = context.overview.stacks.iter().map(|stack| {
         let [cpu, memory] = widgets::usage(stack.used);
         let cells = vec![
-            widgets::link(View::Stack, &stack.name),
+            html! {
+                (widgets::link(View::Stack, &stack.name))
+                @if context.overview.maintenance.iter().any(|entry| entry.stack == stack.name) { span.tag { "maintenance" } }
+                @if stack.expires_at.0.is_some() { span.detail { "Expires " (context.time(stack.expires_at)) } }
+            },
             html! {
                 (widgets::state(stack.condition, status(stack)))
                 @if stack.problems > 0 { span.tag { (format::count(stack.problems, "problem")) } }
@@ -53,7 +59,28 @@ pub(super) fn list(context: &Context) -> Markup {
 }
 
 pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
-    let overview = context.overview;
+    html! {
+        (header(context, stack))
+        @if let Some(at) = stack.expires_at.to_jiff() {
+            section #expiry.card.banner.busy {
+                (Icon::CLOCK)
+                div {
+                    "This preview expires " (context.time(stack.expires_at)) (at.strftime(", on %F at %R UTC."))
+                    " It is then removed with its volumes."
+                }
+            }
+        }
+        (problems::summary(context))
+        (widgets::card("Services", None, services::table(context, &context.overview.services, true)))
+        (deployments::recent(context))
+        (widgets::card("Routes", None, routes::table(context, false)))
+        (widgets::card("Volumes", None, volumes::table(context, false)))
+        (service::variables(context))
+    }
+}
+
+/// The heading, tabs and banners, which all views of a stack share.
+pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
     let summary = format!(
         "{}, {} of {} running",
         format::count(stack.services, "service"),
@@ -62,15 +89,30 @@ pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
     );
     let heading = Heading {
         parents: vec![("Stacks", View::Stacks.list())],
-        status: Some((stack.condition, status(stack))),
+        status: Some(
+            if stack.condition == Condition::Healthy && !context.overview.maintenance.is_empty() {
+                (Condition::Warning, "maintenance")
+            } else {
+                (stack.condition, status(stack))
+            },
+        ),
         ..Heading::new(&stack.name, &summary)
     };
+    let current = match context.location.view {
+        View::Rollback => View::Deployments,
+        view => view,
+    };
+    let tab = |view: View, label: &str| widgets::tab(&view.of(&stack.name), current, label);
     html! {
         (heading.with(html! {}))
-        (problems::summary(context))
-        (widgets::card("Services", None, services::table(context, &overview.services, true)))
-        (widgets::card("Routes", None, routes::table(context, false)))
-        (widgets::card("Volumes", None, volumes::table(context, false)))
+        nav #tabs.tabs aria-label="Stack" {
+            (tab(View::Stack, "Details"))
+            @if context.has_role(AccessRole::Read) {
+                (tab(View::Deployments, "Deployments"))
+                (tab(View::StackLogs, "Logs"))
+            }
+        }
+        (banners::all(context))
     }
 }
 

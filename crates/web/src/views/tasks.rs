@@ -5,6 +5,7 @@ use shoal_api_types::wire::{Condition, TaskRow, TaskState};
 
 use super::{
     context::Context,
+    format,
     icons::Icon,
     table::{self, Column},
     widgets,
@@ -22,13 +23,15 @@ pub(super) fn card(context: &Context) -> Markup {
         Column::number("Changed").sorted("time"),
         Column::CONTROLS,
     ];
-    let rows = context.overview.tasks.iter().map(|task| {
+    let row = |task: &TaskRow| {
         let [cpu, memory] = widgets::usage(task.used);
         let cells = vec![
             html! {
                 span.muted[task.desired_state != TaskState::Running] title=(task.id) { (task.name) }
                 @if task.state == TaskState::Running && !task.is_up_to_date { span.tag { "outdated" } }
-                @if on_node || !task.is_up_to_date { (widgets::detail(Condition::Idle, &task.image)) }
+                @if on_node || !task.is_up_to_date {
+                    (widgets::detail(Condition::Idle, &format::image(&task.image, &task.image_digest)))
+                }
             },
             html! { (widgets::state(task.condition, task.state.as_str())) (widgets::detail(Condition::Idle, &task.error)) },
             match (on_node, context.viewer.stack.is_empty()) {
@@ -42,11 +45,28 @@ pub(super) fn card(context: &Context) -> Markup {
             shell_link(context, task),
         ];
         (format!("task-{}", task.id), cells)
-    });
-    let mut content = table::table(Some(context), &columns, rows.collect());
-    if content.0.is_empty() {
-        content = html! { p.banner.muted { "No tasks." } };
-    }
+    };
+
+    let tasks = context.overview.tasks.iter();
+    let (ended, active): (Vec<&TaskRow>, Vec<&TaskRow>) =
+        tasks.partition(|task| task.state.is_terminal());
+    let failed = ended
+        .iter()
+        .filter(|task| task.condition == Condition::Failing)
+        .count();
+    let content = html! {
+        @if active.is_empty() { p.banner.muted { "No active tasks." } }
+        (table::table(Some(context), &columns, active.into_iter().map(row).collect()))
+        @if !ended.is_empty() {
+            details #ended {
+                summary {
+                    (format::count(ended.len() as u64, "ended task"))
+                    @if failed > 0 { span.toned.bad { (failed) " failed" } }
+                }
+                (table::table(None, &columns, ended.into_iter().map(row).collect()))
+            }
+        }
+    };
     widgets::card("Tasks", None, content)
 }
 

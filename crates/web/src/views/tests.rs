@@ -22,6 +22,12 @@ fn sample(text: &str) -> Data {
     let overview = wire::Overview {
         now: at(0),
         total: 1,
+        cluster: text(),
+        maintenance: vec![wire::Maintenance {
+            stack: text(),
+            message: text(),
+            ..Default::default()
+        }],
         problems: vec![wire::Problem {
             kind: text(),
             severity: text().as_str().into(),
@@ -125,8 +131,40 @@ fn sample(text: &str) -> Data {
         }],
         missing_nodes: vec![text()],
     };
+    let entry = wire::DeploymentEntry {
+        id: "7".into(),
+        user: text(),
+        commit: Some(wire::DeploymentCommit {
+            hash: text(),
+            subject: text(),
+            author: text(),
+            is_dirty: true,
+        }),
+        is_restorable: true,
+        changes: vec![text()],
+        error: text(),
+        migrations: vec![wire::MigrationOutput {
+            service: text(),
+            output: text(),
+        }],
+        ..Default::default()
+    };
     Data {
         overview,
+        details: Details {
+            deployments: Some(Ok(wire::DeploymentHistory {
+                entries: vec![entry],
+                is_partial: false,
+                modified: vec![text()],
+            })),
+            variables: [(text(), true)].into(),
+            reverted: vec![text()],
+        },
+        plan: Some(Ok(crate::RollbackPlan {
+            number: 7,
+            lines: vec![text()],
+            digest: text(),
+        })),
         history: Some(history),
         events: [event].into(),
     }
@@ -139,7 +177,11 @@ fn frame(location: Location, role: AccessRole) -> Frame {
         can_exec: role == AccessRole::Admin,
         ..Default::default()
     };
-    Frame { location, viewer }
+    Frame {
+        location,
+        viewer,
+        context: String::new(),
+    }
 }
 
 fn render(location: Location, role: AccessRole, data: Data) -> String {
@@ -288,4 +330,25 @@ fn the_steps_of_a_start_are_listed_only_with_an_error() {
         .attributes
         .insert("error".into(), "no suitable node".into());
     assert!(is_listed(&event));
+}
+
+#[test]
+fn only_deployers_are_offered_a_rollback_of_the_stack() {
+    for (role, is_offered) in [(AccessRole::Read, false), (AccessRole::Deploy, true)] {
+        let page = render(View::Stack.of("shop"), role, sample("shop"));
+        assert_eq!(page.contains("rollback?name=shop&amp;number=7"), is_offered);
+    }
+}
+
+#[test]
+fn an_outage_is_shown_before_it_is_a_problem() {
+    for view in [View::Overview, View::Stack, View::Service] {
+        let mut data = sample("web");
+        data.overview.problems.clear();
+        data.overview.services[0].outage = "its node is down".into();
+
+        let page = render(view.of("web"), AccessRole::Read, data);
+        assert!(page.contains("its node is down") && page.contains(">Down<"));
+        assert!(!page.contains("No problems"));
+    }
 }

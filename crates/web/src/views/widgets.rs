@@ -63,6 +63,10 @@ impl<'a> Heading<'a> {
     }
 }
 
+pub(super) fn tab(target: &Location, current: View, label: &str) -> Markup {
+    html! { a href=(target) aria-current=[(target.view == current).then_some("page")] { (label) } }
+}
+
 /// A link to one object. It is empty if the name is.
 pub(super) fn link(view: View, name: &str) -> Markup {
     html! { @if !name.is_empty() { a href=(view.of(name)) { (name) } } }

@@ -57,7 +57,7 @@ async fn a_token_opens_a_session_and_never_returns_to_the_browser() {
 
 #[tokio::test]
 async fn a_link_works_once_and_only_for_a_loopback_host() {
-    let (site, link) = Site::for_link(Identity::default());
+    let (site, link) = Site::for_link(Identity::default(), String::new());
     let base = link.split_once("sign-in").unwrap().0;
     let browser = Browser::new(site, "http://localhost:9");
     assert_eq!(browser.get(base, &[]).await.status(), 401);
@@ -129,6 +129,12 @@ async fn a_request_from_another_origin_or_without_a_session_changes_nothing() {
     browser.sign_in().await;
     browser.key.lock().clear();
     assert!(shell(&browser, "t1", &[]).await.is_err());
+    browser.sign_in().await;
+    browser.key.lock().clear();
+    let download = browser
+        .post("/ui/download", "view=logs&name=web", &[])
+        .await;
+    assert_eq!(download.status(), 401);
     browser.sign_in().await;
     browser.key.lock().clear();
     let events = text(browser.stream("services").await).await;

@@ -25,6 +25,10 @@ pub(super) fn without_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }
 
+fn digest(image: &str) -> String {
+    image.split_once('@').unwrap_or_default().1.to_owned()
+}
+
 pub(super) fn problem(problem: &Problem) -> wire::Problem {
     wire::Problem {
         kind: problem.kind.as_str().to_owned(),
@@ -67,6 +71,9 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         condition: summary.condition,
         problems: summary.problems,
         image: without_digest(&spec.task.container.image).to_owned(),
+        image_digest: digest(&spec.task.container.image),
+        outage: summary.outage.unwrap_or_default().to_owned(),
+        is_project: spec.extensions.compose && stack_of(&spec.labels).is_some(),
         mode: mode.to_owned(),
         running_tasks: status.running_tasks,
         desired_tasks: status.desired_tasks,
@@ -130,6 +137,7 @@ pub(super) fn task_row(scope: &Scope<'_>, service: &Service, task: &Task) -> wir
         condition,
         node: task.node.map(hostname).unwrap_or_default(),
         image: without_digest(&task.spec.container.image).to_owned(),
+        image_digest: digest(&task.spec.container.image),
         state: state.into(),
         desired_state: task.desired.as_state().as_str().into(),
         since: task.status.at.into(),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use shoal_manager::{ClusterUsage, Problem, ProblemKind, State};
 use shoal_types::{
-    NodeId, TaskState,
-    object::{Node, Service, Task, UpdateState},
+    NodeId, TaskState, TaskStatus,
+    object::{Node, NodeState, Service, Task, UpdateState},
     spec::stack_of,
 };
 
@@ -114,18 +114,44 @@ pub(super) fn used_by(usage: &ClusterUsage, task: &Task) -> Option<Amount> {
     Some(amount(sample.cpus, sample.memory))
 }
 
+/// Explains why a service without running tasks is down. Returns `None` if it is only starting,
+/// being replaced, or has completed. Unlike a problem, this has no delay.
+fn outage<'a>(state: &'a State, service: &Service) -> Option<&'a str> {
+    let tasks = || state.tasks_of(service.id);
+    let former = tasks().filter(|task| task.status.state >= TaskState::Running);
+    let last = former.max_by_key(|task| task.meta.created_at)?;
+
+    let is_up = |task: &Task| {
+        let node = task.node.and_then(|id| state.node(&id));
+        node.is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    // A task that waits for its successor still serves requests.
+    if tasks().any(|task| task.status.state == TaskState::Running && is_up(task)) {
+        return None;
+    }
+    if last.status.state == TaskState::Running {
+        return Some("its node is down");
+    }
+
+    let unplaced = tasks().filter(|task| task.desired.wants_run() && task.node.is_none());
+    let causes = unplaced.chain(last.status.has_failed().then_some(last));
+    let mut errors = causes.map(|task| task.status.err.trim_start_matches(TaskStatus::EXITED));
+    errors.find(|error| !error.is_empty())
+}
+
 /// A service and the totals of its tasks.
 pub(super) struct Summary<'a> {
     pub(super) service: &'a Service,
     pub(super) status: wire::ServiceStatus,
     pub(super) condition: Condition,
+    pub(super) outage: Option<&'a str>,
     pub(super) problems: u64,
     pub(super) used: Option<Amount>,
 }
 
 impl<'a> Summary<'a> {
     fn new(
-        state: &State,
+        state: &'a State,
         usage: &ClusterUsage,
         service: &'a Service,
         problems: &[Condition],
@@ -141,7 +167,11 @@ impl<'a> Summary<'a> {
             update,
             Some(UpdateState::Updating | UpdateState::RollbackStarted)
         );
+        let is_absent =
+            status.running_tasks == 0 && status.desired_tasks > 0 && !service.spec.mode.is_job();
+        let outage = is_absent.then(|| outage(state, service)).flatten();
         let condition = match problems.iter().min() {
+            _ if outage.is_some() => Condition::Failing,
             Some(worst) => *worst,
             None if is_updating || is_starting => Condition::Changing,
             None if status.running_tasks > 0 => Condition::Healthy,
@@ -151,6 +181,7 @@ impl<'a> Summary<'a> {
             service,
             status,
             condition,
+            outage,
             problems: problems.len() as u64,
             used,
         }

@@ -30,7 +30,12 @@ pub(super) fn overview(
     tables: &[OverviewTable],
     paging: &Paging,
 ) -> wire::Overview {
+    let managers = scope.state.nodes().filter(|node| node.is_manager());
+    let oldest = managers.min_by_key(|node| node.meta.created_at);
     let mut shown = wire::Overview {
+        cluster: oldest
+            .map(|node| node.description.hostname.clone())
+            .unwrap_or_default(),
         counts: counts(scope),
         maintenance: in_maintenance(scope),
         ..wire::Overview::default()
@@ -151,6 +156,17 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
             && shoal_manager::stacks::is_current(scope.state, record)
         {
             row.expires_at = expiry.counted_at.after(expiry.remaining).into();
+        }
+    }
+    // An unfinished deployment concerns the stack, but none of its services.
+    for problem in scope
+        .problems
+        .iter()
+        .filter(|problem| problem.service.is_empty())
+    {
+        if let Some(row) = by_name.get_mut(problem.stack.as_str()) {
+            row.condition = row.condition.min(condition_with(problem));
+            row.problems += 1;
         }
     }
     let all: Vec<wire::StackRow> = by_name.into_values().collect();

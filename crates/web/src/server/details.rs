@@ -1,0 +1,103 @@
+//! Loads the deployments and variables of a view, which the overview lacks.
+
+use std::{convert::Infallible, time::Duration};
+
+use futures_util::future::join;
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{DeploymentHistory, Service},
+};
+use shoal_types::{spec::STACK_LABEL, variable::PLACEHOLDER};
+use tokio::{sync::watch, time::sleep};
+
+use super::load::call;
+use crate::{
+    deployer::{self, PlanResult, RollbackRequest},
+    location::{Location, View},
+    views::{Data, Details},
+};
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+pub(super) async fn load(api: &Client, location: &Location) -> Details {
+    let (deployments, services) = join(deployments(api, location), services(api, location)).await;
+    let mut details = Details {
+        deployments,
+        ..Details::default()
+    };
+
+    for service in &services {
+        let containers = service.spec.task_template.container_spec.iter();
+        for entry in containers.flat_map(|container| &container.env) {
+            let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
+            *details.variables.entry(name.to_owned()).or_default() |= value.contains(PLACEHOLDER);
+        }
+        if let Some(previous) = &service.previous_spec
+            && location.view != View::Stack
+        {
+            details.reverted = deployer::describe(&service.spec, previous);
+        }
+    }
+    details
+}
+
+pub(super) async fn follow(
+    api: &Client,
+    location: &Location,
+    data: &watch::Sender<Data>,
+) -> Infallible {
+    loop {
+        sleep(INTERVAL).await;
+        let details = load(api, location).await;
+        if data.borrow().details != details {
+            data.send_modify(|data| data.details = details);
+        }
+    }
+}
+
+/// The plan is loaded once, because it must not change while the viewer reads it.
+pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult> {
+    if location.view != View::Rollback {
+        return None;
+    }
+    let request = RollbackRequest {
+        api: api.clone(),
+        stack: location.name.clone(),
+        number: location.number,
+        confirmed: None,
+        is_local: false,
+    };
+    Some(deployer::roll_back(request).await)
+}
+
+async fn deployments(
+    api: &Client,
+    location: &Location,
+) -> Option<Result<DeploymentHistory, String>> {
+    if !matches!(
+        location.view,
+        View::Stack | View::Deployments | View::Rollback
+    ) {
+        return None;
+    }
+    let history = call(api.deployment_history(&location.name)).await;
+    Some(history.map_err(|error| match error.status().as_u16() {
+        404 => "The cluster's managers are too old to keep a history.".to_owned(),
+        _ => error.to_string(),
+    }))
+}
+
+/// A view is useful without its variables, so a failure here is not an error.
+async fn services(api: &Client, location: &Location) -> Vec<Service> {
+    let name = &location.name;
+    match location.view {
+        View::Service | View::Logs => call(api.service(name, false)).await.into_iter().collect(),
+        View::Stack => {
+            let filters = Filters::default().with("label", format!("{STACK_LABEL}={name}"));
+            call(api.services(&filters, false))
+                .await
+                .unwrap_or_default()
+        }
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,178 @@
+//! The deployments of a stack, and the plan of a rollback.
+
+use maud::{Markup, html};
+use shoal_api_types::wire::{
+    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, StackRow,
+};
+use shoal_types::object::AccessRole;
+
+use super::{context::Context, format, icons::Icon, stacks, widgets};
+use crate::{
+    action::{RESTORE, shell_word},
+    deployer::RollbackPlan,
+    location::{Location, View},
+};
+
+/// The number of deployments on a stack's first tab.
+const RECENT: usize = 3;
+
+fn history<'a>(context: &Context<'a>) -> Option<&'a DeploymentHistory> {
+    let loaded = context.data.details.deployments.as_ref()?.as_ref().ok();
+    loaded.filter(|history| !history.entries.is_empty())
+}
+
+pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
+    html! {
+        (stacks::header(context, stack))
+        section #deployments.card aria-label="Deployments" {
+            @if let Some(history) = history(context) {
+                (list(context, history, usize::MAX))
+            } @else if let Some(Err(error)) = &context.data.details.deployments {
+                (widgets::empty(Icon::WARNING, "Failed to load the deployments", error, ""))
+            } @else {
+                (widgets::empty(Icon::STACK, "No deployments", "Only this command records its deployments:", "shoal deploy"))
+            }
+        }
+    }
+}
+
+pub(super) fn recent(context: &Context) -> Markup {
+    html! {
+        @if let Some(history) = history(context) {
+            section #deployments.card aria-label="Deployments" {
+                header {
+                    h2 { "Deployments" }
+                    a.link href=(View::Deployments.of(&context.location.name)) { "View all" span.hidden { " deployments" } }
+                }
+                (list(context, history, RECENT))
+            }
+        }
+    }
+}
+
+fn list(context: &Context, history: &DeploymentHistory, count: usize) -> Markup {
+    let entries = history.entries.iter().enumerate();
+    let shown = entries.filter(|(index, entry)| *index < count || entry.is_live);
+    html! {
+        @if !history.modified.is_empty() {
+            div.banner.warn.ruled {
+                (Icon::WARNING)
+                div { "Changed or removed since the live deployment: " (history.modified.join(", ")) }
+            }
+        }
+        ul {
+            @for (_, entry) in shown {
+                li.deployment id={ "deployment-" (entry.id) } {
+                    details {
+                        summary { (headline(context, entry)) }
+                        div.body { (body(entry)) }
+                    }
+                    @if entry.is_restorable && (!entry.is_live || !history.modified.is_empty()) && context.has_role(AccessRole::Deploy) {
+                        @let target = Location { number: entry.id.parse().ok(), ..View::Rollback.of(&context.location.name) };
+                        a.button.quiet href=(target) aria-label={ "Roll back to deployment " (entry.id) } {
+                            (Icon::ROLL_BACK) "Roll back"
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn headline(context: &Context, entry: &DeploymentEntry) -> Markup {
+    let condition = match entry.result {
+        _ if entry.is_live => Condition::Healthy,
+        DeploymentResult::Running => Condition::Changing,
+        DeploymentResult::Failed | DeploymentResult::Undone => Condition::Failing,
+        DeploymentResult::Interrupted => Condition::Warning,
+        _ => Condition::Idle,
+    };
+    let title = entry.title();
+    html! {
+        span.serial { (entry.id) }
+        span.subject {
+            bdi.name { @if title.is_empty() { "Deployment " (entry.id) } @else { (title) } }
+            span.detail {
+                @if let Some(commit) = &entry.commit {
+                    code title=(commit.hash) { (commit.short()) } " by " bdi { (commit.author) } " · "
+                }
+                "deployed by " bdi { (entry.deployer()) } " · " (context.time(entry.started_at))
+            }
+        }
+        (widgets::state(condition, if entry.is_live { "live" } else { entry.result.label() }))
+    }
+}
+
+fn body(entry: &DeploymentEntry) -> Markup {
+    let seconds =
+        u64::try_from(format::seconds(entry.ended_at) - format::seconds(entry.started_at));
+    html! {
+        @if entry.is_abridged {
+            p.muted { "Its changes and output are not stored." }
+        } @else if entry.changes.is_empty() {
+            p.muted { "No changes." }
+        } @else {
+            h3 { "Changes" }
+            (changes(&entry.changes))
+        }
+        @if !entry.error.is_empty() { h3 { "Error" } pre.output.bad { (entry.error) } }
+        @for migration in &entry.migrations {
+            h3 { "Output of " (migration.service) }
+            pre.output { @if migration.output.is_empty() { "(none)" } @else { (migration.output) } }
+        }
+        @if !entry.verdict.is_empty() { h3 { "Error rate" } p { (entry.verdict) } }
+        @if let Ok(seconds) = seconds { p.detail { "Took " (format::duration(seconds)) } }
+    }
+}
+
+/// The lines of a plan. The indented ones describe the step above them.
+pub(super) fn changes(lines: &[String]) -> Markup {
+    html! {
+        div.output {
+            @for line in lines {
+                div.inner[line.starts_with(' ')].warn[line.starts_with("WARNING")] { (line.trim_start()) }
+            }
+        }
+    }
+}
+
+pub(super) fn rollback(context: &Context, stack: &StackRow) -> Markup {
+    html! {
+        (stacks::header(context, stack))
+        section #rollback.card {
+            @match &context.data.plan {
+                Some(Ok(plan)) => { (confirmation(context, &stack.name, plan)) }
+                Some(Err(error)) => { (widgets::empty(Icon::WARNING, "Cannot roll back", error, "")) }
+                None => {}
+            }
+        }
+    }
+}
+
+fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
+    let (number, back) = (plan.number.to_string(), View::Deployments.of(stack));
+    let entry = history(context)
+        .and_then(|history| history.entries.iter().find(|entry| entry.id == number));
+    html! {
+        header { h2 { "Roll back to deployment " (number) } }
+        @if let Some(entry) = entry { div.banner.ruled { (headline(context, entry)) } }
+        form.body method="post" action="action" data-next=(back) {
+            input type="hidden" name="action" value=(RESTORE);
+            input type="hidden" name="target" value=(stack);
+            input type="hidden" name="number" value=(number);
+            input type="hidden" name="plan" value=(plan.digest);
+            @if plan.lines.is_empty() {
+                p { "The services already run this deployment." }
+            } @else {
+                h3 { "What will change" }
+                (changes(&plan.lines))
+            }
+            p.muted { "Migrations are not undone, and volumes keep their data. The rollback continues if you close this tab." }
+            div.actions {
+                (widgets::command(&format!("shoal deploy -p {} --rollback {number}", shell_word(stack))))
+                a.button href=(back) { "Cancel" }
+                button.button.primary type="submit" { "Roll back" }
+            }
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! `shoal project`, environments and previews.
 mod daily;
+mod history;
 mod logs;
 mod logs_slow;
 mod maintenance;

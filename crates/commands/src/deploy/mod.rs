@@ -42,6 +42,7 @@ mod transaction;
 mod undo;
 mod upgraded;
 pub(crate) mod urls;
+pub(crate) mod variables;
 mod watch;
 
 use std::io::{self, IsTerminal as _};
@@ -149,9 +150,12 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
 async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     let Some(number) = args.rollback else {
-        let loaded = upgraded::load_project(&session.api, &args.sources, given).await?;
+        let (loaded, supports_variables) =
+            variables::load(&session.api, &args.sources, given).await?;
         let session = &session.for_stack(&loaded.name);
-        return deploy(session, args, loaded).boxed_local().await;
+        return deploy(session, args, loaded, supports_variables)
+            .boxed_local()
+            .await;
     };
     // A rollback needs only the name, so errors in the files do not prevent it.
     let name = match given {
@@ -164,7 +168,12 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
         .await
 }
 
-async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result {
+async fn deploy(
+    session: &Session,
+    args: &DeployArgs,
+    loaded: Loaded,
+    supports_variables: Result<bool>,
+) -> Result {
     let (api, name) = (&session.api, loaded.name.clone());
     check_new_name(&name)?;
     // The user may continue to work during the build.
@@ -173,7 +182,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     let explain_override = || ignored.iter().for_each(output::note);
     let (expiry, prepared) = futures_util::future::try_join(
         expiry::plan(api, &name, args.expires),
-        prepare::run(session, args, loaded, Stack(&name))
+        prepare::run(session, args, loaded, supports_variables, Stack(&name))
             .inspect_err(|_| explain_override())
             .boxed_local(),
     )

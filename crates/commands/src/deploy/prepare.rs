@@ -12,7 +12,7 @@ use shoal_api_types::{
 use super::{
     DeployArgs, adapt, addresses, anonymous, defaults, file_modes, groups, images, isolation,
     labels, one_shot, paths, platforms::Architectures, pull_policy, route_keys, submitter,
-    upgraded,
+    upgraded, variables,
 };
 use crate::{
     error::{CliError, Result},
@@ -22,7 +22,7 @@ use crate::{
         convert::Stack,
         deploy::Deployment,
         desired::Desired,
-        dry_run,
+        dry_run, migrated,
         plan::{Existing, is_compose},
         route_order,
     },
@@ -46,6 +46,7 @@ pub(super) async fn run<'a>(
     session: &'a Session,
     args: &DeployArgs,
     mut loaded: Loaded,
+    supports_variables: Result<bool>,
     stack: Stack<'a>,
 ) -> Result<Prepared<'a>> {
     let api = &session.api;
@@ -87,7 +88,11 @@ pub(super) async fn run<'a>(
         loaded.report.standing_notes = std::mem::take(&mut loaded.report.plan_notes);
     }
 
-    let desired = Desired::of(&mut loaded, &stack)?;
+    let desired = match supports_variables {
+        Ok(true) => Box::pin(variables::desired(api, &mut loaded, &stack)).await?,
+        Err(error) if reached.is_ok() => return Err(error),
+        _ => Desired::of(&mut loaded, &stack)?,
+    };
     loaded.warn();
     if desired.services.is_empty() {
         return Err(CliError::message(
@@ -104,6 +109,7 @@ pub(super) async fn run<'a>(
         desired,
     };
     let mut existing = deployment.existing().await?;
+    migrated::keep_volumes(&mut deployment.desired, &existing);
     labels::protect_routes(&mut loaded, &deployment.stack, &existing, cluster);
     route_order::apply(&mut deployment.desired.services, &existing.services);
     let service_notes = file_modes::apply(

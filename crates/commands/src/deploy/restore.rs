@@ -11,6 +11,7 @@ use super::{
     rollback,
     transaction::{self, Transaction},
     undo::Snapshot,
+    variables,
 };
 use crate::{
     error::Result,
@@ -29,7 +30,8 @@ impl Restore {
     /// Plans the return to the deployment `number`, or to the one before the running one.
     pub(super) async fn plan(api: &Client, stack: &Stack<'_>, number: Option<u64>) -> Result<Self> {
         let now = transaction::snapshot(api, stack).await?;
-        let history = History::read(api, stack).await?;
+        let (history, stored) =
+            tokio::try_join!(History::read(api, stack), variables::read(api, stack.0))?;
         let mut record = history.target(number, &now.services)?.clone();
 
         let mut notes = Vec::new();
@@ -38,9 +40,20 @@ impl Restore {
         }
         let (mut plan, names) = rollback::plan(&record, &history, &now);
         notes.extend(groups::check_rollback(api, &plan).await?);
+        notes.extend(variables::rollback_notes(
+            &plan,
+            stack,
+            &stored.unwrap_or_default(),
+        ));
         plan.notes.extend(notes);
 
-        Ok(Self { record, plan, now, history, names })
+        Ok(Self {
+            record,
+            plan,
+            now,
+            history,
+            names,
+        })
     }
 
     pub(super) fn transaction<'a>(

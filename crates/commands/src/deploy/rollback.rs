@@ -236,7 +236,11 @@ pub(super) async fn replace_removed_files(
     let container = spec.container_mut();
     let lists = [&mut container.secrets, &mut container.configs];
     for (kind, files) in DataKind::ALL.into_iter().zip(lists) {
-        for file in files {
+        // Records keep the values of variables, and a project may have hundreds.
+        for file in files
+            .iter_mut()
+            .filter(|file| !file.target().starts_with(shoal_types::variable::TARGET))
+        {
             match api.data_object(kind, file.id()).await {
                 Err(error) if error.is_not_found() => {}
                 found => {

@@ -31,6 +31,7 @@ use crate::{
         rollout::Rollout,
         step::{Plan, Step},
         submit::Submitter,
+        variables::Update,
     },
 };
 
@@ -158,7 +159,8 @@ impl Transaction<'_> {
             error.wrap("failed to roll back: ", next)
         })?;
         let message = format!(
-            "The deployment failed. {result}\nFix the error above, and run shoal deploy again."
+            "The deployment failed. {result}\nFix the error above, and run {}.",
+            self.again()
         );
         Err(Failure(CliError::Message(message), outcome))
     }
@@ -228,6 +230,9 @@ impl Transaction<'_> {
             ));
         };
 
+        if let Some(update) = self.variables() {
+            retry(async |_| Ok(api.update_variables(self.stack.0, &update.undo).await?)).await?;
+        }
         self.execute(api, &plan, &now, &Report::default()).await?;
         if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
             output::note(format!(
@@ -236,7 +241,9 @@ impl Transaction<'_> {
             ));
         }
 
-        let result = if plan.steps.is_empty() {
+        let result = if self.variables().is_some() {
+            "The variables and services are as they were before."
+        } else if plan.steps.is_empty() {
             "No service was changed."
         } else {
             "The services are back at their previous versions, but migrations are not undone."
@@ -267,12 +274,25 @@ impl Transaction<'_> {
         output::line(format!("Deployed {stack} (deployment {number})"))
     }
 
+    /// Returns the change of `shoal project env` that the plan rolls out.
+    fn variables(&self) -> Option<&Update> {
+        match self.plan.steps.first()? {
+            Step::Variables(update) => Some(&**update),
+            _other => None,
+        }
+    }
+
+    fn again(&self) -> &'static str {
+        self.variables()
+            .map_or("shoal deploy again", |_| "the command again")
+    }
+
     fn next_steps(&self) -> String {
         // If nothing has changed yet, `--rollback` without a number would go back too far.
         let rollback = |record: &Record| format!("shoal deploy --rollback {}", record.number);
         let again = self
             .restored
-            .map_or_else(|| "shoal deploy again".to_owned(), rollback);
+            .map_or_else(|| self.again().to_owned(), rollback);
         let back = self
             .history
             .records

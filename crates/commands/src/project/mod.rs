@@ -1,6 +1,7 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
 mod cluster;
+mod env;
 mod exec;
 mod forward;
 pub(crate) mod hints;
@@ -21,7 +22,7 @@ use crate::{
     error::{CliError, Result},
     session::Session,
     spelling::nearest,
-    stack::convert::Stack,
+    stack::{compose::Sources, convert::Stack},
 };
 
 #[derive(Debug, Args)]
@@ -29,12 +30,16 @@ pub(crate) struct ProjectArgs {
     /// The name of the stack, which [`selection`] sets before the daemon is chosen.
     #[arg(skip)]
     name: String,
+    #[arg(skip)]
+    sources: Box<Sources>,
     #[command(subcommand)]
     command: ProjectCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum ProjectCommand {
+    /// Manage the variables that the cluster stores for the project
+    Env(env::EnvArgs),
     /// Forward local ports to a service
     Forward(forward::ForwardArgs),
     /// Run a one-off command in a new container of a service
@@ -61,8 +66,13 @@ enum ProjectCommand {
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
     let session = &session.for_stack(&name);
-    let project = &Project { session, name };
+    let project = &Project {
+        session,
+        name,
+        sources: &args.sources,
+    };
     match &args.command {
+        ProjectCommand::Env(args) => Box::pin(env::run(project, args)).await,
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::Exec(args) => Box::pin(exec::run(project, args)).await,
@@ -80,6 +90,8 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
 pub(crate) struct Project<'a> {
     pub(crate) session: &'a Session,
     pub(crate) name: String,
+    /// The project's files, which may not exist.
+    sources: &'a Sources,
 }
 
 impl Project<'_> {

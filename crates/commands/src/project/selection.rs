@@ -85,6 +85,9 @@ pub(crate) fn apply(
             let (name, cluster) = flags.resolve(target, config)?;
             check_new_name(&name)?;
             args.name = name;
+            if matches!(args.command, super::ProjectCommand::Env(_)) {
+                *args.sources = flags.sources();
+            }
             Ok(cluster)
         }
         _ => Ok(None),
@@ -202,6 +205,15 @@ impl Flags {
                 .unwrap_or_default()
         });
         output::advice::set_flags(flags.concat());
+    }
+
+    fn sources(&self) -> Sources {
+        let of_environment =
+            |outline: Outline| Some(outline.sources(self.environment_in(&outline).ok()??));
+        self.outline()
+            .ok()
+            .and_then(of_environment)
+            .unwrap_or_else(|| Sources::files(self.files.clone()))
     }
 
     fn outline(&self) -> Result<Outline> {

@@ -10,9 +10,12 @@ use shoal_api_types::{
 use shoal_types::{
     project_files::{IMAGE_LABEL, PATH_LABEL},
     spec::{Route, pages},
+    variable::USES_LABEL,
 };
 
-use super::{convert::IMAGE, file_keys::Spelling, order, plan::is_compose, pre_start, settings};
+use super::{
+    convert::IMAGE, file_keys::Spelling, order, plan::is_compose, pre_start, settings, variables,
+};
 use crate::{object, output::printable};
 
 /// Describes what is new in `new`: its differences from `old`, or the routes and ports of a service
@@ -37,9 +40,17 @@ pub(super) fn describe_as(
         return [route_changes(&none, new), opened_ports(&none, new)].concat();
     };
 
-    let rest = [opened_ports(old, new), changed_files(old, new)].concat();
-    let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
-    [changes(old, new, spelling), rest].concat()
+    let has_other_uses = old.labels.get(USES_LABEL) != new.labels.get(USES_LABEL);
+    let (mut old, mut new) = (old.clone(), new.clone());
+    let stored = variables::take_changes(&mut old, &mut new);
+    let rest = [stored, opened_ports(&old, &new), changed_files(&old, &new)].concat();
+    let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec, networks)));
+
+    let mut lines = [changes(old, new, spelling), rest].concat();
+    if lines.is_empty() && has_other_uses {
+        lines.push("records where it uses variables, which restarts nothing".to_owned());
+    }
+    lines
 }
 
 /// Returns whether an update changes only the image, variables, replicas or the content of files.
@@ -170,7 +181,10 @@ fn normalized(spec: ServiceSpec) -> ServiceSpec {
     kept_spec(&spec).ok().flatten().unwrap_or(spec)
 }
 
-fn with_network_names(mut spec: ServiceSpec, networks: &[NetworkInspect]) -> ServiceSpec {
+pub(super) fn with_network_names(
+    mut spec: ServiceSpec,
+    networks: &[NetworkInspect],
+) -> ServiceSpec {
     let used = &mut spec.task_template.networks;
     for network in used.iter_mut() {
         if let Some(found) = networks.iter().find(|known| known.id == network.target) {
@@ -198,6 +212,7 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec, spelling: &Spelling) -> Vec<S
         });
         spec.labels.remove(options::AUTO_ROLLBACK);
         spec.labels.remove(IMAGE);
+        spec.labels.remove(USES_LABEL);
         spec.labels.remove(options::COMPOSE);
         spec.labels.remove(pre_start::LABEL);
         for options in spec

@@ -86,6 +86,12 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         desired,
     };
     let mut existing = deployment.existing().await?;
+    let mut specs = existing.services.iter().map(|service| &service.spec);
+    if specs.any(|spec| !super::variables::values(spec).is_empty()) {
+        return Err(CliError::message(format!(
+            "{name} has stored variables, which stack deploy would drop. Use shoal deploy, or remove them with shoal project env unset"
+        )));
+    }
     route_order::apply(&mut deployment.desired.services, &existing.services);
     let stack = &deployment.stack;
     let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);

@@ -24,6 +24,7 @@ pub(crate) mod route_order;
 mod settings;
 pub(crate) mod step;
 pub(crate) mod submit;
+pub(crate) mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -260,6 +261,15 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for (kind, stack, objects) in found {
         if !remove(&session.for_stack(stack).api, kind, objects).await? {
             failed.insert(stack);
+        }
+    }
+    for stack in named {
+        // Docker and older releases have no variables.
+        let stored = session.for_stack(stack).api.variables(stack).await;
+        if stored.is_ok_and(|stored| !stored.is_empty()) {
+            output::note(format!(
+                "The stored variables of {stack} are kept, like its volumes. --volumes removes both"
+            ));
         }
     }
     if args.detach == Some(false) {

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 use shoal_api_types::{
     convert::options,
-    wire::{Map, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec},
+    wire::{
+        FileReference, Map, NetworkInspect, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec,
+    },
 };
 use shoal_image_name::digest::Digest;
 use shoal_types::{project_files::MODES_LABEL, spec::ContainerOptions};
 
-use super::{compose::Hook, plan::is_compose};
+use super::{changes::with_network_names, compose::Hook, plan::is_compose};
 use crate::{names::NAMESPACE, service::no_healthcheck};
 
 /// The label with the [`revision`]. On a service, it records that the steps have succeeded.
@@ -25,6 +27,8 @@ pub(crate) struct Step {
     user: String,
     working_dir: String,
     environment: BTreeMap<String, Option<String>>,
+    /// The secrets of the stored variables in `environment`.
+    pub(crate) variables: Vec<FileReference>,
 }
 
 impl From<&Hook> for Step {
@@ -35,6 +39,7 @@ impl From<&Hook> for Step {
             user: hook.user.clone(),
             working_dir: hook.working_dir.clone(),
             environment: hook.environment.0.clone(),
+            variables: Vec::new(),
         }
     }
 }
@@ -45,16 +50,55 @@ pub(crate) fn job_name(service: &str, index: usize) -> String {
 
 /// Identifies the steps together with the tasks that they prepare for. Scaling and placement do not change it.
 pub(crate) fn revision(steps: &[Step], service: &ServiceSpec) -> String {
+    revision_with(&definition(steps), service)
+}
+
+fn revision_with(definition: &str, service: &ServiceSpec) -> String {
     let mut task = service.task_template.clone();
     task.placement = None;
     let restarts = service.labels.get(LABEL).map_or(0, |label| split(label).1);
     task.force_update = task.force_update.saturating_sub(restarts);
 
-    let revision = format!("{}-{}", definition(steps), digest(&json!(task)));
+    let revision = format!("{definition}-{}", digest(&json!(task)));
     match restarts {
         0 => revision,
         _ => format!("{revision}+{restarts}"),
     }
+}
+
+/// If the steps have succeeded for the stored spec `old`, records the same for `new`.
+pub(crate) fn keep_success(old: &ServiceSpec, new: &mut ServiceSpec, networks: &[NetworkInspect]) {
+    let Some(label) = old.labels.get(LABEL) else {
+        return;
+    };
+
+    let definition = label.split('-').next().unwrap_or_default();
+    // The revision is that of the spec as it was sent. The cluster has filled in up to three
+    // defaults, which the bits of `omitted` select.
+    let as_sent = |spec: &ServiceSpec, omitted: u8| {
+        let mut spec = with_network_names(spec.clone(), networks);
+        spec.task_template.runtime.clear();
+        if omitted & 1 != 0 {
+            spec.container_mut().isolation.clear();
+        }
+        if let Some(policy) = &mut spec.task_template.restart_policy {
+            policy.max_attempts.take_if(|_| omitted & 2 != 0);
+            if omitted & 4 != 0 {
+                policy.condition.clear();
+            }
+        }
+        revision_with(definition, &spec)
+    };
+
+    if let Some(omitted) = (0..8).find(|omitted| as_sent(old, *omitted) == *label) {
+        let revision = as_sent(new, omitted);
+        new.labels.insert(LABEL.to_owned(), revision);
+    }
+}
+
+/// Returns whether the service runs a step.
+pub(crate) fn is_job(spec: &ServiceSpec) -> bool {
+    spec.mode.is_job() && spec.labels.contains_key(LABEL) && spec.name.contains("-pre-start-")
 }
 
 /// Makes an update to `spec` replace the tasks. The revision counts such restarts, so that the next
@@ -150,6 +194,15 @@ impl Step {
             let env = &mut container.env;
             env.retain(|entry| entry.split('=').next() != Some(name.as_str()));
             env.extend(value.iter().map(|value| format!("{name}={value}")));
+        }
+        for variable in &self.variables {
+            if container
+                .secrets
+                .iter()
+                .all(|file| file.target() != variable.target())
+            {
+                container.secrets.push(variable.clone());
+            }
         }
         // The job is a single writer. Its claim would attract all replicas of a service that claims nothing itself.
         let is_strict = is_compose(&job)

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{ErrorCode, NetworkCreate, SecretSpec, Service, ServiceSpec, SnapshotCreate},
+    wire::{
+        ErrorCode, NetworkCreate, NetworkInspect, SecretSpec, Service, ServiceSpec, SnapshotCreate,
+        Variable,
+    },
 };
 use tokio::time::timeout;
 
@@ -37,6 +40,8 @@ pub(crate) struct Rollout<'a> {
     watch: Option<Watch<'a>>,
     /// The volumes that have a snapshot from this rollout.
     saved: Vec<String>,
+    /// Set by [`Step::Variables`]: the stack's variables, and the networks that specs refer to.
+    variables: Option<(Vec<Variable>, Vec<NetworkInspect>)>,
 }
 
 impl Effects for Rollout<'_> {
@@ -58,6 +63,7 @@ impl<'a> Rollout<'a> {
             quiet,
             watch: None,
             saved: Vec::new(),
+            variables: None,
         }
     }
 
@@ -77,6 +83,14 @@ impl<'a> Rollout<'a> {
             Step::AwaitStop(service) => self.await_stop(service).await?,
             Step::CreateNetwork(network) => self.create_network(network).await?,
             Step::Store(kind, spec, content) => self.store(*kind, spec, content).await?,
+            Step::Variables(update) => {
+                let stored = self
+                    .api
+                    .update_variables(self.stack.0, &update.apply)
+                    .into_future();
+                let networks = self.api.networks(&Default::default()).into_future();
+                self.variables = Some(tokio::try_join!(stored, networks)?);
+            }
             Step::Snapshot(volume) => self.snapshot(volume).await?,
             Step::PreStart(submission) => {
                 let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
@@ -206,6 +220,15 @@ impl<'a> Rollout<'a> {
 
     /// Returns the spec with the IDs of the secrets and configs that earlier steps have created.
     async fn bind(&self, submission: &Submission) -> Result<ServiceSpec> {
+        if let (Some((stored, networks)), Some(old)) = (&self.variables, &submission.old) {
+            let mut spec = submission.bind(|_, name| {
+                let found = stored.iter().find(|variable| variable.secret_name == name);
+                found.map(|variable| variable.id.clone())
+            });
+            pre_start::keep_success(&old.spec, &mut spec, networks);
+            return Ok(spec);
+        }
+
         let mut ids = Vec::new();
         for (kind, name) in submission.unbound() {
             ids.push(((kind, name), self.api.data_object(kind, name).await?.id));

@@ -11,7 +11,7 @@ use shoal_api_types::{
     wire::{Mount, NetworkCreate, SecretSpec, Service, ServiceSpec},
 };
 
-use super::{changes, pre_start};
+use super::{changes, pre_start, variables};
 use crate::{
     error::{CliError, Result},
     object, output,
@@ -33,6 +33,7 @@ pub(crate) enum Step {
     CreateNetwork(Box<NetworkCreate>),
     /// Creates or updates a secret or config.
     Store(DataKind, Box<SecretSpec>, Content),
+    Variables(Box<variables::Update>),
     /// Takes a snapshot of this volume before a migration.
     Snapshot(String),
     /// Runs the `pre_start` steps of a service as jobs.
@@ -183,7 +184,9 @@ impl Step {
             Self::RemoveJobs { service, .. }
             | Self::Await(service, _)
             | Self::Require { service, .. } => Some(service),
-            Self::CreateNetwork(_) | Self::Store(..) | Self::Snapshot(_) => None,
+            Self::CreateNetwork(_) | Self::Store(..) | Self::Snapshot(_) | Self::Variables(_) => {
+                None
+            }
         }
     }
 
@@ -200,6 +203,7 @@ impl Step {
             Self::Snapshot(volume) => format!("Take a snapshot of volume {volume}"),
             Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),
             Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),
+            Self::Variables(update) => return update.lines(),
             Self::Submit(submission) => return submission.lines(),
             Self::Store(.., Content::Same(_))
             | Self::AwaitStop(_)

@@ -18,6 +18,14 @@ pub(crate) fn expand(
     task: &Task,
     set: &Assignments,
 ) -> Result<(), VariableError> {
+    // In other services, the same text has no meaning.
+    let mut secrets = task.spec.container.secrets.iter();
+    if !secrets.any(|used| used.target.starts_with(variable::TARGET))
+        && !task.service_labels.contains_key(variable::USES_LABEL)
+    {
+        return Ok(());
+    }
+
     let mut inserted = 0;
     for entry in env
         .iter_mut()

@@ -185,6 +185,7 @@ fn expected(method: &str, path: &str) -> (usize, bool) {
 
 fn fill(path: &str, id: &str) -> String {
     let path = path.replace("{id}", id).replace("{*name}", "INVALID");
+    let path = path.replace("/stacks/{name}", "/stacks/shop");
     path.replace("{name}", "missing")
         .replace("{link}", "missing")
         .replace("{snapshot}", "missing")

@@ -44,7 +44,21 @@ pub(super) struct ParseError {
 
 /// Parses a file. Values may refer to earlier variables and to those of `lookup`.
 pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
+    parse_into(Variables::default(), text, lookup)
+}
+
+/// Like [`parse`], with [marks](crate::stack::variables::text) in the values.
+pub(super) fn parse_marked(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
     let mut variables = Variables::default();
+    variables.expansion.marks = true;
+    parse_into(variables, text, lookup)
+}
+
+fn parse_into(
+    mut variables: Variables,
+    text: &str,
+    lookup: Lookup<'_>,
+) -> Result<Variables, ParseError> {
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let statement = rest;

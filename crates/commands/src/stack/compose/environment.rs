@@ -11,7 +11,7 @@ use super::{
     report::Report,
     values::ListFile,
 };
-use crate::input_files;
+use crate::{input_files, stack::variables::text::split};
 
 /// The variables from env files. The client's environment takes precedence.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +22,10 @@ pub(crate) struct Environment {
     /// The project's `.env`, and the files that an entry of `x-environments` puts in its place.
     pub(super) replacement: Option<(PathBuf, Vec<PathBuf>)>,
     pub(super) ignores_shell: bool,
+    /// The variables that the cluster stores for the project.
+    pub(super) stored: Vec<shoal_api_types::wire::Variable>,
+    /// The values from env files, with marks around the variables that they are computed from.
+    pub(super) marked: BTreeMap<String, String>,
 }
 
 impl Environment {
@@ -101,7 +105,12 @@ impl Environment {
         match input_files::read(name) {
             Ok(text) => {
                 report.pwd_variables.extend(super::pwd::variables(&text));
-                let variables = self.parse(name, &text, report).into_iter();
+                let marked = dotenv::parse_marked(&text, &|name| self.get_marked(name));
+                let marked = marked.unwrap_or_default().all.into_iter();
+                self.marked
+                    .extend(marked.filter_map(|(name, value)| Some((name, value?))));
+
+                let variables = self.parse(name, &text, None, report).into_iter();
                 self.variables
                     .extend(variables.filter_map(|(name, value)| Some((name, value?))));
             }
@@ -110,8 +119,19 @@ impl Environment {
     }
 
     /// Parses the env file `name`, whose values may refer to these variables. Errors and warnings go to `report`.
-    pub(super) fn parse(&self, name: &str, text: &str, report: &mut Report) -> Vec<Variable> {
-        let variables = dotenv::parse(text, &|name| self.get(name)).unwrap_or_else(|error| {
+    /// For the environment of a project's `service`, the values have marks.
+    pub(super) fn parse(
+        &self,
+        name: &str,
+        text: &str,
+        service: Option<&str>,
+        report: &mut Report,
+    ) -> Vec<Variable> {
+        let parsed = match service {
+            Some(service) => dotenv::parse_marked(text, &|name| self.for_service(service, name)),
+            None => dotenv::parse(text, &|name| self.known(name)),
+        };
+        let variables = parsed.unwrap_or_else(|error| {
             report.error(Some((name, error.line)), error.why);
             dotenv::Variables::default()
         });
@@ -142,12 +162,23 @@ impl Environment {
         self.project_name.clone_from(&others.project_name);
         self.replacement.clone_from(&others.replacement);
         self.ignores_shell = others.ignores_shell;
+        self.stored.clone_from(&others.stored);
+        self.marked.extend(others.marked.clone());
     }
 
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
         self.variables
             .entry(name.to_owned())
             .or_insert_with(|| value.to_owned());
+    }
+
+    pub(super) fn get_marked(&self, name: &str) -> Option<String> {
+        let value = self.get(name)?;
+        let marked = self
+            .marked
+            .get(name)
+            .filter(|marked| split(marked).0 == value);
+        Some(marked.cloned().unwrap_or(value))
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {

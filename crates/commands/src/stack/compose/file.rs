@@ -22,6 +22,7 @@ use super::{
     report::Report,
     resets::Resets,
     service_parts::Mount,
+    stored::{self, Expander},
     unsupported,
     values::{External, ListFile},
 };
@@ -126,12 +127,20 @@ impl File<'_> {
                 around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
             };
             let mounts = pwd::mounts(&root);
-            faults.add(interpolate(
-                &mut root,
-                &lookup,
-                &mut Expansion::default(),
-                &mut warnings,
-            ));
+            let mut expansion = Expansion::default();
+            faults.add(if self.is_project {
+                let mut expander = Expander {
+                    environment: self.environment,
+                    local: &lookup,
+                    is_referenced: !self.within.is_empty(),
+                    expansion,
+                    warnings: &mut warnings,
+                    findings: &mut report.variables,
+                };
+                expander.expand(&mut root, &[])
+            } else {
+                interpolate(&mut root, &lookup, &mut expansion, &mut warnings)
+            });
             report.unparsed(&faults);
             pwd::record(&mounts, &root, self.environment, report);
         }
@@ -221,28 +230,23 @@ impl File<'_> {
     fn complete_service(&self, path: &[&str; 2], service: &mut Service, report: &mut Report) {
         let own = std::mem::take(&mut service.environment.0);
         let mut variables = BTreeMap::new();
-        self.environment
-            .replace_default(&mut service.env_file, self.directory, report);
         for file in &service.env_file {
-            // A bare name is dropped if the client's environment does not have it.
-            let given = self.list_file(&[path[0], path[1], "env_file"], file, report);
-            variables.extend(given.into_iter().filter_map(|(name, value)| {
-                let value = value.or_else(|| self.environment.get(&name))?;
-                Some((name, Some(value)))
-            }));
+            variables.extend(self.env_file(path[1], file, report));
         }
         variables.extend(own);
         let hooks = service.pre_start.iter_mut();
         let of_hooks = hooks.flat_map(|hook| &mut hook.environment.0);
         for (name, value) in variables.iter_mut().chain(of_hooks) {
-            if value.is_none() {
+            if value.is_none() && self.is_project {
+                *value = self.environment.passed(path[1], name);
+            } else if value.is_none() {
                 *value = self.environment.get(name);
             }
         }
         service.environment.0 = variables;
         let mut labels = BTreeMap::new();
         for file in std::mem::take(&mut service.label_file) {
-            let given = self.list_file(&[path[0], path[1], "label_file"], &file, report);
+            let given = self.list_file(&[path[0], path[1], "label_file"], &file, None, report);
             let given = given.into_iter();
             labels.extend(given.map(|(name, value)| (name, value.unwrap_or_default())));
         }
@@ -254,10 +258,48 @@ impl File<'_> {
         }
     }
 
+    /// Reads one env file of a service, or the files that replace it in this environment.
+    fn env_file(
+        &self,
+        service: &str,
+        written: &ListFile,
+        report: &mut Report,
+    ) -> Vec<dotenv::Variable> {
+        let (environment, mut files) = (self.environment, vec![written.clone()]);
+        environment.replace_default(&mut files, self.directory, report);
+
+        let mut variables = Vec::new();
+        for file in &files {
+            // The deployment checks whether the stored variables stand in for the file.
+            if !environment.stored.is_empty() && !absolute(self.directory, &file.path).exists() {
+                let name = stored::file_name(&written.path);
+                *report.variables.missing.entry(name).or_default() |= !file.is_optional;
+                continue;
+            }
+
+            let (path, marks) = (
+                ["services", service, "env_file"],
+                self.is_project.then_some(service),
+            );
+            for (name, value) in self.list_file(&path, file, marks, report) {
+                let value = if self.is_project {
+                    let value = value.or_else(|| environment.passed(service, &name));
+                    value.map(|value| stored::listed(&written.path, &value))
+                } else {
+                    value.or_else(|| environment.get(&name))
+                };
+                // A bare name is dropped if the client's environment does not have it.
+                variables.extend(value.map(|value| (name, Some(value))));
+            }
+        }
+        variables
+    }
+
     fn list_file(
         &self,
         path: &[&str],
         file: &ListFile,
+        service: Option<&str>,
         report: &mut Report,
     ) -> Vec<dotenv::Variable> {
         let name = self.absolute(&file.path);
@@ -274,7 +316,7 @@ impl File<'_> {
         if file.format == "raw" {
             return raw(&text);
         }
-        self.environment.parse(&file.path, &text, report)
+        self.environment.parse(&file.path, &text, service, report)
     }
 
     fn complete_mount(&self, path: &[&str], mount: &mut Mount, report: &mut Report) {

@@ -6,6 +6,7 @@ use super::{
     limits::{MAX_INSERTED_BYTES, MAX_NESTING},
     node::{Data, Entry, Node},
 };
+use crate::stack::variables::text::{Expression, split};
 
 /// The warning about a variable that is used but not set.
 pub(super) const UNSET: &str = "is not set, and defaults to an empty string";
@@ -74,6 +75,8 @@ pub(super) struct Expansion {
     pub(super) unset: Vec<String>,
     /// Bytes of all values that were looked up.
     inserted: usize,
+    /// Each value is enclosed in [marks](crate::stack::variables::text).
+    pub(super) marks: bool,
 }
 
 impl Expansion {
@@ -106,7 +109,11 @@ impl Expansion {
             if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
                 return Err(ExpandError::Template);
             }
-            out.push_str(&value(name, operation, lookup, self)?);
+            let mut expanded = value(name, operation, lookup, self)?;
+            if self.marks {
+                expanded = Expression::new(name, operation).mark(&expanded);
+            }
+            out.push_str(&expanded);
         }
         out.push_str(rest);
         Ok(out)
@@ -159,7 +166,7 @@ fn value(
         Some(operation) => (true, operation),
         None => (false, operation),
     };
-    let given = value.filter(|value| !(strict && value.is_empty()));
+    let given = value.filter(|value| !(strict && split(value).0.is_empty()));
     let mut chars = operation.chars();
     match chars.next() {
         None if !strict => Ok(given.unwrap_or_else(|| {
@@ -170,7 +177,7 @@ fn value(
         Some('+') if given.is_some() => expansion.substitute(chars.as_str(), lookup),
         Some('+') => Ok(String::new()),
         Some('?') if given.is_none() => {
-            let message = expansion.substitute(chars.as_str(), lookup)?;
+            let (message, _) = split(&expansion.substitute(chars.as_str(), lookup)?);
             let message = format!("required variable {name} is missing a value: {message}");
             Err(ExpandError::Missing(message))
         }

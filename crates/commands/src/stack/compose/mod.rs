@@ -31,6 +31,7 @@ mod report;
 mod resets;
 mod service_parts;
 mod startup;
+pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
 mod unsupported;
@@ -46,6 +47,7 @@ use environment::Environment;
 use field::Field;
 use file::{Document, File};
 use node::Node;
+use shoal_api_types::wire::Variable;
 
 pub(crate) use environments::Outline;
 pub(crate) use field::Ignored;
@@ -102,9 +104,26 @@ pub(crate) struct Sources {
     /// The client's variables are meant for another environment.
     #[arg(skip)]
     ignores_shell: bool,
+    /// The variables that the cluster stores for the project.
+    #[arg(skip)]
+    pub(crate) stored: Vec<Variable>,
+    /// The choice of files is not explained.
+    #[arg(skip)]
+    pub(crate) is_quiet: bool,
 }
 
 impl Sources {
+    /// Returns whether a file can be read only once.
+    pub(crate) fn has_pipe(&self) -> bool {
+        let mut files = self.compose_file.iter().chain(&self.env_file);
+        files.any(|file| {
+            file == "-"
+                || Path::new(file)
+                    .metadata()
+                    .is_ok_and(|found| !found.is_file())
+        })
+    }
+
     /// Returns whether a source can be read only once.
     pub(crate) fn has_pipe(&self) -> bool {
         let is_special = |file: &String| {
@@ -155,14 +174,28 @@ impl Loaded {
         if object.environment.is_empty() {
             return crate::object::read(&object.file);
         }
-        let value = self.environment.get(&object.environment);
+        let value = self.environment.known(&object.environment);
         value
             .map(String::into_bytes)
             .ok_or_else(|| CliError::message(format!("variable {} is not set", object.environment)))
     }
 
-    /// Returns a variable from the environment or the env files.
+    pub(crate) fn stored(&self) -> &[Variable] {
+        &self.environment.stored
+    }
+
+    /// Returns whether an env file gave variables to the Compose files.
+    pub(crate) fn has_env_file(&self) -> bool {
+        !self.environment.marked.is_empty()
+    }
+
+    /// Returns the value of a plain stored variable, or else the local one.
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        self.environment.known(name)
+    }
+
+    /// Returns a variable from the environment or the env files.
+    pub(crate) fn local_variable(&self, name: &str) -> Option<String> {
         self.environment.get(name)
     }
 
@@ -236,6 +269,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
         Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),
         None => Environment::read(&sources.env_file, &directory, &mut report),
     };
+    environment.stored.clone_from(&sources.stored);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
         let overrides = sources.is_project && !sources.keeps_name_variable;
@@ -283,6 +317,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let active = environment.profiles(&sources.profile);
     remove_inactive(&mut project, &active, &mut report);
     if sources.is_project {
+        report.variables.collect(&mut project, &environment);
         references::resolve(&mut project, &mut report);
         dotted_names::rename(&mut project, &mut report);
     }

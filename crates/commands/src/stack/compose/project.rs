@@ -14,6 +14,7 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
     sources.is_project = true;
     if sources.compose_file.is_empty()
         && super::file_variable::apply(&mut sources, Path::new(""), default_file())?
+        && !sources.is_quiet
     {
         output::note(format!(
             "COMPOSE_FILE selects {}",
@@ -21,7 +22,10 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
         ));
     }
     let mut ignored_override = None;
-    if sources.compose_file.is_empty() {
+    // An environment has already chosen the default file, and may have added none.
+    let has_default = sources.chosen.is_some()
+        && default_file().is_some_and(|file| sources.compose_file == [file]);
+    if has_default || sources.compose_file.is_empty() {
         let file = default_file().ok_or_else(|| {
             CliError::message(
                 "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",
@@ -36,7 +40,7 @@ pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
                 "{other} is ignored, because it usually holds development settings. To use it, pass --file {file} --file {other}"
             ));
         }
-        sources.compose_file.push(file.to_owned());
+        sources.compose_file = vec![file.to_owned()];
     }
 
     let mut loaded = load_named(&sources, name)?;

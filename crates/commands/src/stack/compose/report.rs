@@ -59,10 +59,14 @@ pub(crate) struct Report {
     pub(super) pwd_variables: BTreeSet<String>,
     /// The env files that the project uses, even if they do not exist.
     pub(super) env_files: BTreeSet<PathBuf>,
+    /// The project's paths that production writes to as well, each with the error to report if
+    /// it is mounted in place instead of copied.
+    pub(crate) production_paths: BTreeMap<String, String>,
     /// The commands that Compose's rules have changed: the service, the new and the original words.
     pub(crate) rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// Informational lines for the plan of `shoal deploy`.
     pub(crate) plan_notes: Vec<String>,
+    pub(crate) variables: super::stored::Findings,
     /// Lines that only describe the project. The plan of a routine release omits them.
     pub(crate) standing_notes: Vec<String>,
     /// The notice about an override file that is not loaded.
@@ -99,7 +103,7 @@ impl Report {
         });
     }
 
-    pub(super) fn warning(&mut self, file: &str, subject: &str, message: &str, line: usize) {
+    pub(crate) fn warning(&mut self, file: &str, subject: &str, message: &str, line: usize) {
         let mut warnings = Warnings::default();
         warnings.add(subject, message, line);
         self.warnings.push((file.to_owned(), warnings));

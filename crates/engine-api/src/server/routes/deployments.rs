@@ -123,7 +123,7 @@ pub(crate) async fn release(
     backend: Backend,
     caller: Caller,
     Path(id): Path<String>,
-    Json(body): Json<wire::LeaseRelease>,
+    Json(mut body): Json<wire::LeaseRelease>,
 ) -> ApiResult<Json<wire::LeaseReleased>> {
     let manager = backend.manager()?;
     let state = manager.state().await?;
@@ -138,6 +138,7 @@ pub(crate) async fn release(
     }
 
     let lease = find(&state, &caller, &id)?;
+    super::variables::mask(&state, &lease.name, &mut body);
     let outcome = match body.outcome {
         DeploymentOutcome::Deployed => {
             Outcome::Deployed(record(&state, &caller, &lease.name, &body.services)?)

@@ -74,6 +74,36 @@ pub(crate) async fn update(
     ))
 }
 
+/// Hides the stored values in the output that the history gets. The client does not know them.
+pub(super) fn mask(state: &State, stack: &str, release: &mut wire::LeaseRelease) {
+    // Shorter values also occur in unrelated text.
+    const MASK: &str = "******";
+
+    let own = state.list::<kind::Secret>().filter(|secret| {
+        stack_of(&secret.labels) == Some(stack)
+            && secret
+                .extensions
+                .variable
+                .as_ref()
+                .is_some_and(|settings| !settings.is_plain)
+    });
+    let mut values: Vec<_> = own
+        .filter_map(|secret| variable::value(&secret.body))
+        .collect();
+    values.retain(|value| value.len() >= MASK.len());
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+
+    let outputs = release
+        .migrations
+        .iter_mut()
+        .map(|migration| &mut migration.output);
+    for text in outputs.chain([&mut release.error]) {
+        for value in &values {
+            *text = text.replace(value, MASK);
+        }
+    }
+}
+
 fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
     check_stack(caller, "stack", stack)?;
     let admitted = state.admit(FeatureLevel::WORKFLOWS);

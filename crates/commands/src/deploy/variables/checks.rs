@@ -1,0 +1,178 @@
+//! Keeps a deployment from silently using an empty or outdated value.
+
+use std::collections::BTreeSet;
+
+use shoal_api_types::wire::{ServiceSpec, Variable};
+
+use crate::stack::{
+    compose::{
+        Loaded,
+        stored::{INDIRECT, TESTED},
+    },
+    convert::Stack,
+    step::{Plan, Step},
+    variables::{Layout, Uses, find, values},
+};
+
+/// Returns the value that this machine has for a variable of the whole project.
+pub(super) fn local_value(loaded: &Loaded, variable: &Variable) -> Option<String> {
+    let name = &variable.spec.name;
+    if !variable.spec.service.is_empty() || variable.id.is_empty() {
+        return None;
+    }
+
+    loaded.local_variable(name).or_else(|| {
+        let mut services = loaded.report.variables.uses.iter();
+        let (service, _) = services.find(|(_, uses)| {
+            uses.listed.get(name) == Some(&variable.spec.file) && !uses.computed.contains_key(name)
+        })?;
+        loaded
+            .project
+            .services
+            .0
+            .get(service)?
+            .environment
+            .0
+            .get(name)?
+            .clone()
+    })
+}
+
+/// Reports the stored values that the client needs but lacks, and the local ones that it ignores.
+pub(super) fn local_values(loaded: &mut Loaded, stored: &[Variable], equal: &BTreeSet<String>) {
+    let mut ignored = Vec::new();
+    for variable in stored
+        .iter()
+        .filter(|v| v.spec.service.is_empty() && !v.id.is_empty())
+    {
+        let name = variable.spec.name.as_str();
+        if !equal.contains(&variable.id) {
+            ignored.push(name);
+        } else if loaded.local_variable(name).is_some() {
+            continue;
+        }
+
+        let needed = loaded
+            .report
+            .variables
+            .uses
+            .iter()
+            .find_map(|(service, uses)| {
+                let mut keys = uses.fixed.get(name)?.iter();
+                let key = keys
+                    .find(|key| *key == INDIRECT || (*key != TESTED && variable.value.is_none()))?;
+                Some((service.clone(), key.clone()))
+            });
+        let Some((service, key)) = needed else {
+            continue;
+        };
+        let message = if key == INDIRECT {
+            format!(
+                "uses a value that an env file computes from {name}, which is stored with another value. Store the computed variable too"
+            )
+        } else {
+            format!(
+                "uses {name} in {key}, but cannot read its stored value. Set the same value in the shell, or make it readable with: shoal project env set --plain {name}"
+            )
+        };
+        loaded.report.problem(&["services", &service], message);
+    }
+
+    if !ignored.is_empty() {
+        let subject = format!("this machine has other values of {},", ignored.join(", "));
+        let message = "but the stored ones apply. Change them with shoal project env set";
+        loaded.report.warning("WARNING", &subject, message, 0);
+    }
+}
+
+/// Reports the env files that nothing stands in for, and the values that would be lost because this
+/// machine lacks the files of the last deployment.
+pub(super) fn missing_values(
+    loaded: &mut Loaded,
+    layout: &Layout,
+    new: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) {
+    let (service, uses) = (layout.short_name(new), Uses::of(new));
+    let (stored, missing) = (loaded.stored(), &loaded.report.variables.missing);
+    let mut problems = Vec::new();
+    for file in uses
+        .env_files
+        .iter()
+        .filter(|file| missing.get(*file) == Some(&true))
+    {
+        let stands_in = |v: &Variable| match v.spec.service.as_str() {
+            "" => layout.file_of(&v.spec) == file,
+            scope => scope == service,
+        };
+        if !stored.iter().any(stands_in) {
+            problems.push(format!("needs the missing file {file}. Store it with: shoal project env set --from-file {file}"));
+        }
+    }
+
+    let before = old.map(Uses::of).unwrap_or_default();
+    let written = loaded
+        .project
+        .services
+        .0
+        .get(service)
+        .map(|own| &own.environment.0);
+    let mut lost = BTreeSet::new();
+    for (name, file) in &before.listed {
+        let has_value = uses.replaced.contains_key(name)
+            || (written.is_some_and(|own| own.contains_key(name))
+                && !uses.listed.contains_key(name));
+        if missing.contains_key(file) && uses.env_files.contains(file) && !has_value {
+            lost.insert(name.clone());
+        }
+    }
+    if !loaded.has_env_file() {
+        let used = (&before.local & &uses.references()).into_iter();
+        lost.extend(
+            used.filter(|name| !uses.local.contains(name) && find(stored, service, name).is_none()),
+        );
+    }
+    if !lost.is_empty() {
+        problems.push(format!(
+            "would lose {}, which the last deployment took from its own machine. Store each with shoal project env set, or deploy with that env file",
+            lost.into_iter().collect::<Vec<_>>().join(", ")
+        ));
+    }
+
+    for problem in problems {
+        loaded.report.problem(&["services", service], problem);
+    }
+}
+
+/// Warns that a rollback restores the values in the services, but not the stored ones.
+pub(in crate::deploy) fn rollback_notes(
+    plan: &Plan,
+    stack: &Stack<'_>,
+    stored: &[Variable],
+) -> Option<String> {
+    let mut names = BTreeSet::new();
+    for step in &plan.steps {
+        let Step::Submit(submission) = step else {
+            continue;
+        };
+        let service = submission
+            .spec
+            .name
+            .strip_prefix(&stack.scope(""))
+            .unwrap_or_default();
+        let restored = values(&submission.spec);
+        let running = submission
+            .old
+            .iter()
+            .flat_map(|old| values(&old.spec).into_keys());
+        let all = running.chain(restored.keys().cloned());
+        names.extend(
+            all.filter(|name| restored.get(name) != find(stored, service, name).map(|v| &v.id)),
+        );
+    }
+
+    let names = names.into_iter().collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| {
+        format!("WARNING: the services return to their earlier {names}, but the stored values stay, and the next deployment applies them again. Change them with shoal project env")
+    })
+}

@@ -1,0 +1,265 @@
+//! Applies the stored variables in a deployment. [`change`] rolls them out without one.
+
+pub(crate) mod change;
+mod checks;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, mem::take};
+
+use shoal_api_types::{
+    client::{Client, DataKind},
+    wire::{self, Service, Variable, VariableChange, VariableUpdate},
+};
+use shoal_types::object::Sensitive;
+
+pub(super) use self::checks::rollback_notes;
+use super::upgraded;
+use crate::{
+    error::{CliError, Result},
+    object,
+    opts::FileReference,
+    output,
+    stack::{
+        compose::{Loaded, Sources},
+        convert::Stack,
+        desired::{Desired, DesiredService},
+        variables::{Layout, Uses, find, reference},
+    },
+};
+
+/// Returns `None` if the cluster is too old to have variables.
+pub(crate) async fn read(api: &Client, stack: &str) -> Result<Option<Vec<Variable>>> {
+    match api.clone().with_stack(stack).variables(stack).await {
+        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Ok(None),
+        stored => Ok(Some(stored?)),
+    }
+}
+
+/// Loads the project with its stored variables. The second value is whether the cluster supports
+/// them. Its error comes later, because errors in the files are reported even without a cluster.
+pub(super) async fn load(
+    api: &Client,
+    sources: &Sources,
+    name: Option<&str>,
+) -> Result<(Loaded, Result<bool>)> {
+    let first = match name {
+        Some(_) => None,
+        None => Some(upgraded::load_project(api, sources, None).await?),
+    };
+    let stack = name.or_else(|| first.as_ref().map(|loaded| loaded.name.as_str()));
+    let (stored, is_supported) = match read(api, stack.unwrap_or_default()).await {
+        Ok(Some(stored)) => (stored, Ok(true)),
+        other => (Vec::new(), other.map(|_| false)),
+    };
+
+    let mut sources = sources.clone();
+    match first {
+        Some(loaded) if stored.is_empty() => return Ok((loaded, is_supported)),
+        Some(_) if sources.has_pipe() => {
+            return Err(CliError::message(
+                "this project has stored variables, so reading a file from a pipe needs --project-name",
+            ));
+        }
+        first => sources.is_quiet = first.is_some(),
+    }
+
+    sources.stored = stored;
+    for variable in &mut sources.stored {
+        // As with `.env`, `TAG=v2 shoal deploy` selects a value for one deployment.
+        if let (Some(stored), Ok(given)) = (&variable.value, std::env::var(&variable.spec.name))
+            && *stored != given
+            && !given.is_empty()
+        {
+            output::note(format!(
+                "The shell's {} overrides the stored value in this deployment",
+                variable.spec.name
+            ));
+            *variable = Variable {
+                spec: take(&mut variable.spec),
+                value: Some(given),
+                ..Variable::default()
+            };
+        }
+    }
+    Ok((
+        upgraded::load_project(api, &sources, name).await?,
+        is_supported,
+    ))
+}
+
+/// Like [`Desired::of`], with the stored variables.
+pub(super) async fn desired(
+    api: &Client,
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+) -> Result<Desired> {
+    let (mut services, mut equal) = (Vec::new(), BTreeSet::new());
+    if !loaded.stored().is_empty() {
+        let local = loaded.stored().iter().filter_map(|variable| {
+            Some(VariableChange {
+                spec: variable.spec.clone(),
+                value: Some(Sensitive(checks::local_value(loaded, variable)?)),
+                restore: String::new(),
+            })
+        });
+        let local = VariableUpdate {
+            changes: local.collect(),
+        };
+        let (deployed, compared) = tokio::try_join!(
+            api.services(&stack.filters(), false).into_future(),
+            api.check_variables(stack.0, &local).into_future(),
+        )?;
+
+        services = deployed;
+        equal.extend(compared.into_iter().map(|variable| variable.id));
+    }
+    convert(loaded, stack, &services, &equal)
+}
+
+/// `equal` has the IDs of the variables that have no other value on this machine.
+fn convert(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    services: &[Service],
+    equal: &BTreeSet<String>,
+) -> Result<Desired> {
+    let stored = loaded.stored().to_vec();
+    checks::local_values(loaded, &stored, equal);
+    skip_stored_secrets(loaded, &stored);
+    let mut desired = Desired::of(loaded, stack)?;
+
+    for (name, uses) in &mut loaded.report.variables.uses {
+        let applied = uses.fixed.keys().filter_map(|name| find(&stored, "", name));
+        uses.applied = applied
+            .map(|v| (v.spec.name.clone(), v.id.clone()))
+            .collect();
+        if let Some(new) = desired
+            .services
+            .iter_mut()
+            .find(|new| new.spec.name == stack.scope(name))
+        {
+            uses.store(&mut new.spec);
+        }
+    }
+    if stored.is_empty() {
+        return Ok(desired);
+    }
+
+    let specs: Vec<_> = desired.services.iter().map(|new| &new.spec).collect();
+    let layout = Layout::of(stack, &specs);
+    for new in &mut desired.services {
+        let old = services
+            .iter()
+            .find(|old| old.spec.name == new.spec.name)
+            .map(|old| &old.spec);
+        let mounted = old.map_or(&[][..], |old| object::files(old, DataKind::Secret));
+        // This deployment may replace the content of the secrets that it stores.
+        let mut kept = mounted.to_vec();
+        kept.retain(|file| {
+            desired
+                .secrets
+                .iter()
+                .all(|secret| secret.name != file.source())
+        });
+
+        bind(new, &layout, &stored, &kept)?;
+        checks::missing_values(loaded, &layout, &new.spec, old);
+    }
+    loaded.report.check()?;
+    Ok(desired)
+}
+
+/// Treats a secret as external if stored variables fill it in every service.
+fn skip_stored_secrets(loaded: &mut Loaded, stored: &[Variable]) {
+    let uses = &loaded.report.variables.uses;
+    for (key, secret) in &mut loaded.project.secrets {
+        let name = &secret.environment;
+        let is_stored =
+            |service: &str| find(stored, service, name).is_some_and(|v| !v.id.is_empty());
+        let mut are_filled = Vec::new();
+        for (short, service) in &loaded.project.services.0 {
+            for used in service.secrets.0.iter().filter(|used| used.source == *key) {
+                let target = if used.target.is_empty() {
+                    key
+                } else {
+                    &used.target
+                };
+                let is_file = uses
+                    .get(short)
+                    .is_some_and(|uses| uses.files.contains_key(target));
+                are_filled.push(is_file && is_stored(short));
+            }
+        }
+
+        secret.external.external |= if are_filled.is_empty() {
+            is_stored("") && uses.values().all(|uses| !uses.fixed.contains_key(name))
+        } else {
+            !are_filled.contains(&false)
+        };
+    }
+}
+
+/// `mounted` has the secrets of the deployed service.
+fn bind(
+    new: &mut DesiredService,
+    layout: &Layout,
+    stored: &[Variable],
+    mounted: &[wire::FileReference],
+) -> Result {
+    let (mut spec, uses) = (new.unresolved(), Uses::of(&new.spec));
+    let service = layout.short_name(&spec).to_owned();
+    for file in &mut spec.container_mut().secrets {
+        let variable = uses
+            .files
+            .get(file.target())
+            .and_then(|name| find(stored, &service, name));
+        let old = mounted.iter().find(|old| old.target() == file.target());
+        if let (Some(variable), Some(old)) = (variable, old)
+            && variable.copies.contains(&old.secret_id)
+        {
+            file.secret_id.clone_from(&old.secret_id);
+            file.secret_name.clone_from(&old.secret_name);
+        }
+    }
+
+    let names = stored.iter().map(|variable| variable.spec.name.as_str());
+    let names = names.filter(|name| find(stored, &service, name).is_some());
+    layout.bind(&mut spec, stored, &names.collect())?;
+
+    let container = spec.container_mut();
+    container.configs.clear();
+    let by_name = |used: wire::FileReference| {
+        let wire::File {
+            name,
+            uid,
+            gid,
+            mode,
+        } = used.file.unwrap_or_default();
+        FileReference {
+            source: used.secret_name,
+            target: name,
+            uid,
+            gid,
+            mode,
+        }
+    };
+    new.secrets = take(&mut container.secrets)
+        .into_iter()
+        .map(by_name)
+        .collect();
+    new.spec = spec;
+
+    let of_steps = uses
+        .steps
+        .iter()
+        .filter_map(|name| find(stored, &service, name));
+    let of_steps: Vec<_> = of_steps
+        .filter(|v| !v.id.is_empty())
+        .map(reference)
+        .collect();
+    for step in &mut new.pre_start {
+        step.variables.clone_from(&of_steps);
+    }
+    Ok(())
+}

@@ -1,0 +1,208 @@
+use shoal_api_types::wire::{ServiceSpec, VariableSpec};
+
+use super::{change::Current, *};
+use crate::{
+    deploy::{history::History, undo::Snapshot},
+    stack::{
+        compose::load_project,
+        step::{Step, Submission},
+    },
+};
+
+const STACK: Stack<'static> = Stack("s");
+const COMPOSE: &str = r#"
+x-unused: ${PW:?}
+services:
+  web:
+    image: web:${TAG:-1}
+    env_file: .env
+    environment: ["URL=db://u:${PW:?}@db/${BASE:-main}", PASSED, LITERAL=written]
+  db:
+    image: postgres
+    secrets: [pw]
+secrets:
+  pw: {environment: PW}
+"#;
+const LOCAL: &str = "PW=hunter2\nLISTED=1\nDERIVED=a${PW}z\nLITERAL=local";
+
+fn variable(name: &str) -> Variable {
+    Variable {
+        id: format!("id-{name}"),
+        secret_name: format!("env.{name}"),
+        spec: VariableSpec {
+            name: name.to_owned(),
+            overrides: true,
+            ..VariableSpec::default()
+        },
+        ..Variable::default()
+    }
+}
+
+fn imported() -> Vec<Variable> {
+    let mut all = ["PW", "LISTED", "DERIVED", "LITERAL"].map(variable);
+    for variable in &mut all {
+        (variable.spec.file, variable.spec.overrides) = (".env".to_owned(), false);
+    }
+    all.into()
+}
+
+/// Returns `db` and `web` as a deployment would store them.
+fn deploy(
+    compose: &str,
+    local: Option<&str>,
+    stored: &[Variable],
+    old: &[Service],
+) -> Result<Vec<Service>> {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("compose.yaml");
+    std::fs::write(&file, compose).unwrap();
+    if let Some(text) = local {
+        std::fs::write(file.with_file_name(".env"), text).unwrap();
+    }
+
+    let mut sources = Sources::of(&file);
+    sources.stored = stored.to_vec();
+    let desired = convert(
+        &mut load_project(&sources, Some("s"))?,
+        &STACK,
+        old,
+        &BTreeSet::new(),
+    )?;
+    let service = |new: &DesiredService| Service {
+        spec: Submission::new(None, new.unresolved())
+            .bind(|_, name| Some(name.replace("env.", "id-"))),
+        ..Service::default()
+    };
+    Ok(desired.services.iter().map(service).collect())
+}
+
+fn change(services: &[Service], changed: &[Variable], after: &[Variable]) -> Result<Vec<Service>> {
+    let mut services = services.to_vec();
+    let now = Snapshot {
+        services: services.clone(),
+        tasks: Vec::new(),
+    };
+    let changes = changed.iter().map(|v| VariableChange {
+        spec: v.spec.clone(),
+        ..VariableChange::default()
+    });
+    let current = Current {
+        now,
+        history: History::default(),
+    };
+
+    for step in current
+        .plan(&STACK, &changes.collect::<Vec<_>>(), after)?
+        .0
+        .steps
+    {
+        if let Step::Submit(new) = step {
+            let old = services
+                .iter_mut()
+                .find(|old| old.spec.name == new.spec.name)
+                .unwrap();
+            old.spec = new.spec;
+        }
+    }
+    Ok(services)
+}
+
+fn environment(spec: &ServiceSpec) -> String {
+    spec.clone().container_mut().env.join(" ")
+}
+
+fn first() -> Vec<Service> {
+    deploy(COMPOSE, Some(LOCAL), &[], &[]).unwrap()
+}
+
+#[test]
+fn every_change_gives_the_specs_of_a_deployment() {
+    let names = ["PW", "BASE", "PASSED", "LITERAL", "LISTED", "NEW", "URL"];
+    let first = first();
+    for selection in 1..1 << names.len() {
+        let selected = names
+            .iter()
+            .enumerate()
+            .filter(|(bit, _)| selection & (1 << bit) != 0);
+        let stored: Vec<_> = selected.map(|(_, name)| variable(name)).collect();
+
+        let changed = change(&first, &stored, &stored).unwrap();
+        assert_ne!(changed, first);
+        assert_eq!(
+            changed,
+            deploy(COMPOSE, Some(LOCAL), &stored, &changed).unwrap()
+        );
+        assert_eq!(changed, change(&changed, &stored, &stored).unwrap());
+    }
+}
+
+#[test]
+fn an_imported_file_is_no_longer_needed() {
+    let mut stored = imported();
+    stored[0].copies = vec!["s_pw".to_owned()];
+    let changed = change(&first(), &stored, &stored).unwrap();
+
+    assert_eq!(changed, deploy(COMPOSE, None, &stored, &changed).unwrap());
+    assert_eq!(changed[0].spec.task_template, first()[0].spec.task_template);
+    assert_eq!(
+        environment(&changed[1].spec),
+        "DERIVED=${stored:DERIVED} LISTED=${stored:LISTED} LITERAL=written PASSED PW=${stored:PW} URL=db://u:${stored:PW}@db/main"
+    );
+}
+
+#[test]
+fn unsetting_restores_the_files_value_or_fails() {
+    let stored = ["BASE", "PASSED", "LITERAL", "NEW"].map(variable);
+    let changed = change(&first(), &stored, &stored).unwrap();
+    assert_eq!(change(&changed, &stored, &[]).unwrap(), first());
+
+    let stored = [variable("PW")];
+    let changed = change(&first(), &stored, &stored).unwrap();
+    assert!(!format!("{changed:?}").contains("hunter2"));
+    let error = change(&changed, &stored, &[]).unwrap_err().to_string();
+    assert!(error.contains("db needs a value of PW"), "{error}");
+}
+
+#[test]
+fn a_missing_file_never_drops_values_silently() {
+    let error = deploy(COMPOSE, None, &[variable("PW")], &first())
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("would lose DERIVED, LISTED"), "{error}");
+
+    let other = COMPOSE.replace(".env", "web.env");
+    let error = deploy(&other, None, &imported(), &[])
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("--from-file web.env"), "{error}");
+}
+
+#[test]
+fn an_image_needs_a_deployment_and_a_plain_value() {
+    let mut stored = [variable("TAG")];
+    assert_eq!(change(&first(), &stored, &stored).unwrap(), first());
+    let error = deploy(COMPOSE, Some(LOCAL), &stored, &[])
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("--plain TAG"), "{error}");
+
+    stored[0].value = Some("2".to_owned());
+    assert_eq!(
+        deploy(COMPOSE, Some(LOCAL), &stored, &[]).unwrap()[1]
+            .spec
+            .image(),
+        "web:2"
+    );
+}
+
+#[test]
+fn a_new_variable_skips_the_database() {
+    let compose = COMPOSE.replace("env_file: .env", "");
+    let services = deploy(&compose, None, &["PW", "NEW"].map(variable), &[]).unwrap();
+
+    assert_eq!(environment(&services[0].spec), "");
+    assert_eq!(
+        environment(&services[1].spec),
+        "LITERAL=written NEW=${stored:NEW} PASSED URL=db://u:${stored:PW}@db/main"
+    );
+}

@@ -1,0 +1,144 @@
+//! `shoal project env ls`.
+
+use clap::Args;
+use shoal_api_types::wire::{ServiceSpec, Variable};
+
+use crate::{
+    error::{CliError, Result},
+    output::{
+        self, human,
+        table::{self, Columns, Row},
+    },
+    project::Project,
+    stack::{
+        pre_start,
+        variables::{Layout, Uses, applies, find, values},
+    },
+};
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    /// Format the output with "table", "json" or a Go template
+    #[arg(long, value_name = "string")]
+    format: Option<String>,
+    /// Only display names
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+const COLUMNS: Columns = Columns {
+    kind: "*project.variableContext",
+    titles: &[
+        ("Name", "NAME"),
+        ("Value", "VALUE"),
+        ("Scope", "SCOPE"),
+        ("Services", "SERVICES"),
+        ("Updated", "UPDATED"),
+    ],
+    table: "{{.Name}}\t{{.Value}}\t{{.Scope}}\t{{.Services}}\t{{.Updated}}",
+};
+const PENDING: &str = " (pending)";
+
+pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
+    let stack = project.stack();
+    let services = project.session.api.services(&stack.filters(), false);
+    let (mut stored, services) = tokio::try_join!(super::stored(project), async {
+        services.await.map_err(CliError::from)
+    })?;
+    if stored.is_empty() && services.is_empty() {
+        output::note(format!(
+            "{} is not deployed, and has no stored variables",
+            project.name
+        ));
+    }
+
+    stored.sort_by(|a, b| (&a.spec.name, &a.spec.service).cmp(&(&b.spec.name, &b.spec.service)));
+    if args.quiet {
+        stored.dedup_by(|a, b| a.spec.name == b.spec.name);
+        return stored
+            .iter()
+            .try_for_each(|variable| output::line(&variable.spec.name));
+    }
+
+    let mut specs: Vec<_> = services
+        .iter()
+        .map(|s| &s.spec)
+        .filter(|s| !pre_start::is_job(s))
+        .collect();
+    specs.sort_by(|a, b| a.name.cmp(&b.name));
+    let layout = Layout::of(&stack, &specs);
+    let (mut rows, mut is_pending) = (Vec::new(), false);
+    for variable in &stored {
+        let users = specs
+            .iter()
+            .filter_map(|spec| user(&layout, spec, &stored, variable));
+        let users = users.collect::<Vec<_>>().join(", ");
+        is_pending |= users.contains(PENDING);
+
+        let hidden = if variable.is_empty {
+            "(empty)"
+        } else {
+            "(hidden)"
+        };
+        let scope = variable.spec.service.as_str();
+        rows.push(
+            Row::default()
+                .with("Name", &variable.spec.name)
+                .with("Value", variable.value.as_deref().unwrap_or(hidden))
+                .with("Scope", if scope.is_empty() { "project" } else { scope })
+                .with("Services", users)
+                .with(
+                    "Updated",
+                    human::ago(variable.updated_at.to_jiff(), jiff::Timestamp::now()),
+                ),
+        );
+    }
+    table::print(
+        args.format.as_deref().unwrap_or_default(),
+        false,
+        &COLUMNS,
+        &rows,
+    )?;
+
+    if is_pending {
+        output::note("A pending service gets the stored value with the next shoal deploy");
+    }
+    for spec in specs {
+        let service = layout.short_name(spec);
+        for name in values(spec)
+            .keys()
+            .filter(|name| find(&stored, service, name).is_none())
+        {
+            output::note(format!(
+                "{service} keeps the unset {name} until the next shoal deploy"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Describes the service if it has the variable, or will get it.
+fn user(
+    layout: &Layout,
+    spec: &ServiceSpec,
+    stored: &[Variable],
+    variable: &Variable,
+) -> Option<String> {
+    let (service, name, uses) = (layout.short_name(spec), &variable.spec.name, Uses::of(spec));
+    if !applies(stored, variable, service) {
+        return None;
+    }
+
+    let mut bound = spec.clone();
+    let is_fixed = variable.spec.service.is_empty() && uses.fixed.contains_key(name);
+    if layout
+        .bind(&mut bound, stored, &[name.as_str()].into())
+        .is_err()
+        || bound.task_template != spec.task_template
+        || (is_fixed && uses.applied.get(name) != Some(&variable.id))
+    {
+        return Some(format!("{service}{PENDING}"));
+    }
+    (uses.replaced.contains_key(name) || uses.references().contains(name))
+        .then(|| service.to_owned())
+}

@@ -1,0 +1,155 @@
+//! `shoal project env`: the variables that the cluster stores for a project.
+
+mod list;
+mod set;
+
+use clap::{Args, Subcommand};
+use shoal_api_types::wire::{Variable, VariableChange, VariableUpdate};
+use shoal_types::variable::{MAX_NAME, is_name};
+
+use super::Project;
+use crate::{
+    deploy::variables::{self, change::Current},
+    error::{CliError, Result},
+    spelling::nearest,
+    stack::variables::values,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct EnvArgs {
+    #[command(subcommand)]
+    command: EnvCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum EnvCommand {
+    /// List the stored variables and the services that have them
+    #[command(visible_alias = "list")]
+    Ls(list::ListArgs),
+    /// Store variables, and update the services that use them
+    Set(set::SetArgs),
+    /// Remove stored variables, and update the services that use them
+    Unset(UnsetArgs),
+}
+
+#[derive(Debug, Args)]
+struct ChangeFlags {
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    /// Change the variables of this service only
+    #[arg(short, long, value_name = "list")]
+    service: Vec<String>,
+    /// Update no service until the next deployment
+    #[arg(long)]
+    stage: bool,
+}
+
+#[derive(Debug, Args)]
+struct UnsetArgs {
+    #[command(flatten)]
+    flags: ChangeFlags,
+    #[arg(value_name = "KEY", required = true)]
+    names: Vec<String>,
+}
+
+pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
+    let (flags, given) = match &args.command {
+        EnvCommand::Ls(args) => return list::run(project, args).await,
+        EnvCommand::Set(args) => (&args.flags, set::read(args)?),
+        EnvCommand::Unset(args) => (&args.flags, Vec::new()),
+    };
+
+    let (session, stack) = (project.session, project.stack());
+    let (stored, current) = tokio::try_join!(stored(project), Current::read(session, &stack))?;
+    let changes = match &args.command {
+        EnvCommand::Unset(args) => removals(project, args, &stored, &current)?,
+        _ => set::changes(project, flags, &given, &stored, current.services())?,
+    };
+
+    let update = VariableUpdate { changes };
+    Box::pin(current.change(session, &stack, &stored, update, flags.stage, flags.quiet)).await
+}
+
+async fn stored(project: &Project<'_>) -> Result<Vec<Variable>> {
+    let api = &project.session.api;
+    variables::read(api, &project.name).await?.ok_or_else(|| {
+        CliError::message(format!(
+            "a node of {} is too old to store variables: upgrade all nodes",
+            api.endpoint()
+        ))
+    })
+}
+
+impl ChangeFlags {
+    /// Returns the selected services, or one empty name for the whole project.
+    fn scopes(&self) -> Vec<String> {
+        if self.service.is_empty() {
+            return vec![String::new()];
+        }
+        self.service
+            .iter()
+            .map(|name| name.replace('.', "-"))
+            .collect()
+    }
+}
+
+/// `place` describes the name. The name is not quoted, because it may be a misplaced value.
+fn check_name(name: &str, place: &str) -> Result {
+    if is_name(name) && !name.starts_with(|c: char| c.is_ascii_digit()) {
+        return Ok(());
+    }
+    Err(CliError::message(format!(
+        "invalid variable name in {place}: use at most {MAX_NAME} letters, digits and underscores, and do not start with a digit"
+    )))
+}
+
+fn removals(
+    project: &Project<'_>,
+    args: &UnsetArgs,
+    stored: &[Variable],
+    current: &Current,
+) -> Result<Vec<VariableChange>> {
+    let mut changes = Vec::new();
+    for (index, name) in args.names.iter().enumerate() {
+        let named: Vec<_> = stored.iter().filter(|v| v.spec.name == *name).collect();
+        // After a rollback or an interruption, a service may have a value that is no longer stored.
+        let mut services = current.services().iter();
+        let is_left = named.is_empty() && services.any(|s| values(&s.spec).contains_key(name));
+
+        for scope in args.flags.scopes() {
+            if is_left || named.iter().any(|variable| variable.spec.service == scope) {
+                let mut change = VariableChange::default();
+                (change.spec.name, change.spec.service) = (name.clone(), scope);
+                changes.push(change);
+                continue;
+            }
+
+            check_name(name, &format!("argument {}", index + 1))?;
+            let near = nearest(
+                name,
+                stored.iter().map(|variable| variable.spec.name.as_str()),
+            );
+            let hint = match (
+                named.first().map(|variable| variable.spec.service.as_str()),
+                near,
+            ) {
+                (Some(""), _) => "It is set for the whole project: omit --service".to_owned(),
+                (Some(service), _) => {
+                    format!("It is set for one service: pass --service {service}")
+                }
+                (None, Some(near)) => format!("Did you mean {near}?"),
+                (None, None) => "List the variables with: shoal project env ls".to_owned(),
+            };
+            let owner = if scope.is_empty() {
+                &project.name
+            } else {
+                &scope
+            };
+            return Err(CliError::message(format!(
+                "{owner} has no stored variable {name}\n{hint}"
+            )));
+        }
+    }
+    Ok(changes)
+}

@@ -1,0 +1,275 @@
+//! Reads the values of `shoal project env set`, and chooses the settings of each variable.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, IsTerminal as _},
+};
+
+use clap::Args;
+use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
+use shoal_types::{object::Sensitive, variable::MAX_VALUE};
+
+use super::{ChangeFlags, check_name};
+use crate::{
+    error::{CliError, Result},
+    input_files, output,
+    project::Project,
+    stack::{
+        compose::{
+            self,
+            stored::{INDIRECT, TESTED, file_name, is_local, read_env_file},
+        },
+        variables::{Uses, find},
+    },
+};
+
+/// The keys whose values every plan shows, and that hold no passwords.
+const PUBLIC_KEYS: [&str; 6] = [
+    "container_name",
+    "hostname",
+    "image",
+    "networks",
+    "ports",
+    "x-routes",
+];
+
+#[derive(Debug, Args)]
+pub(super) struct SetArgs {
+    #[command(flatten)]
+    pub(super) flags: ChangeFlags,
+    /// Store the variables of this env file, or "-" to read it from stdin
+    #[arg(long, value_name = "string")]
+    from_file: Option<String>,
+    /// Let deployments read the values, for use in commands or build arguments
+    #[arg(long)]
+    plain: bool,
+    /// A single KEY without a value reads it from stdin or a prompt
+    #[arg(value_name = "KEY=VALUE")]
+    variables: Vec<String>,
+}
+
+/// Returns the given variables. An argument takes precedence over the file.
+pub(super) fn read(args: &SetArgs) -> Result<Vec<VariableChange>> {
+    let mut given = BTreeMap::new();
+    if let Some(path) = &args.from_file {
+        for (name, (value, inputs)) in read_env_file(path)? {
+            if is_local(&name) {
+                output::note(format!(
+                    "Skipping {name}, which is a setting of this machine"
+                ));
+                continue;
+            }
+            let spec = VariableSpec {
+                file: file_name(path),
+                inputs,
+                ..VariableSpec::default()
+            };
+            given.insert(name, (spec, value));
+        }
+    }
+
+    for (index, text) in args.variables.iter().enumerate() {
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text.as_str(), None), |(n, v)| (n, Some(v)));
+        check_name(name, &format!("argument {}", index + 1))?;
+        if is_local(name) {
+            return Err(CliError::message(format!(
+                "{name} is a setting of the deploying machine, and cannot be stored"
+            )));
+        }
+        let value = match value {
+            Some(value) => value.to_owned(),
+            None if args.variables.len() == 1 => ask(name)?,
+            None => {
+                return Err(CliError::message(format!(
+                    "argument {} has no value: write KEY=VALUE",
+                    index + 1
+                )));
+            }
+        };
+        let spec = VariableSpec {
+            overrides: true,
+            ..VariableSpec::default()
+        };
+        given.insert(name.to_owned(), (spec, value));
+    }
+
+    if given.is_empty() {
+        return Err(CliError::message(
+            "there are no variables to set: pass KEY=VALUE, or --from-file with a file that has some",
+        ));
+    }
+    let changes = given.into_iter().map(|(name, (spec, value))| {
+        if value.len() > MAX_VALUE {
+            let limit = MAX_VALUE >> 10;
+            return Err(CliError::message(format!(
+                "the value of {name} exceeds {limit} KiB: use a secret for a file"
+            )));
+        }
+        Ok(VariableChange {
+            spec: VariableSpec {
+                name,
+                is_plain: args.plain,
+                ..spec
+            },
+            value: Some(Sensitive(value)),
+            restore: String::new(),
+        })
+    });
+    changes.collect()
+}
+
+/// An empty answer is refused, because it usually means that the command before the pipe failed.
+fn ask(name: &str) -> Result<String> {
+    let value = if io::stdin().is_terminal() {
+        output::secret::ask(&format!("Value of {name}: "))?
+    } else {
+        let text = input_files::read("-")?;
+        text.strip_suffix('\n').unwrap_or(&text).to_owned()
+    };
+
+    if value.is_empty() {
+        return Err(CliError::message(format!(
+            "no value for {name} on standard input: write {name}=VALUE, or {name}= for an empty one"
+        )));
+    }
+    Ok(value)
+}
+
+pub(super) fn changes(
+    project: &Project<'_>,
+    flags: &ChangeFlags,
+    given: &[VariableChange],
+    stored: &[Variable],
+    services: &[Service],
+) -> Result<Vec<VariableChange>> {
+    // The files know the services that are not deployed yet.
+    let mut uses = local_uses(project, given);
+    for service in services {
+        uses.insert(
+            project.short_name(&service.spec.name).to_owned(),
+            Uses::of(&service.spec),
+        );
+    }
+
+    let mut changes = Vec::new();
+    for scope in flags.scopes() {
+        let is_known = uses.contains_key(&scope) || (uses.is_empty() && !scope.is_empty());
+        if !flags.service.is_empty() && !is_known {
+            let names: Vec<_> = uses.keys().map(String::as_str).collect();
+            return Err(CliError::message(format!(
+                "project {} has no service {scope:?}\nIts services are: {}",
+                project.name,
+                names.join(", ")
+            )));
+        }
+
+        for mut change in given.iter().cloned() {
+            change.spec.service.clone_from(&scope);
+            let old = find(stored, &scope, &change.spec.name).map(|old| &old.spec);
+            let old = old.filter(|old| old.service == scope);
+            choose_file(&mut change.spec, old, &uses)?;
+            if let Some(note) = choose_visibility(&mut change.spec, old, &uses) {
+                output::note(note);
+            }
+            changes.push(change);
+        }
+    }
+
+    let is_given = |name: &String| given.iter().any(|change| change.spec.name == *name);
+    for other in stored
+        .iter()
+        .map(|other| &other.spec)
+        .filter(|other| !is_given(&other.name))
+    {
+        if let Some(input) = other.inputs.iter().find(|input| is_given(input)) {
+            output::note(format!(
+                "WARNING: {} keeps the {input} that it had when it was imported. Set it too",
+                other.name
+            ));
+        }
+    }
+    Ok(changes)
+}
+
+/// Reads the Compose files, if there are any. Their errors are left to the deployment.
+fn local_uses(project: &Project<'_>, given: &[VariableChange]) -> BTreeMap<String, Uses> {
+    let mut sources = project.sources.clone();
+    sources.is_quiet = true;
+    let assumed = |change: &VariableChange| Variable {
+        spec: change.spec.clone(),
+        ..Variable::default()
+    };
+    sources.stored = given.iter().map(assumed).collect();
+
+    let loaded = compose::load_project(&sources, Some(&project.name));
+    loaded
+        .map(|loaded| loaded.report.variables.uses)
+        .unwrap_or_default()
+}
+
+/// A value that is set by name keeps going to the services that read its env file.
+fn choose_file(
+    new: &mut VariableSpec,
+    old: Option<&VariableSpec>,
+    uses: &BTreeMap<String, Uses>,
+) -> Result {
+    let is_read = |file: &str| {
+        uses.values()
+            .flat_map(|uses| &uses.env_files)
+            .any(|other| other == file)
+    };
+    let earlier = old
+        .map(|old| &old.file)
+        .filter(|file| uses.is_empty() || is_read(file));
+    if new.overrides {
+        let listed = uses.values().find_map(|uses| uses.listed.get(&new.name));
+        new.file = earlier.or(listed).cloned().unwrap_or_default();
+        return Ok(());
+    }
+
+    new.overrides = old.is_some_and(|old| old.overrides);
+    match (old, earlier) {
+        (_, Some(file)) if *file != new.file && is_read(&new.file) && new.service.is_empty() => {
+            return Err(CliError::message(format!(
+                "{} is already stored from {file}. To give each service its own value, import {} with --service",
+                new.name, new.file
+            )));
+        }
+        (Some(old), _) if !is_read(&new.file) => new.file.clone_from(&old.file),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Makes a variable plain if plans show its value anyway. Returns a note for the user.
+fn choose_visibility(
+    new: &mut VariableSpec,
+    old: Option<&VariableSpec>,
+    uses: &BTreeMap<String, Uses>,
+) -> Option<String> {
+    let name = &new.name;
+    let keys = uses
+        .values()
+        .filter_map(|uses| uses.fixed.get(name))
+        .flatten();
+    let mut keys: BTreeSet<&str> = keys.map(String::as_str).collect();
+    keys.retain(|key| ![INDIRECT, TESTED].contains(key));
+    let first = keys
+        .first()
+        .filter(|_| !new.is_plain && new.service.is_empty())?;
+
+    let public = keys.iter().find(|key| PUBLIC_KEYS.contains(key));
+    new.is_plain = public.is_some() || old.is_some_and(|old| old.is_plain);
+    Some(if new.is_plain {
+        format!(
+            "{name} is not hidden, because deployments need its value for {}",
+            public.unwrap_or(first)
+        )
+    } else {
+        format!(
+            "WARNING: deployments need {name} for {first}, so they must still have its value. If it is no secret, set it with --plain"
+        )
+    })
+}

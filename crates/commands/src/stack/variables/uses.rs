@@ -1,0 +1,117 @@
+//! The record of where a service's Compose files use variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use shoal_api_types::wire::ServiceSpec;
+use shoal_types::variable::USES_LABEL;
+
+use super::text::{self, Token};
+use crate::template::truth;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Uses {
+    /// The entries of the environment whose values have variables.
+    pub(crate) computed: BTreeMap<String, Vec<Token>>,
+    /// The entries that are written without a value.
+    pub(crate) passed: BTreeSet<String>,
+    /// The paths in `env_file`. A later file takes precedence.
+    pub(crate) env_files: Vec<String>,
+    /// The entries that came from those files, each with its path.
+    pub(crate) listed: BTreeMap<String, String>,
+    /// The variables that fill secrets, by the secret's target.
+    pub(crate) files: BTreeMap<String, String>,
+    /// The variables in the environment of `pre_start` steps.
+    pub(crate) steps: BTreeSet<String>,
+    /// The variables that only a deployment can apply, each with its keys, such as `image`.
+    pub(crate) fixed: BTreeMap<String, BTreeSet<String>>,
+    /// The IDs of the stored values that the deployment used for those.
+    pub(crate) applied: BTreeMap<String, String>,
+    /// The variables whose values came from the deploying machine.
+    pub(crate) local: BTreeSet<String>,
+    /// The entries that a stored variable of the same name has added or replaced.
+    pub(crate) replaced: BTreeMap<String, Original>,
+}
+
+/// What the key `environment` gives to an entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Original {
+    Absent,
+    Literal(String),
+    /// The value may contain a password, so it is not kept.
+    Computed,
+}
+
+impl Uses {
+    pub(crate) fn of(spec: &ServiceSpec) -> Self {
+        let label = spec.labels.get(USES_LABEL).map_or("", String::as_str);
+        let mut uses: Self = serde_json::from_str(label).unwrap_or_default();
+
+        // `service update` may have changed an entry.
+        uses.computed.retain(|key, tokens| {
+            entry(spec, key)
+                .is_some_and(|value| text::replace(value, tokens, "", &|_| None).is_some())
+        });
+        uses
+    }
+
+    pub(crate) fn store(&self, spec: &mut ServiceSpec) {
+        spec.labels.remove(USES_LABEL);
+        if *self != Self::default()
+            && let Ok(Value::Object(mut fields)) = serde_json::to_value(self)
+        {
+            fields.retain(|_, value| truth(value));
+            spec.labels
+                .insert(USES_LABEL.to_owned(), Value::Object(fields).to_string());
+        }
+    }
+
+    /// Returns the variables that the files refer to.
+    pub(crate) fn references(&self) -> BTreeSet<String> {
+        let expressions = self
+            .computed
+            .values()
+            .flat_map(|tokens| text::expressions(tokens));
+        let mut names: BTreeSet<String> = expressions.map(|used| used.name.clone()).collect();
+        names.extend(self.passed.iter().chain(&self.steps).cloned());
+        names.extend(self.files.values().chain(self.fixed.keys()).cloned());
+        names
+    }
+
+    pub(crate) fn original(&self, spec: &ServiceSpec, key: &str) -> Original {
+        match (self.replaced.get(key), entry(spec, key)) {
+            (Some(original), _) => original.clone(),
+            _ if self.passed.contains(key) || self.listed.contains_key(key) => Original::Absent,
+            _ if self.computed.contains_key(key) => Original::Computed,
+            (None, value) => {
+                value.map_or(Original::Absent, |text| Original::Literal(text.to_owned()))
+            }
+        }
+    }
+
+    /// Returns whether `environment` gives `key` a value that does not depend on that variable.
+    pub(crate) fn has_own_value(&self, spec: &ServiceSpec, key: &str) -> bool {
+        let tokens = self.computed.get(key).map_or(&[][..], Vec::as_slice);
+        self.original(spec, key) != Original::Absent
+            && !text::expressions(tokens).any(|used| used.name == key)
+    }
+}
+
+pub(super) fn key_of(entry: &str) -> &str {
+    entry.split_once('=').map_or(entry, |(key, _)| key)
+}
+
+pub(super) fn environment(spec: &ServiceSpec) -> &[String] {
+    let container = spec.task_template.container_spec.as_ref();
+    container.map_or(&[], |container| &container.env)
+}
+
+/// Returns the value of an entry of the environment.
+pub(super) fn entry<'a>(spec: &'a ServiceSpec, key: &str) -> Option<&'a str> {
+    environment(spec)
+        .iter()
+        .find_map(|entry| entry.strip_prefix(key)?.strip_prefix('='))
+}

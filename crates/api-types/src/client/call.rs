@@ -32,6 +32,7 @@ pub struct Client {
     endpoint: Endpoint,
     headers: HeaderMap,
     on_warning: fn(&str),
+    is_versioned: bool,
 }
 
 impl Client {
@@ -40,6 +41,7 @@ impl Client {
             endpoint,
             headers: HeaderMap::new(),
             on_warning: |_| {},
+            is_versioned: true,
         }
     }
 
@@ -83,6 +85,13 @@ impl Client {
     #[must_use]
     pub fn on_warning(self, on_warning: fn(&str)) -> Self {
         Self { on_warning, ..self }
+    }
+
+    /// Uses the daemon's own API version, because an old Docker refuses [`API_VERSION`].
+    #[must_use]
+    pub fn unversioned(mut self) -> Self {
+        self.is_versioned = false;
+        self
     }
 
     pub fn endpoint(&self) -> &Endpoint {
@@ -247,6 +256,9 @@ impl Request {
     }
 
     fn uri(&self) -> String {
+        if !self.client.is_versioned {
+            return format!("{}{}", self.path, self.query);
+        }
         format!("/v{API_VERSION}{}{}", self.path, self.query)
     }
 
@@ -264,6 +276,7 @@ impl Request {
             endpoint,
             mut headers,
             on_warning,
+            ..
         } = self.client;
         let connection = match endpoint.connect().await {
             Ok(connection) => connection,

@@ -6,6 +6,7 @@ mod containers;
 mod deployments;
 mod images;
 mod logs;
+mod migration;
 mod networks;
 mod one_off;
 mod overview;

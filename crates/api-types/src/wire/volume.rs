@@ -116,6 +116,13 @@ object! {
         phase: MovePhase = "Phase";
     }
 
+    /// The room for a volume that `shoal migrate` may fill.
+    VolumeSpace {
+        free_bytes: u64 = "FreeBytes";
+        /// An earlier pass has created the volume.
+        exists: bool = "Exists";
+    }
+
     VolumesPruned {
         deleted: Option<Vec<String>> = "VolumesDeleted";
         reclaimed: u64 = "SpaceReclaimed";

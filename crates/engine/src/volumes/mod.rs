@@ -14,6 +14,7 @@ mod fill;
 mod import;
 pub(crate) mod incoming;
 mod merged;
+mod migration;
 pub(crate) mod mounted;
 mod moves;
 mod name_locks;
@@ -47,11 +48,13 @@ use shoal_types::{
     text::error_chain,
 };
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 pub use self::{
     consistent::{ConsistentCopies, FixedCopy},
     drivers::Drivers,
     error::VolumeError,
+    migration::{MigrationPass, send_migration},
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,
@@ -163,6 +166,8 @@ pub struct Volumes {
     replica_jobs: protected::replication::ReplicaJobs,
     /// Notified when an image is mounted.
     has_images: Notify,
+    /// The latest pass of `shoal migrate` to each directory.
+    migrations: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
 impl Volumes {
@@ -178,6 +183,7 @@ impl Volumes {
             pausing: tokio::sync::Mutex::new(()),
             replica_jobs: Default::default(),
             has_images: Notify::new(),
+            migrations: Mutex::default(),
         };
 
         for name in [REMOVING, MAKING, INCOMING] {

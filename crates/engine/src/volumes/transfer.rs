@@ -10,6 +10,7 @@
 mod channel;
 mod digest;
 mod error;
+mod hasher;
 mod local;
 mod lookahead;
 mod message;
@@ -20,6 +21,11 @@ mod tests;
 mod tree;
 
 pub(crate) use self::{
-    channel::Channel, digest::digest, error::TransferError, local::copy, receive::receive,
-    send::send,
+    channel::Channel,
+    digest::digest,
+    error::TransferError,
+    hasher::Hasher,
+    local::copy,
+    receive::receive,
+    send::{send, send_file},
 };

@@ -363,6 +363,18 @@ fn volumes() -> Vec<Operation> {
             )
             .accepts(TAR)
             .returns(200, json::<wire::Volume>()),
+        Operation::new("POST /volumes/{name}/receive", "receiveVolume")
+            .doc(
+                "Checks that `shoal migrate` may fill a volume: it is new, or is unused and has \
+                 the same origin. With `Upgrade: tcp`, the connection then carries one pass of \
+                 an internal protocol.",
+            )
+            .with(copy)
+            .required::<String>("origin", "Identifies the Docker host.")
+            .optional::<String>("stack", "The stack of a new volume.")
+            .optional::<String>("part", "Fills only this top-level directory.")
+            .optional::<bool>("final", "Verifies every block.")
+            .returns(200, json::<wire::VolumeSpace>()),
         Operation::new("POST /swarm/recover", "recoverSwarm")
             .doc(
                 "Fills an empty swarm from the backup of a lost one, and starts the restores of \

@@ -18,6 +18,7 @@ pub(super) mod images;
 mod log_search;
 mod maintenance;
 mod metrics;
+mod migration;
 mod named;
 mod networks;
 mod nodes;

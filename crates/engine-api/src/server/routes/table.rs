@@ -10,9 +10,9 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    log_search, maintenance, metrics, named, networks, nodes, one_off, overview, plugins,
-    port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router, swarm_volumes,
-    system, tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
+    log_search, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
+    plugins, port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router,
+    swarm_volumes, system, tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -125,6 +125,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/volumes/{name}/export"           Volume,      Admin   => volumes::export;
         POST   "/volumes/{name}/import"           Volume,      Admin   => volumes::import;
         POST   "/volumes/{name}/merge"            Volume,      Admin   => volumes::merge;
+        POST   "/volumes/{name}/receive"          Volume,      Admin   => migration::receive;
         POST   "/volumes/{name}/set-aside"        Volume,      Admin   => volumes::set_aside;
 
         GET    "/networks"                both(networks::node::list),    Inspect(Filtered) => networks::swarm::list;

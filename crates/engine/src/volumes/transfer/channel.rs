@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::error::TransferError;
+use super::{error::TransferError, hasher::Hasher};
 
 const BUFFER_SIZE: usize = 64 << 10;
 /// Buffered frames are flushed after this time, so that the leader sees progress.
@@ -30,6 +30,8 @@ pub(crate) struct Channel {
     cancelled: CancellationToken,
     flushed_at: Instant,
     payload: Vec<u8>,
+    /// Both ends must use the same one.
+    pub(crate) hasher: Hasher,
 }
 
 impl Channel {
@@ -45,6 +47,7 @@ impl Channel {
             cancelled,
             flushed_at: Instant::now(),
             payload: Vec::new(),
+            hasher: Hasher::default(),
         }
     }
 

@@ -9,9 +9,9 @@ use std::{
 };
 
 use rustix::fs::OFlags;
-use shoal_image::Digest;
 
 use super::{
+    hasher::Hasher,
     message::{BLOCK_SIZE, DEPTH_LIMIT, Digests},
     tree::{next_block, read_block},
 };
@@ -33,9 +33,17 @@ pub(super) struct Lookahead {
     files: HashMap<Version, Digests>,
     count: usize,
     block: Vec<u8>,
+    hasher: Hasher,
 }
 
 impl Lookahead {
+    pub(super) fn new(hasher: Hasher) -> Self {
+        Self {
+            hasher,
+            ..Self::default()
+        }
+    }
+
     /// Reads the files below `directory` until `stop` is set.
     pub(super) fn read(
         &mut self,
@@ -66,7 +74,7 @@ impl Lookahead {
         {
             read_block(file, offset, metadata.len(), &mut self.block)?;
             let digests = self.files.entry(version(metadata)).or_default();
-            digests.insert(offset, Digest::of(&self.block));
+            digests.insert(offset, self.hasher.digest(&self.block));
             self.count += 1;
             from = offset + BLOCK_SIZE;
         }
@@ -86,6 +94,8 @@ impl Lookahead {
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use shoal_image::Digest;
 
     use super::*;
     use crate::files::root::open;

@@ -19,7 +19,6 @@ use std::{
 };
 
 use rustix::fs::{CWD, FileType, Mode};
-use shoal_image::Digest;
 use shoal_runtime::start_writeback;
 
 use super::{
@@ -82,7 +81,7 @@ impl Receiver<'_> {
                 let mut from = 0;
                 while let Some(offset) = next_block(&file, from).map_err(at(&path))? {
                     read_block(&file, offset, metadata.len(), block).map_err(at(&path))?;
-                    let digest = Digest::of(block);
+                    let digest = self.channel.hasher.digest(block);
                     self.channel.send(&Inventory::Block { offset, digest })?;
                     from = offset + BLOCK_SIZE;
                 }
@@ -180,6 +179,7 @@ impl Receiver<'_> {
         let file = options.write(true).create(true).truncate(false).open(path);
         let file = file.map_err(at(path))?;
         file.set_len(size).map_err(at(path))?;
+        let hasher = self.channel.hasher.clone();
         loop {
             let (offset, digest) = match self.channel.receive::<Update>()? {
                 Update::Block { offset, digest } => (offset, digest),
@@ -197,7 +197,7 @@ impl Receiver<'_> {
                     "a block beyond the end of its file",
                 ));
             }
-            if self.is_final && digest != Some(Digest::of(block)) {
+            if self.is_final && digest != Some(hasher.digest(block)) {
                 return Err(TransferError::Corrupt(path.to_owned()));
             }
             write_block(&file, offset, block, is_sparse).map_err(at(path))?;

@@ -19,6 +19,7 @@ use std::{
 
 use rustix::fs::{self, OFlags};
 use shoal_image::Digest;
+use shoal_types::project_files::SINGLE_FILE;
 
 use super::{
     channel::Channel,
@@ -45,7 +46,10 @@ pub(crate) fn send(
     let metadata = directory.metadata().map_err(at(root))?;
     let attributes = read_attributes(&root.join("."), &metadata).map_err(at(root))?;
     let directory = OwnedFd::from(directory);
-    let (mut lookahead, has_inventory) = (Lookahead::default(), AtomicBool::new(false));
+    let (mut lookahead, has_inventory) = (
+        Lookahead::new(channel.hasher.clone()),
+        AtomicBool::new(false),
+    );
     let inventory = thread::scope(|scope| {
         if is_final {
             // After an error, the pass reads the remaining files itself, and reports that error.
@@ -67,6 +71,33 @@ pub(crate) fn send(
     sender.entries(&directory, &[], 0)?;
     confirm()?;
     channel.send(&Update::Leave(attributes))?;
+    channel.flush()
+}
+
+/// Sends a directory that has only the file at `path`, under the name [`SINGLE_FILE`].
+pub(crate) fn send_file(
+    channel: &mut Channel,
+    path: &Path,
+    is_final: bool,
+) -> Result<(), TransferError> {
+    let directory = File::open(path.parent().unwrap_or(path)).map_err(at(path))?;
+    let name = path.file_name().unwrap_or_default().as_bytes();
+    let mut sender = Sender {
+        inventory: read_inventory(channel)?,
+        lookahead: Lookahead::default(),
+        channel,
+        root: path,
+        is_final,
+        originals: HashMap::new(),
+        block: Vec::new(),
+    };
+
+    let entry = Entry::open(&OwnedFd::from(directory), name).map_err(at(path))?;
+    sender.leaf(entry, SINGLE_FILE.into(), SINGLE_FILE.as_bytes())?;
+    channel.send(&Update::Leave(Attributes {
+        mode: 0o755,
+        ..Attributes::default()
+    }))?;
     channel.flush()
 }
 
@@ -244,7 +275,8 @@ impl Sender<'_> {
 
     /// Sends the current block, unless it has the digest `theirs`.
     fn send_block(&mut self, offset: u64, theirs: Option<Digest>) -> Result<(), TransferError> {
-        let digest = (self.is_final || theirs.is_some()).then(|| Digest::of(&self.block));
+        let digest =
+            (self.is_final || theirs.is_some()).then(|| self.channel.hasher.digest(&self.block));
         if theirs.is_some() && digest == theirs {
             return self.channel.send(&Update::Unchanged);
         }

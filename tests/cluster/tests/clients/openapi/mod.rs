@@ -145,6 +145,16 @@ fn archives(api: &mut Client<'_>) {
     let digest = ("digest", merged["Digest"].as_str().unwrap());
     api.call("setVolumeAside", &[copy, digest]);
 
+    let origin = ("origin", "old");
+    api.call("receiveVolume", &[("name", "new"), origin]);
+    let refusal = api.attempt("receiveVolume", &[("name", "data"), origin], &[]);
+    assert!(
+        refusal
+            .unwrap_err()
+            .to_string()
+            .contains("never overwritten")
+    );
+
     api.send("storeProjectFiles", &[STACK, digest], &archive);
     api.call("findProjectFiles", &[STACK, digest]);
 }

@@ -33,6 +33,16 @@ pub(crate) fn main() -> ExitCode {
     if words.len() == 2 && words[1] == shoal_commands::probe::COMMAND {
         return shoal_commands::output::finish(node_probe::run().map_err(with_root_hint));
     }
+    if words
+        .get(1)
+        .is_some_and(|word| word == shoal_commands::migrate::HELPER)
+    {
+        let result = shoal_commands::migrate::source::run(
+            &words[2..],
+            shoal_engine::volumes::send_migration,
+        );
+        return shoal_commands::output::finish(result);
+    }
     oci::expand_program_name(&mut words);
     if words.get(1).is_some_and(|word| word == oci::COMMAND)
         && let Some(code) = oci::run_directly(&words[1..])

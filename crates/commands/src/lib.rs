@@ -37,6 +37,7 @@ mod logs;
 #[cfg(target_os = "linux")]
 mod manifest;
 mod manual;
+pub mod migrate;
 mod names;
 mod network;
 mod node;
@@ -182,6 +183,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(deploy::run(session, &args)).await,
+        TopCommand::Migrate(args) => migrate::run(session, &args).boxed_local().await,
         TopCommand::Recover(args) => Box::pin(recover::run(session, &args)).await,
         TopCommand::Audit(args) => audit::run(session, args).await,
         TopCommand::Doctor {

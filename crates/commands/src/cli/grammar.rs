@@ -144,6 +144,8 @@ pub(crate) enum TopCommand {
     },
     /// Build and deploy the Compose project in the working directory
     Deploy(crate::deploy::DeployArgs),
+    /// Move Compose projects and stacks, with their data, from a Docker host
+    Migrate(crate::migrate::MigrateArgs),
     /// Check that this node's kernel configuration matches the cluster state
     Doctor {
         /// Instead, run containers on every node to test names, firewalls and networks

@@ -4,6 +4,7 @@
 
 mod adapt;
 mod addresses;
+pub(crate) mod adopt;
 mod anonymous;
 mod certificate_wait;
 mod completed;
@@ -22,7 +23,7 @@ mod lease;
 mod migrations;
 pub(crate) mod one_shot;
 pub(crate) mod page;
-mod paths;
+pub(crate) mod paths;
 #[cfg(test)]
 mod plan_tests;
 mod platforms;
@@ -62,7 +63,7 @@ use crate::{
         compose::{self, Loaded},
         convert::Stack,
         deploy::check_new_name,
-        expiry,
+        expiry, migrated,
         plan::{self, Mode},
         retry::retry,
         route_order,
@@ -196,6 +197,7 @@ async fn deploy(
         mut service_notes,
         protection,
     } = prepared;
+    migrated::check_finished(&existing.services)?;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
     let submitter = submitter(session, args);

@@ -13,7 +13,7 @@ use super::{
     conflicts,
     convert::{self, Stack},
     desired::Desired,
-    dry_run,
+    dry_run, migrated,
     plan::{self, Existing, Mode},
     rollout::Rollout,
     route_order,
@@ -86,6 +86,8 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         desired,
     };
     let mut existing = deployment.existing().await?;
+    migrated::check_finished(&existing.services)?;
+    migrated::keep_in_stack(&mut deployment.desired, &existing);
     let mut specs = existing.services.iter().map(|service| &service.spec);
     if specs.any(|spec| !super::variables::values(spec).is_empty()) {
         return Err(CliError::message(format!(

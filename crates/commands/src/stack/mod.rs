@@ -13,6 +13,7 @@ mod dependencies;
 pub(crate) mod desired;
 pub(crate) mod expiry;
 mod file_keys;
+pub(crate) mod migrated;
 pub(crate) mod objects;
 mod order;
 pub(crate) mod plan;
@@ -294,7 +295,7 @@ async fn warn_empty(session: &Session, stack: &str) {
 }
 
 /// Waits until all tasks of the stack have ended, or only those of the service with the ID `service`.
-async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
+pub(crate) async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
     loop {
         let tasks = api.tasks(&Stack(stack).filters()).await?;
         if tasks

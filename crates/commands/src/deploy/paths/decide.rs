@@ -188,22 +188,31 @@ fn enclosing_volume(
 }
 
 /// The volume's name is the only record of its path, so its derivation must never change.
-fn data(stack: &Stack<'_>, root: &str, subpath: &str) -> Kind {
+pub(crate) fn data_volume(stack: &str, root: &str, is_file: bool) -> String {
     let words = root.split(|c: char| !c.is_ascii_alphanumeric());
     let mut name: String = words
         .filter(|word| !word.is_empty())
         .flat_map(|word| [word, "-"])
         .collect();
     name.truncate(40);
-    if subpath == SINGLE_FILE {
+    if is_file {
         name.push_str("file-");
     }
     name.push_str(&Digest::of(root.as_bytes()).hex()[..8]);
+    Stack(stack).scope(&name)
+}
+
+fn data(stack: &Stack<'_>, root: &str, subpath: &str) -> Kind {
     Kind::Data {
-        volume: stack.scope(&name),
+        volume: data_volume(stack.0, root, subpath == SINGLE_FILE),
         root: root.to_owned(),
         subpath: subpath.to_owned(),
     }
+}
+
+/// Returns whether a file that is mounted writable at `target` may hold data.
+pub(crate) fn is_data_file(path: &str, target: &str) -> bool {
+    guess(path, &[target], &Local::File { is_empty: true }) == Some(Guess::Data)
 }
 
 /// Returns `path` relative to `directory`, if it is strictly inside.

@@ -17,6 +17,7 @@ use std::path::Path;
 use shoal_api_types::client::Client;
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL};
 
+pub(crate) use self::decide::{data_volume, is_data_file};
 use self::{
     content::{Content, ReadError},
     decide::{Kind, NodePath, Setting, Source},
@@ -26,7 +27,7 @@ use super::{adapt, defaults::Cluster};
 use crate::{
     error::Result,
     platform,
-    stack::{compose::Loaded, convert::Stack, desired::Desired},
+    stack::{compose::Loaded, convert::Stack, desired::Desired, migrated},
 };
 
 /// The top-level key that sets the kind of a path.
@@ -63,7 +64,13 @@ pub(super) async fn apply(
     Ok(convert(loaded, stack, &earlier))
 }
 
+/// Returns whether this machine has more than placeholders at `path`.
+pub(crate) fn has_content(path: &Path) -> bool {
+    content::survey(path).has_content()
+}
+
 fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
+    migrated::keep_in_project(loaded, stack.0, &earlier.services);
     let (sources, host_paths) = sources::collect(loaded, stack, earlier);
     rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
     let kinds = decide::decide(stack, &sources, &host_paths, earlier);
@@ -98,6 +105,12 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             owner,
         };
         let report = &mut loaded.report;
+        if matches!(kind, Kind::Bind(node) if node.path == source.absolute)
+            && source.is_writable()
+            && let Some(message) = report.production_paths.remove(&source.absolute)
+        {
+            report.mount_problem(&first.key, &first.target, message);
+        }
         match read(source, kind, earlier, &options) {
             Ok(content) => {
                 report

@@ -10,7 +10,7 @@ mod firewall;
 mod nat;
 mod network;
 mod plan;
-mod program;
+pub(crate) mod program;
 mod purpose;
 mod release;
 mod server;

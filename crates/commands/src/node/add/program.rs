@@ -13,16 +13,16 @@ use crate::error::{CliError, Result};
 /// The address of this client's release, which `deploy/release.sh --url` sets.
 const OWN_RELEASE: Option<&str> = option_env!("SHOAL_RELEASE_URL");
 
-pub(super) struct Program {
-    pub(super) machine: String,
-    pub(super) bytes: Vec<u8>,
-    pub(super) digest: Digest,
+pub(crate) struct Program {
+    pub(crate) machine: String,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) digest: Digest,
 }
 
 impl Program {
     /// Returns the program for servers with the CPU architecture `machine`. The first of these
     /// provides it: `file`, `release`, the client's directory, and the client's own release.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         file: Option<&Path>,
         release: Option<&str>,
         machine: &str,

@@ -91,7 +91,7 @@ impl File<'_> {
         document
     }
 
-    fn parse(&self, text: &str, report: &mut Report) -> Document {
+    pub(super) fn parse(&self, text: &str, report: &mut Report) -> Document {
         let mut root = match parse_yaml(text) {
             Ok(root) if matches!(root.data, Data::Map(_)) => root,
             Ok(root) => {
@@ -174,7 +174,7 @@ impl File<'_> {
     }
 
     /// Resolves variables, relative paths and the names of external objects.
-    fn complete(&self, project: &mut Project, report: &mut Report) {
+    pub(super) fn complete(&self, project: &mut Project, report: &mut Report) {
         for (name, service) in &mut project.services.0 {
             let path = ["services", name.as_str()];
             self.complete_service(&path, service, report);

@@ -113,17 +113,6 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Returns whether a file can be read only once.
-    pub(crate) fn has_pipe(&self) -> bool {
-        let mut files = self.compose_file.iter().chain(&self.env_file);
-        files.any(|file| {
-            file == "-"
-                || Path::new(file)
-                    .metadata()
-                    .is_ok_and(|found| !found.is_file())
-        })
-    }
-
     /// Returns whether a source can be read only once.
     pub(crate) fn has_pipe(&self) -> bool {
         let is_special = |file: &String| {
@@ -328,6 +317,32 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
         directory,
         environment,
     })
+}
+
+/// Loads a file that `shoal migrate` has generated. Its values are taken literally.
+pub(crate) fn generated(name: &str, content: &serde_json::Value) -> Loaded {
+    let (mut report, mut environment) = (Report::default(), Environment::default());
+    environment.project_name = Some(name.to_owned());
+    let file = File {
+        name,
+        directory: Path::new("/"),
+        environment: &environment,
+        interpolates: false,
+        is_project: true,
+        within: &[],
+    };
+
+    let mut project = file.parse(&format!("{content:#}"), &mut report).project;
+    file.complete(&mut project, &mut report);
+    references::resolve(&mut project, &mut report);
+    dotted_names::rename(&mut project, &mut report);
+    Loaded {
+        project,
+        name: name.to_owned(),
+        report,
+        directory: "/".into(),
+        environment,
+    }
 }
 
 /// Compose treats every version as the newest.

@@ -1,0 +1,70 @@
+//! The steps of a deployment that `shoal migrate` uses, so that its stacks are ordinary ones.
+
+use clap::{Args as _, Command, FromArgMatches as _};
+use futures_util::FutureExt as _;
+use serde_json::Value;
+use shoal_api_types::wire::LeaseRelease;
+
+use super::{
+    DeployArgs, defaults,
+    history::History,
+    journal::{Mask, Origin},
+    lease::{Lease, local_user},
+    prepare, submitter, transaction,
+};
+use crate::{
+    error::Result,
+    session::Session,
+    stack::{
+        compose,
+        convert::Stack,
+        desired::Desired,
+        migrated, plan,
+        rollout::Rollout,
+        step::{Plan, Step, Until},
+    },
+};
+
+fn default_args() -> DeployArgs {
+    let matches = DeployArgs::augment_args(Command::new("deploy")).get_matches_from(["deploy"]);
+    DeployArgs::from_arg_matches(&matches).expect("the command has no required argument")
+}
+
+/// Converts a Compose file without builds, variables or relative paths. It changes nothing.
+pub(crate) async fn prepare(session: &Session, name: &str, file: &Value) -> Result<Desired> {
+    let loaded = compose::generated(name, file);
+    let prepared = prepare::run(session, &default_args(), loaded, Ok(false), Stack(name))
+        .boxed_local()
+        .await?;
+
+    let mut desired = prepared.deployment.desired;
+    plan::initializers_first(&mut desired.services);
+    Ok(desired)
+}
+
+/// Waits for the stack's services, and records them as a deployment. A failure undoes nothing.
+pub(crate) async fn finish(session: &Session, name: &str) -> Result {
+    let (api, stack) = (&session.api, Stack(name));
+    let services = transaction::snapshot(api, &stack).await?.services;
+    let mut plan = Plan::default();
+    for service in &services {
+        plan.steps.insert(0, Step::Keep(Box::new(service.clone())));
+        plan.steps
+            .push(Step::Await(service.spec.name.clone(), Until::Ready));
+    }
+    let mut rollout = Rollout::watched(submitter(session, &default_args()), &stack, false);
+    plan.execute(&mut rollout).await?;
+    migrated::check_finished(&transaction::snapshot(api, &stack).await?.services)?;
+
+    let history = History::read(api, &stack).await?;
+    let details = Origin::caused_by("shoal migrate").details(&plan, &Mask::of(&plan, &services));
+    let lease = Lease::acquire(api, &stack, &history, None, local_user(), details, 0).await?;
+    let lasting = services
+        .iter()
+        .filter(|service| !defaults::runs_once(&service.spec));
+    let names: Vec<String> = lasting.map(|service| service.spec.name.clone()).collect();
+    lease
+        .commit(&names, LeaseRelease::default())
+        .await
+        .map(drop)
+}

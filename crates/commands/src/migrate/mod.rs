@@ -1,0 +1,250 @@
+//! `shoal migrate`: moves Compose projects and Swarm stacks from a Docker host into the cluster.
+//!
+//! One write to the journal on the Docker host commits a migration. Before it, the cluster's
+//! services have no tasks, and any failure restarts Docker's. After it, no data is copied again.
+
+mod compose;
+mod copy;
+mod host;
+mod images;
+mod phase;
+mod plan;
+mod protocol;
+mod settings;
+#[cfg(target_os = "linux")]
+pub mod source;
+mod storage;
+mod swarm;
+mod target;
+mod undo;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use futures_util::{FutureExt as _, future::join_all};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use shoal_api_types::client::Filters;
+
+use self::{
+    host::Host,
+    phase::{Phase, State},
+    plan::{Plan, Project},
+    protocol::{Request, Survey},
+    target::Target,
+};
+use crate::{
+    deploy::adopt,
+    error::{CliError, Result},
+    output::{self, printable},
+    remote::address::SshAddress,
+    session::Session,
+};
+
+/// The first argument of the helper on the Docker host. Users never run it.
+pub const HELPER: &str = "migration-source";
+/// By default, sshd allows ten sessions on a connection.
+const PARALLEL: usize = 4;
+const POLL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+pub(crate) struct MigrateArgs {
+    /// Linux program to run on the Docker host (default: the one that came with this client)
+    #[arg(long, value_name = "file")]
+    binary: Option<PathBuf>,
+    /// Do not copy this volume or host path
+    #[arg(long, value_name = "list")]
+    leave: Vec<String>,
+    /// Node that receives the data (default: the manager that you are connected to)
+    #[arg(long, value_name = "string")]
+    node: Option<String>,
+    /// Show the plan without applying it
+    #[arg(long)]
+    plan: bool,
+    /// URL or directory of the release with that program (default: this client's release)
+    #[arg(long, value_name = "string", conflicts_with = "binary")]
+    release: Option<String>,
+    /// Remove the services from the cluster, and start them in Docker with their old data
+    #[arg(long, conflicts_with_all = ["leave", "node"])]
+    undo: bool,
+    /// Send your registry credentials to the nodes, so that they can pull private images
+    #[arg(long)]
+    with_registry_auth: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[arg(value_name = "ssh://HOST")]
+    source: String,
+    #[arg(value_name = "PROJECT")]
+    projects: Vec<String>,
+}
+
+pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
+    if args.source.contains("://") && !args.source.starts_with("ssh://") {
+        return Err(CliError::message("name the Docker host as ssh://[USER@]HOST[:PORT]"));
+    }
+    let address = args.source.parse::<SshAddress>().map_err(|error| CliError::message(error.to_string()))?;
+    let mut target = Target::read(session, args).await?;
+    let host = Host::connect(address, args).await?;
+    let survey: Survey = decode(host.ask(&Request::Survey(args.projects.clone())).await?)?;
+    target.accept(&survey)?;
+
+    let mut names = plan::select(&survey, &args.projects)?;
+    let mut entries = survey.journal.clone();
+    entries.retain(|entry| names.contains(&entry.project));
+    if let Some(entry) = entries.iter().find(|entry| entry.cluster != target.cluster) {
+        return Err(CliError::message(format!(
+            "{} has moved to another cluster. Select that cluster, or name only the other projects",
+            entry.project
+        )));
+    }
+    if args.undo {
+        return undo::run(&target, &host, args, &names, &entries).boxed_local().await;
+    }
+
+    names.retain(|name| entries.iter().all(|entry| entry.project != *name));
+    let mut interrupted = Plan::default();
+    for entry in entries {
+        let name = &entry.project;
+        if !phase::remaining(entry.state).is_empty() {
+            interrupted.projects.push(Project { entry, ..Project::default() });
+        } else if survey.containers_of(name).into_iter().any(protocol::is_running) || target.services(name).await?.is_empty() {
+            return Err(CliError::message(format!(
+                "{name} was migrated earlier, but now runs in Docker or is missing from the cluster. To return it to Docker: shoal migrate --undo {} {name}",
+                args.source
+            )));
+        } else {
+            output::line(format!("{name} has already been migrated"))?;
+        }
+    }
+
+    if !interrupted.projects.is_empty() {
+        let line = format!("Start {} in the cluster, which already has the data", interrupted.names().join(", "));
+        show("resume the migration", &[line])?;
+        if confirm(args)? {
+            execute(&target, &host, args, interrupted, Some(State::Committed)).await?;
+        }
+    }
+    if !names.is_empty() {
+        let plan = plan::make(&target, &survey, &names, &args.leave).boxed_local().await?;
+        show(&format!("migrate from {} to {}", host.name(), session.api.endpoint()), &plan.lines(target.node.name()))?;
+        refuse(plan.problems.iter())?;
+        output::line("Docker's containers stop for the last pass, and stay stopped. Their data is kept.")?;
+        if confirm(args)? {
+            execute(&target, &host, args, plan, None).await?;
+        }
+    }
+    if !args.plan {
+        host.remove_helper().await;
+    }
+    Ok(())
+}
+
+async fn execute(target: &Target<'_>, host: &Host, args: &MigrateArgs, mut plan: Plan, state: Option<State>) -> Result {
+    let (names, old) = (plan.names().join(" "), host.name());
+    let undo = format!("To go back to Docker, without the writes made in the cluster:\n  shoal migrate --undo {} {names}", args.source);
+
+    let mut transfers = Vec::new();
+    for &phase in phase::remaining(state) {
+        let Err(error) = perform(target, host, &mut plan, &mut transfers, phase).boxed_local().await else {
+            continue;
+        };
+
+        let outcome = if state.is_some() || matches!(phase, Phase::Start | Phase::Finish) {
+            format!("Docker's containers are not restarted, because the cluster may have accepted writes. Fix the error, and run the command again.\n{undo}")
+        } else if matches!(phase, Phase::Stage | Phase::LiveCopy) {
+            format!("Nothing was stopped on {old}. Run the command again to continue.")
+        } else {
+            // No service has started in the cluster, so even a commit can be taken back.
+            match host.ask(&Request::Restart(plan.names())).await {
+                Ok(_) => format!("The containers on {old} were started again. Run the command again to continue."),
+                Err(error) => format!("{error}\nThe containers on {old} may still be stopped. Run the command again now."),
+            }
+        };
+        return Err(CliError::message(format!("{error}\n{outcome}")));
+    }
+    output::line(format!("\nMigrated {names}. Point your DNS records and clients to the cluster.\n{undo}"))
+}
+
+async fn perform(target: &Target<'_>, host: &Host, plan: &mut Plan, transfers: &mut Vec<copy::Transfer>, phase: Phase) -> Result {
+    let names = plan.names();
+    let list = names.join(", ");
+    match phase {
+        Phase::Stage => {
+            output::note(format!("Preparing {list} in the cluster"));
+            images::provide(target, host, &mut plan.projects).boxed_local().await?;
+            for project in &mut plan.projects {
+                target.stage(host, project).boxed_local().await?;
+            }
+        }
+        Phase::LiveCopy => {
+            output::note("Copying the data while the containers run");
+            let services = target.session.api.services(&Filters::default(), false).await?;
+            *transfers = copy::transfers(plan, &services)?;
+            copy::live(target, host, transfers).await?;
+
+            // The copy may have taken hours, in which another service can take a port.
+            for project in &plan.projects {
+                refuse(plan::objections(target, project, &services).await?.iter())?;
+            }
+        }
+        Phase::Stop => {
+            output::note(format!("Stopping {list} on {}", host.name()));
+            let entries = plan.projects.iter().map(|project| project.entry.clone());
+            host.ask(&Request::Stop(entries.collect())).await?;
+        }
+        Phase::FinalCopy => {
+            output::note("Copying the last changes, and verifying all data");
+            copy::pass(target, host, transfers, true).await?;
+        }
+        Phase::Commit => {
+            output::note("Committing the migration");
+            host.ask(&Request::Commit(names)).await?;
+        }
+        Phase::Start => {
+            output::note(format!("Starting {list} in the cluster"));
+            let mut errors = Vec::new();
+            for projects in plan.projects.chunks(PARALLEL) {
+                let started = join_all(projects.iter().map(|project| target.start(&project.entry))).await;
+                errors.extend(started.into_iter().filter_map(Result::err));
+            }
+            CliError::all(errors)?;
+        }
+        Phase::Finish => {
+            output::note("Waiting for the services");
+            for name in &names {
+                adopt::finish(target.session, name).boxed_local().await?;
+            }
+            host.ask(&Request::Finish(names)).await?;
+        }
+    }
+    Ok(())
+}
+
+fn indented<'a>(lines: impl Iterator<Item = &'a String>) -> String {
+    lines.flat_map(|line| ["\n  ".into(), printable::one_line(line)]).collect()
+}
+
+fn show(purpose: &str, lines: &[String]) -> Result {
+    output::line(format!("\nPlan to {purpose}:{}\n", indented(lines.iter())))
+}
+
+fn refuse<'a>(problems: impl Iterator<Item = &'a String>) -> Result {
+    match indented(problems).as_str() {
+        "" => Ok(()),
+        problems => Err(CliError::message(format!("Cannot migrate:{problems}"))),
+    }
+}
+
+/// Returns whether to apply the plan. Fails if the user declines.
+fn confirm(args: &MigrateArgs) -> Result<bool> {
+    if args.plan || args.yes || output::confirm("Apply this plan?")? {
+        return Ok(!args.plan);
+    }
+    Err(CliError::message("The plan was not applied. Pass --yes to skip the prompt."))
+}
+
+/// The error omits the value, which may be a secret.
+fn decode<T: DeserializeOwned>(value: Value) -> Result<T> {
+    serde_json::from_value(value).map_err(|_| CliError::message(format!("failed to decode a {} from the Docker host", std::any::type_name::<T>())))
+}

@@ -1,0 +1,265 @@
+//! Makes the plan of a migration, and checks it against the cluster. It changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use shoal_api_types::{
+    client::Filters,
+    convert::options,
+    wire::{NetworkCreate, SecretSpec},
+};
+
+use super::{
+    checks::{check_volumes, objections, surroundings},
+    compose,
+    protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
+    storage::{Destination, Origin, Storage},
+    swarm,
+    target::Target,
+};
+use crate::{
+    deploy::adopt,
+    error::{CliError, Result},
+    names::NAMESPACE,
+    output::human,
+    stack::{compose::Condition, deploy::check_new_name, migrated::HELD_LABEL},
+};
+
+#[derive(Default)]
+pub(super) struct Project {
+    pub(super) entry: Entry,
+    pub(super) networks: Vec<NetworkCreate>,
+    /// The networks that the project uses as external ones.
+    pub(super) foreign_networks: BTreeSet<String>,
+    /// They get their content from `secrets`.
+    pub(super) secret_specs: Vec<SecretSpec>,
+    pub(super) secrets: BTreeMap<String, SecretSource>,
+    pub(super) configs: Vec<SecretSpec>,
+    /// Docker's description of each service's image, or null if the host lacks it.
+    pub(super) images: BTreeMap<String, Value>,
+    /// The services that mount copied data.
+    pub(super) with_data: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) projects: Vec<Project>,
+    pub(super) copies: BTreeMap<Destination, Origin>,
+    pub(super) omitted: BTreeSet<String>,
+    pub(super) problems: BTreeSet<String>,
+}
+
+/// Returns the projects and stacks that `names` select. No names select all that run.
+pub(super) fn select(survey: &Survey, names: &[String]) -> Result<Vec<String>> {
+    let containers = survey
+        .containers
+        .iter()
+        .filter(|c| !is_task(c) && (is_running(c) || !names.is_empty()));
+    let mut known: BTreeSet<&str> = containers.map(project_of).collect();
+    known.extend(
+        survey
+            .services
+            .iter()
+            .map(|service| label(service, NAMESPACE)),
+    );
+    known.extend(survey.journal.iter().map(|entry| entry.project.as_str()));
+    known.remove("");
+
+    let hint = if survey.info["Swarm"]["LocalNodeState"] == "active" && survey.nodes.is_empty() {
+        ". It is a Swarm worker: promote it to migrate a stack"
+    } else {
+        ""
+    };
+    if known.is_empty() {
+        return Err(CliError::message(format!(
+            "the host runs no Compose project and no stack{hint}"
+        )));
+    }
+    if let Some(name) = names.iter().find(|name| !known.contains(name.as_str())) {
+        let known = Vec::from_iter(known).join(", ");
+        return Err(CliError::message(format!(
+            "the host has no project or stack {name:?}, only {}{hint}",
+            known.escape_debug()
+        )));
+    }
+    let all = known.into_iter().map(str::to_owned);
+    Ok(all
+        .filter(|name| names.is_empty() || names.contains(name))
+        .collect())
+}
+
+pub(super) async fn make(
+    target: &Target<'_>,
+    survey: &Survey,
+    names: &[String],
+    leave: &[String],
+) -> Result<Plan> {
+    let (api, all) = (&target.session.api, Filters::default());
+    let (services, networks) = tokio::try_join!(
+        api.services(&all, false).into_future(),
+        api.networks(&all).into_future()
+    )?;
+    let networks: Vec<String> = networks.into_iter().map(|network| network.name).collect();
+
+    let (mut storage, mut projects) = (Storage::new(survey, names, leave), Vec::new());
+    for name in names {
+        check_new_name(name)?;
+        let mut own = services
+            .iter()
+            .filter(|service| service.spec.labels.get(NAMESPACE) == Some(name));
+        if own.any(|service| service.spec.labels.get(HELD_LABEL) != Some(&target.origin)) {
+            return Err(CliError::message(format!(
+                "the cluster already has a stack {name}, which is never overwritten. Remove it, or name only the other projects"
+            )));
+        }
+
+        let mut project = Project::default();
+        project.entry.project.clone_from(name);
+        project.entry.cluster.clone_from(&target.cluster);
+        project.entry.shares_server = target
+            .nodes
+            .iter()
+            .any(|node| survey.info["Name"] == node.description.hostname);
+        if survey.services_of(name).is_empty() {
+            let file = compose::describe(&mut project, &mut storage, &networks);
+            if let Err(error) = Box::pin(adapt(target, &mut project, &file)).await {
+                storage
+                    .problems
+                    .extend(error.to_string().lines().map(str::to_owned));
+            }
+        } else {
+            swarm::describe(&mut project, &mut storage, &target.node.id)?;
+            if survey
+                .containers_of(name)
+                .iter()
+                .any(|c| is_running(c) && !is_task(c))
+            {
+                storage.problems.insert(format!(
+                    "{name} is both a stack and a Compose project: stop the project"
+                ));
+            }
+        }
+        project
+            .networks
+            .retain(|network| !networks.contains(&network.name));
+        storage
+            .problems
+            .extend(objections(target, &project, &services).await?);
+        projects.push(project);
+    }
+
+    for project in &mut projects {
+        project.entry.paths = storage
+            .copies
+            .values()
+            .map(|origin| origin.path.clone())
+            .collect();
+    }
+    storage.check(names);
+    surroundings(&mut storage, names);
+    let mut plan = Plan {
+        projects,
+        copies: storage.copies,
+        omitted: storage.omitted,
+        problems: storage.problems,
+    };
+    check_volumes(target, &mut plan, leave).await?;
+    Ok(plan)
+}
+
+/// Applies the rules of `shoal deploy` to the file of a Compose project.
+async fn adapt(target: &Target<'_>, project: &mut Project, file: &Value) -> Result {
+    let desired = adopt::prepare(target.session, &project.entry.project, file).await?;
+    for service in &desired.services {
+        let mut spec = service.unresolved();
+        if project.with_data.contains(&spec.name) || spec.labels.contains_key(options::GROUP_NODE) {
+            spec.labels
+                .insert(options::GROUP_NODE.to_owned(), target.node.id.clone());
+        }
+        let awaited = service
+            .depends_on
+            .iter()
+            .filter(|other| other.condition == Condition::Healthy);
+        let after = awaited.map(|other| other.service.clone()).collect();
+        project.entry.starts.push(Start { spec, after });
+    }
+
+    (project.networks, project.secret_specs) = (desired.networks, desired.secrets);
+    for network in &mut project.networks {
+        if project.foreign_networks.contains(&network.name) {
+            network.labels.remove(NAMESPACE);
+        }
+    }
+    Ok(())
+}
+
+impl Plan {
+    pub(super) fn names(&self) -> Vec<String> {
+        self.projects
+            .iter()
+            .map(|project| project.entry.project.clone())
+            .collect()
+    }
+
+    pub(super) fn lines(&self, node: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        for project in &self.projects {
+            lines.push(format!("Create stack {}:", project.entry.project));
+            for Start { spec, .. } in &project.entry.starts {
+                let mut facts = vec![
+                    spec.image()
+                        .split('@')
+                        .next()
+                        .unwrap_or_default()
+                        .to_owned(),
+                ];
+                match spec.mode.replicas() {
+                    Some(0) => facts.push("not started, because it has ended".to_owned()),
+                    Some(count @ 2..) => facts.push(format!("{count} replicas")),
+                    _ => {}
+                }
+                facts.extend(
+                    spec.ports()
+                        .iter()
+                        .map(|port| format!("port {}", port.published_port)),
+                );
+                lines.push(format!("  service {} ({})", spec.name, facts.join(", ")));
+            }
+            lines.extend(
+                project
+                    .networks
+                    .iter()
+                    .map(|network| format!("  network {}", network.name)),
+            );
+            lines.extend(
+                project
+                    .secrets
+                    .keys()
+                    .map(|name| format!("  secret {name}")),
+            );
+            lines.extend(
+                project
+                    .configs
+                    .iter()
+                    .map(|config| format!("  config {}", config.name)),
+            );
+        }
+
+        lines.extend((!self.copies.is_empty()).then(|| format!("Copy to {node}:")));
+        for (to, origin) in &self.copies {
+            let (name, size) = (&origin.name, human::size(origin.bytes, 3));
+            lines.push(match to {
+                Destination::Volume(volume) if volume == name => {
+                    format!("  volume {name} ({size})")
+                }
+                Destination::Volume(volume) => format!("  {name} ({size}) as volume {volume}"),
+                Destination::Anonymous { slot, .. } => {
+                    format!("  anonymous volume {name} of replica {slot} ({size})")
+                }
+            });
+        }
+        lines.push("Not carried:".to_owned());
+        lines.extend(self.omitted.iter().map(|line| format!("  {line}")));
+        lines
+    }
+}

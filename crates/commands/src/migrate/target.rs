@@ -1,0 +1,260 @@
+//! Creates a project's objects in the cluster, and later starts its services.
+
+use std::time::{Duration, Instant};
+
+use shoal_api_types::{
+    client::{DataKind, Filters},
+    convert::options,
+    wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec},
+};
+use shoal_image_name::digest::Digest;
+
+use super::{
+    MigrateArgs, POLL, decode,
+    host::Host,
+    plan::Project,
+    protocol::{Entry, Request, Survey},
+};
+use crate::{
+    error::{CliError, Result},
+    json::text,
+    output, service,
+    session::Session,
+    stack::{convert::Stack, migrated::HELD_LABEL, retry::retry, step::Submission},
+};
+
+/// After this time, a service starts although its dependency is not healthy.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_mins(2);
+
+pub(super) struct Target<'a> {
+    pub(super) session: &'a Session,
+    pub(super) cluster: String,
+    /// Identifies the Docker host in the labels of volumes and services.
+    pub(super) origin: String,
+    /// The node that gets the data.
+    pub(super) node: Node,
+    pub(super) nodes: Vec<Node>,
+    pub(super) with_registry_auth: bool,
+}
+
+impl<'a> Target<'a> {
+    pub(super) async fn read(session: &'a Session, args: &MigrateArgs) -> Result<Self> {
+        let api = &session.api;
+        let swarm = api.info().await?.swarm;
+        if !swarm.control_available {
+            return Err(CliError::message(format!(
+                "{} is not a manager of a cluster. Select one with shoal context use NAME, or create one with shoal node add USER@HOST",
+                api.endpoint()
+            )));
+        }
+        if !api.whoami().await?.stack.is_empty() {
+            return Err(CliError::message(
+                "a migration needs an administrator, not a stack's token",
+            ));
+        }
+
+        let nodes = api.nodes(&Filters::default()).await?;
+        let usable = nodes.iter().filter(|node| is_usable(node));
+        let named = usable.filter(|node| {
+            args.node
+                .as_ref()
+                .is_none_or(|name| node.name() == name || node.id == *name)
+        });
+        let node = named
+            .min_by_key(|node| node.id != swarm.node_id)
+            .cloned()
+            .ok_or_else(|| {
+                CliError::message(
+                    "no such node is ready and active: pass one from shoal node ls with --node",
+                )
+            })?;
+        Ok(Self {
+            session,
+            cluster: swarm.cluster.unwrap_or_default().id,
+            origin: String::new(),
+            node,
+            nodes,
+            with_registry_auth: args.with_registry_auth,
+        })
+    }
+
+    /// Fails if the cluster cannot take over from this host.
+    pub(super) fn accept(&mut self, survey: &Survey) -> Result {
+        let identity = ["/ID", "/Name"]
+            .map(|field| text(&survey.info, field))
+            .join(" ");
+        Digest::of(identity.as_bytes()).hex()[..16].clone_into(&mut self.origin);
+
+        if survey.info["Swarm"]["Cluster"]["ID"] == self.cluster {
+            return Err(CliError::message(
+                "that Docker socket belongs to this cluster: name the host that you want to leave",
+            ));
+        }
+        let (theirs, ours) = (
+            text(&survey.info, "/Architecture"),
+            &self.node.description.platform.architecture,
+        );
+        if theirs != ours {
+            return Err(CliError::message(format!(
+                "the host's images and data are for {theirs:?}, but {} is {ours}: select another node with --node",
+                self.node.name()
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn services(&self, stack: &str) -> Result<Vec<Service>> {
+        let filters = Stack(stack).filters();
+        retry(async |_| Ok(self.session.api.services(&filters, true).await?)).await
+    }
+
+    pub(super) fn holds(&self, service: &Service) -> bool {
+        service.spec.labels.get(HELD_LABEL) == Some(&self.origin)
+    }
+
+    /// Creates everything that could be refused, so that no refusal comes after the stop.
+    pub(super) async fn stage(&self, host: &Host, project: &mut Project) -> Result {
+        let api = &self.session.api;
+        for network in std::mem::take(&mut project.networks) {
+            match api.create_network(&network).await {
+                // Another project of this migration uses it too.
+                Err(error) if error.status() == Some(409) => {}
+                created => drop(created?),
+            }
+        }
+
+        let mut ids = Vec::new();
+        for spec in &project.secret_specs {
+            let content = host
+                .ask(&Request::ReadSecret(project.secrets[&spec.name].clone()))
+                .await;
+            let content = content.map_err(|error| {
+                error.wrap(format!("failed to read secret {}: ", spec.name), "")
+            })?;
+            let secret = SecretSpec {
+                data: decode(content)?,
+                ..spec.clone()
+            };
+            ids.push((
+                DataKind::Secret,
+                &spec.name,
+                self.store(DataKind::Secret, &secret).await?,
+            ));
+        }
+        for spec in &project.configs {
+            ids.push((
+                DataKind::Config,
+                &spec.name,
+                self.store(DataKind::Config, spec).await?,
+            ));
+        }
+
+        let mut earlier = self.services(&project.entry.project).await?;
+        earlier.retain(|service| self.holds(service));
+        for start in &mut project.entry.starts {
+            start.spec = Submission::new(None, start.spec.clone()).bind(|kind, name| {
+                let found = ids.iter().find(|other| other.0 == kind && other.1 == name);
+                found.map(|other| other.2.clone())
+            });
+            let spec = held(&start.spec, &self.origin);
+            let auth = service::registry_auth(self.session, &spec, self.with_registry_auth)?;
+            let warnings = match earlier.iter().position(|old| old.spec.name == spec.name) {
+                Some(index) => {
+                    api.replace_service(&earlier.remove(index), &spec)
+                        .registry_auth(auth.as_deref())
+                        .await?
+                        .warnings
+                }
+                None => api.create_service(&spec, auth.as_deref()).await?.warnings,
+            };
+            output::warnings(warnings);
+        }
+        for obsolete in earlier {
+            api.remove_service(&obsolete.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ID of the secret or config. An existing one must have the same content.
+    async fn store(&self, kind: DataKind, spec: &SecretSpec) -> Result<String> {
+        let (api, noun, name) = (&self.session.api, kind.singular(), &spec.name);
+        let similar = api
+            .data_objects(kind, &Filters::default().with("name", name))
+            .await?;
+        let Some(old) = similar.into_iter().find(|old| old.spec.name == *name) else {
+            return Ok(api.create_data_object(kind, spec).await?.id);
+        };
+
+        let mut request = DeploymentCheck::default();
+        match kind {
+            DataKind::Secret => request.secrets.push(spec.clone()),
+            DataKind::Config => request.configs.push(spec.clone()),
+        }
+        let verdict = api.check_deployment(&request).await?;
+        if verdict.problems.is_empty()
+            && verdict.replaced_secrets.is_empty()
+            && verdict.replaced_configs.is_empty()
+        {
+            return Ok(old.id);
+        }
+        Err(CliError::message(format!(
+            "the cluster already has a different {noun} {name}, which is never overwritten"
+        )))
+    }
+
+    /// Gives each service that is still held its real spec.
+    pub(super) async fn start(&self, entry: &Entry) -> Result {
+        let api = &self.session.api;
+        let mut services = self.services(&entry.project).await?;
+        for start in &entry.starts {
+            let deadline = Instant::now() + DEPENDENCY_TIMEOUT;
+            let is_awaited = |other: &Service| {
+                start.after.contains(&other.spec.name)
+                    && other
+                        .service_status
+                        .iter()
+                        .all(|status| status.running_tasks == 0)
+            };
+            while services.iter().any(is_awaited) && Instant::now() < deadline {
+                tokio::time::sleep(POLL).await;
+                services = self.services(&entry.project).await?;
+            }
+
+            retry(async |_| {
+                let old = api.service(&start.spec.name, false).await?;
+                if self.holds(&old) {
+                    api.replace_service(&old, &start.spec).await?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn is_usable(node: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
+}
+
+/// Returns `spec` without tasks. It has no ports or routes either, because they would take the
+/// traffic of a Docker on the same server.
+pub(super) fn held(spec: &ServiceSpec, origin: &str) -> ServiceSpec {
+    let mut held = spec.clone();
+    held.labels
+        .retain(|label, _| label.starts_with("com.docker.stack.") || label == options::COMPOSE);
+    held.labels.insert(HELD_LABEL.to_owned(), origin.to_owned());
+    if let Some(endpoint) = &mut held.endpoint_spec {
+        endpoint.ports.clear();
+    }
+
+    if let Some(replicated) = &mut held.mode.replicated {
+        replicated.replicas = Some(0);
+    } else {
+        let placement = held.task_template.placement.get_or_insert_default();
+        placement
+            .constraints
+            .push("node.id==migration-unfinished".to_owned());
+    }
+    held
+}

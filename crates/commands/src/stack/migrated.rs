@@ -1,0 +1,200 @@
+//! Lets a deployment find the data that `shoal migrate` has copied from a host path into a volume.
+//! Mounting the path itself would start the service with no data, or with Docker's outdated copy.
+
+use std::path::Path;
+
+use shoal_api_types::{
+    convert::options::VOLUMES,
+    wire::{Mount, Service, ServiceSpec},
+};
+use shoal_types::project_files::PATH_LABEL;
+
+use super::{
+    changes,
+    compose::{self, Loaded},
+    desired::Desired,
+    plan::{Existing, is_compose},
+};
+use crate::{
+    error::{CliError, Result},
+    output,
+};
+
+/// Marks a service that waits for its data. The value identifies the Docker host.
+pub(crate) const HELD_LABEL: &str = "shoal-stack.migration";
+/// The label of a volume mount with the host path that it replaces.
+pub(crate) const FROM_LABEL: &str = "shoal.migrated.from";
+/// Marks such a mount if the rules for a project's relative paths handle it.
+pub(crate) const OWN_LABEL: &str = "shoal.migrated.own";
+/// Marks a service from Swarm that has copied data. The value is its added constraint, if any.
+pub(crate) const PLACEMENT_LABEL: &str = "shoal-stack.migrated-placement";
+
+/// Fails while the stack's volumes may hold an incomplete copy.
+pub(crate) fn check_finished(services: &[Service]) -> Result {
+    if services
+        .iter()
+        .any(|service| service.spec.labels.contains_key(HELD_LABEL))
+    {
+        return Err(CliError::message(
+            "the migration of this stack is unfinished: run shoal migrate again, or cancel it with shoal migrate --undo",
+        ));
+    }
+    Ok(())
+}
+
+/// Finds the mount that replaces the bind mount of `source` at `target` in `service`.
+fn find<'a>(
+    deployed: &[&'a ServiceSpec],
+    service: &str,
+    (source, target): (&str, &str),
+    (is_relative, can_ship): (bool, bool),
+) -> Option<&'a Mount> {
+    let all = deployed
+        .iter()
+        .copied()
+        .flat_map(|spec| changes::mounts(spec).iter().map(move |mount| (spec, mount)));
+    let ranked = all.filter_map(|(spec, mount)| {
+        let labels = &mount.volume_options.as_ref()?.labels;
+        let (old, new) = (Path::new(labels.get(FROM_LABEL)?), Path::new(source));
+        // `../data` and `~/data` are other absolute paths on the user's machine.
+        let is_same_use = spec.name == service
+            && Path::new(&mount.target) == Path::new(target)
+            && old.file_name() == new.file_name();
+        // Files that only the server had, such as certificates, stay in their volume.
+        let is_handled = is_relative
+            && labels.contains_key(OWN_LABEL)
+            && (can_ship || labels.contains_key(PATH_LABEL));
+        (!is_handled && (old == new || is_same_use)).then_some((old == new, mount))
+    });
+    let (_, mount) = ranked.max_by_key(|(is_exact, _)| *is_exact)?;
+    output::note(format!(
+        "{service} mounts volume {} instead of {source}, because shoal migrate copied that path",
+        mount.source
+    ));
+    Some(mount)
+}
+
+/// Without a group, a task on another node would start with an empty volume.
+fn keep_placement(spec: &mut ServiceSpec, old: &ServiceSpec) {
+    let has_group = is_compose(spec) && spec.mode.global.is_none();
+    let Some(constraint) = old.labels.get(PLACEMENT_LABEL).filter(|_| !has_group) else {
+        return;
+    };
+    let policy = spec.labels.entry(VOLUMES.to_owned());
+    if policy.or_insert_with(|| "follow".to_owned()) == "any" {
+        return;
+    }
+
+    spec.labels
+        .insert(PLACEMENT_LABEL.to_owned(), constraint.clone());
+    let placement = spec.task_template.placement.get_or_insert_default();
+    if !constraint.is_empty() && !placement.constraints.contains(constraint) {
+        placement.constraints.push(constraint.clone());
+    }
+}
+
+/// Keeps the services with their data.
+/// Drops driver options such as `o: bind` from the volumes that have become ordinary ones.
+pub(crate) fn keep_volumes(desired: &mut Desired, existing: &Existing) {
+    for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
+        if let Some(old) = existing.service(&spec.name) {
+            keep_placement(spec, &old.spec);
+        }
+    }
+
+    let deployed = existing
+        .services
+        .iter()
+        .flat_map(|service| changes::mounts(&service.spec));
+    let services = desired.services.iter_mut();
+    for mount in services.flat_map(|service| &mut service.spec.container_mut().mounts) {
+        let mut same = deployed.clone().filter(|old| old.source == mount.source);
+        let from = same.find_map(|old| old.volume_options.as_ref()?.labels.get(FROM_LABEL));
+        if let (Some(from), Some(options)) = (from, &mut mount.volume_options)
+            && options.driver_config.take().is_some()
+        {
+            options.labels.insert(FROM_LABEL.to_owned(), from.clone());
+        }
+    }
+}
+
+/// Replaces the bind mounts of `stack deploy`.
+pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
+    keep_volumes(desired, existing);
+
+    let deployed: Vec<_> = existing
+        .services
+        .iter()
+        .map(|service| &service.spec)
+        .collect();
+    for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
+        let name = spec.name.clone();
+        for mount in spec
+            .container_mut()
+            .mounts
+            .iter_mut()
+            .filter(|mount| mount.kind == "bind")
+        {
+            if let Some(old) = find(
+                &deployed,
+                &name,
+                (&mount.source, &mount.target),
+                (false, false),
+            ) {
+                *mount = Mount {
+                    target: mount.target.clone(),
+                    read_only: mount.read_only,
+                    ..old.clone()
+                };
+            }
+        }
+    }
+}
+
+/// Replaces the bind mounts of `shoal deploy`.
+pub(crate) fn keep_in_project(loaded: &mut Loaded, stack: &str, deployed: &[ServiceSpec]) {
+    let (project, report) = (&mut loaded.project, &loaded.report);
+    let deployed: Vec<_> = deployed.iter().collect();
+    for (key, service) in &mut project.services.0 {
+        for mount in service
+            .volumes
+            .0
+            .iter_mut()
+            .filter(|mount| mount.kind == "bind")
+        {
+            let is_relative = report.relative_sources.contains(&mount.source)
+                || report.pwd_sources.contains_key(&mount.source);
+            let path = Path::new(&mount.source);
+            let is_named = |other: &String| path_clean::clean(loaded.directory.join(other)) == path;
+            let can_ship = is_relative
+                && (project.mounts.keys().any(is_named) || crate::deploy::paths::has_content(path));
+            let Some(old) = find(
+                &deployed,
+                &format!("{stack}_{key}"),
+                (&mount.source, &mount.target),
+                (is_relative, can_ship),
+            ) else {
+                continue;
+            };
+
+            *mount = compose::Mount {
+                kind: old.kind.clone(),
+                source: old.source.clone(),
+                target: mount.target.clone(),
+                read_only: mount.read_only,
+                ..compose::Mount::default()
+            };
+            let (options, kept) = (
+                mount.volume.get_or_insert_default(),
+                old.volume_options.clone().unwrap_or_default(),
+            );
+            (options.no_copy, options.subpath, options.labels) = (true, kept.subpath, kept.labels);
+            project
+                .volumes
+                .entry(old.source.clone())
+                .or_default()
+                .name
+                .clone_from(&old.source);
+        }
+    }
+}

@@ -9,3 +9,5 @@ mod one_off;
 mod one_off_slow;
 mod previews;
 mod previews_slow;
+mod variables;
+mod variables_slow;

@@ -123,6 +123,12 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
     let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
     api.send_json("releaseLease", &[lease], outcome);
 
+    for id in ["checkVariables", "updateVariables"] {
+        let change = json!({"Spec": {"Name": "A", "Plain": true}, "Value": "1"});
+        api.send_json(id, &[STACK], json!({"Changes": [change]}));
+    }
+    assert_eq!(api.call("listVariables", &[STACK])[0]["Value"], "1");
+
     for id in ["planStackExpiry", "removeStack", "getStackRemoval"] {
         api.call(id, &[("name", "preview")]);
     }

@@ -1,0 +1,145 @@
+//! `shoal project env`.
+
+use std::fs;
+
+use cluster_tests::{
+    Host,
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+};
+use serde_json::json;
+
+use crate::access::deploy_tokens::{Holder, manager};
+
+const COMPOSE: &str = r#"
+name: shop
+x-fast: &fast
+  image: busybox:1
+  restart: always
+  stop_grace_period: 0s
+  deploy: {update_config: {monitor: 300ms}, rollback_config: {monitor: 100ms}}
+services:
+  web:
+    <<: *fast
+    command: sh -c 'test -z "$$BROKEN" && exec sleep 1000'
+    env_file: .env
+    environment: ["URL=db://app:${PW:?}@db", "LEVEL=${LEVEL:-info}"]
+    healthcheck: {test: 'test "$$URL" = db://app:$$PW@db', interval: 100ms}
+    pre_start: [{command: sh -c 'echo migrated with $$PW'}]
+  db:
+    <<: *fast
+    command: sleep 1000
+    secrets: [password]
+    volumes: ['data:/data']
+volumes: {data: }
+secrets: {password: {environment: PW}}
+"#;
+
+/// Runs a command on the project in the host's directory, and returns both outputs.
+pub(super) fn run(host: &Host, line: &str) -> String {
+    let (command, rest) = line.split_once(' ').unwrap();
+    let output = try_shoal(
+        host,
+        &format!("{command} -f {} {rest}", host.path("compose.yaml")),
+    );
+    let text = format!("{}{}", output.stdout, output.stderr);
+    eprintln!("$ shoal {line}\n{text}");
+    output.success(line);
+    text
+}
+
+#[test]
+fn stored_variables_replace_the_env_file_and_stay_hidden() {
+    let host = &Host::local();
+    load_busybox(host);
+    let env_file = host.path(".env");
+    fs::write(host.path("compose.yaml"), COMPOSE).unwrap();
+    fs::write(&env_file, "PW=first-password\nEMPTY=").unwrap();
+    run(host, "deploy --yes");
+    let database = host.wait_running("shop_db", 1);
+
+    run(
+        host,
+        &format!("project env set --from-file {env_file} LEVEL=debug"),
+    );
+    assert_eq!(host.wait_running("shop_db", 1), database);
+
+    let mut shown = run(host, "project env set PW=hunter{{.Task.ID}}$x");
+    assert!(!shown.contains("pre-start"), "{shown}");
+    contains_all(
+        &run(host, "project exec web env"),
+        &[
+            "URL=db://app:hunter{{.Task.ID}}$x@db\n",
+            "EMPTY=\n",
+            "LEVEL=debug\n",
+        ],
+    );
+    assert_eq!(
+        run(host, "project exec db cat /run/secrets/password"),
+        "hunter{{.Task.ID}}$x"
+    );
+    contains_all(
+        &run(host, "deploy --plan"),
+        &["No changes", "other values of PW,"],
+    );
+
+    fs::remove_file(env_file).unwrap();
+    let env = |line: &str| try_shoal(host, &format!("project -p shop env {line}"));
+    refused(&env("set BROKEN=1 LEVEL=other"), "as they were before");
+    refused(&env("unset PW"), "needs a value of PW");
+    refused(&env("unset LEVL"), "Did you mean LEVEL?");
+    refused(&env("set --service wbe A=1"), "has no service");
+    assert_eq!(run(host, "project env ls -q"), "EMPTY\nLEVEL\nPW\n");
+    contains_all(&run(host, "deploy --plan"), &["No changes"]);
+
+    fs::write(
+        host.path("compose.yaml"),
+        COMPOSE.replace("migrated", "upgraded"),
+    )
+    .unwrap();
+    contains_all(&run(host, "deploy --yes"), &["upgraded with "]);
+    shown += &run(host, "project env ls");
+    shown += &run(host, "project history --format json");
+    shown += &shoal(host, "service inspect shop_web shop_db");
+    shown += &shoal(host, "audit");
+    for container in shoal(host, "ps -q").lines() {
+        shown += &shoal(host, &format!("inspect {container}"));
+    }
+    contains_all(
+        &shown,
+        &["env set PW", "PW=${stored:PW}", "upgraded with ******"],
+    );
+    assert!(!(shown + &host.log()).contains("hunter"));
+}
+
+#[test]
+fn a_tokens_variables_reach_only_services_it_may_update() {
+    let host = &manager();
+    let (ci, file) = (Holder::new(host, "ci", &[]), host.path("compose.yaml"));
+    let service = "{image: shoal/hello, cap_add: [NET_ADMIN], deploy: {replicas: 0}}";
+    fs::write(&file, format!("name: shop\nservices: {{web: {service}}}")).unwrap();
+
+    refused(&ci.shoal("project -p blog env ls"), "access denied");
+    for route in ["check", "update"] {
+        let body = json!({"Changes": [{"Spec": {"Name": "A"}, "Value": "1"}]});
+        let response = ci.post(&format!("/swarm/variables/{route}?stack=blog"), &body);
+        assert!(response.ends_with(" 403"), "{response}");
+    }
+
+    ci.shoal("project -p shop env set --plain A=chosen")
+        .success("set");
+    assert!(!run(host, "project env ls").contains("chosen"));
+    refused(
+        &try_shoal(host, &format!("deploy --yes -f {file}")),
+        "was set by a deploy token",
+    );
+    run(host, "project env set A=chosen");
+    run(host, "deploy --yes");
+
+    for line in ["set B=1", "set --stage A=2", "unset --stage A"] {
+        refused(
+            &ci.shoal(&format!("project -p shop env {line}")),
+            "access denied",
+        );
+    }
+    contains_all(&run(host, "deploy --plan"), &["No changes"]);
+}

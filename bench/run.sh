@@ -144,6 +144,13 @@ if wants traffic; then
     append "The overlay compared with plain VXLAN between two namespaces, one stream" overlay \
         "${overlay[@]}" -- --ignored --nocapture --test-threads 1
 fi
+if wants migrate; then
+    tests/run.sh --prepare docker >&2
+    migrate=(cargo test --quiet --locked --release "${build[@]}" --test cluster)
+    "${migrate[@]}" --no-run
+    pause() { SHOAL_TEST_CLIENT=$shoal "${migrate[@]}" -- --nocapture a_database_of_one_gibibyte_migrates 2>&1 | tee /dev/stderr | grep MiB:; }
+    append 'shoal migrate: PostgreSQL under write load, from dockerd on another server' migrate pause
+fi
 
 "$target/release/shoal-bench" --tools "$work/tools" --work "$work" --stamp "$work/stamp" --shoal "$shoal" \
     "${arguments[@]}" &

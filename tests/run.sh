@@ -2,7 +2,7 @@
 # Installs what the tests need and runs them all. Needs root, a Debian or Ubuntu machine and rustup.
 #   tests/run.sh             the first tier: every test that CI runs
 #   tests/run.sh --full      both tiers: also the slow tests and a real host in a virtual machine (tests/vm.sh)
-#   tests/run.sh --prepare   only install what is missing
+#   tests/run.sh --prepare   only install what is missing; with the word docker, also dockerd
 #   tests/run.sh ARGS        pass ARGS on to the test runner, for example a name to filter by
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -152,6 +152,9 @@ newest_clients() {
         micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge docker-cli docker-buildx docker-compose
 }
 
+# For tests/cluster/tests/project/migrate_slow.rs.
+docker_daemon() { unpack docker docker.io containerd runc iptables; }
+
 manual_site() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/mdbook
     [ -x "$prefix/bin/mdbook" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'mdbook=0.5'
@@ -161,10 +164,11 @@ manual_site() {
 tests/images.sh programs
 tests/images.sh postgres
 case ${1:-} in
---prepare) ;;
+--prepare) [ "${2:-}" != docker ] || docker_daemon ;;
 --full)
     unpack knot knot
     unpack nginx nginx
+    docker_daemon
     # A failure in one phase does not hide the results of the next.
     status=0
     phase "images of the slow tier" tests/images.sh systems

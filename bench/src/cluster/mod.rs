@@ -72,6 +72,8 @@ pub(crate) enum Case {
     Forward,
     /// A search of 1 GiB of logs, compared with grep.
     Logs,
+    /// A 1 GiB database moves in from dockerd. `run.sh` measures it.
+    Migrate,
     /// The overview of 20,000 tasks.
     Overview,
     /// Hundreds of agents on three managers.
@@ -339,6 +341,7 @@ async fn one_swarm(
             | Case::Creates
             | Case::Forward
             | Case::Logs
+            | Case::Migrate
             | Case::Overview
             | Case::Router
             | Case::Bodies

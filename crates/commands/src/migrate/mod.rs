@@ -3,6 +3,7 @@
 //! One write to the journal on the Docker host commits a migration. Before it, the cluster's
 //! services have no tasks, and any failure restarts Docker's. After it, no data is copied again.
 
+mod checks;
 mod compose;
 mod copy;
 mod host;
@@ -16,6 +17,8 @@ pub mod source;
 mod storage;
 mod swarm;
 mod target;
+#[cfg(test)]
+mod tests;
 mod undo;
 
 use std::{path::PathBuf, time::Duration};
@@ -65,7 +68,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long, value_name = "string", conflicts_with = "binary")]
     release: Option<String>,
     /// Remove the services from the cluster, and start them in Docker with their old data
-    #[arg(long, conflicts_with_all = ["leave", "node"])]
+    #[arg(long, requires = "projects", conflicts_with_all = ["leave", "node"])]
     undo: bool,
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
@@ -81,11 +84,22 @@ pub(crate) struct MigrateArgs {
 
 pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
     if args.source.contains("://") && !args.source.starts_with("ssh://") {
-        return Err(CliError::message("name the Docker host as ssh://[USER@]HOST[:PORT]"));
+        return Err(CliError::message(
+            "name the Docker host as ssh://[USER@]HOST[:PORT]",
+        ));
     }
-    let address = args.source.parse::<SshAddress>().map_err(|error| CliError::message(error.to_string()))?;
+    let address = args
+        .source
+        .parse::<SshAddress>()
+        .map_err(|error| CliError::message(error.to_string()))?;
     let mut target = Target::read(session, args).await?;
     let host = Host::connect(address, args).await?;
+    // An earlier helper may have been killed, for example by a reboot.
+    for name in decode::<Vec<String>>(host.ask(&Request::Restart(Vec::new())).await?)? {
+        output::note(format!(
+            "Restarted {name}, which an interrupted migration had stopped"
+        ));
+    }
     let survey: Survey = decode(host.ask(&Request::Survey(args.projects.clone())).await?)?;
     target.accept(&survey)?;
 
@@ -99,7 +113,9 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
         )));
     }
     if args.undo {
-        return undo::run(&target, &host, args, &names, &entries).boxed_local().await;
+        return undo::run(&target, &host, args, &survey, &entries)
+            .boxed_local()
+            .await;
     }
 
     names.retain(|name| entries.iter().all(|entry| entry.project != *name));
@@ -107,8 +123,16 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
     for entry in entries {
         let name = &entry.project;
         if !phase::remaining(entry.state).is_empty() {
-            interrupted.projects.push(Project { entry, ..Project::default() });
-        } else if survey.containers_of(name).into_iter().any(protocol::is_running) || target.services(name).await?.is_empty() {
+            interrupted.projects.push(Project {
+                entry,
+                ..Project::default()
+            });
+        } else if survey
+            .containers_of(name)
+            .into_iter()
+            .any(protocol::is_running)
+            || target.services(name).await?.is_empty()
+        {
             return Err(CliError::message(format!(
                 "{name} was migrated earlier, but now runs in Docker or is missing from the cluster. To return it to Docker: shoal migrate --undo {} {name}",
                 args.source
@@ -119,17 +143,27 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
     }
 
     if !interrupted.projects.is_empty() {
-        let line = format!("Start {} in the cluster, which already has the data", interrupted.names().join(", "));
+        let line = format!(
+            "Start {} in the cluster, which already has the data",
+            interrupted.names().join(", ")
+        );
         show("resume the migration", &[line])?;
         if confirm(args)? {
             execute(&target, &host, args, interrupted, Some(State::Committed)).await?;
         }
     }
     if !names.is_empty() {
-        let plan = plan::make(&target, &survey, &names, &args.leave).boxed_local().await?;
-        show(&format!("migrate from {} to {}", host.name(), session.api.endpoint()), &plan.lines(target.node.name()))?;
+        let plan = plan::make(&target, &survey, &names, &args.leave)
+            .boxed_local()
+            .await?;
+        show(
+            &format!("migrate from {} to {}", host.name(), session.api.endpoint()),
+            &plan.lines(target.node.name()),
+        )?;
         refuse(plan.problems.iter())?;
-        output::line("Docker's containers stop for the last pass, and stay stopped. Their data is kept.")?;
+        output::line(
+            "Docker's containers stop for the last pass, and stay stopped. Their data is kept.",
+        )?;
         if confirm(args)? {
             execute(&target, &host, args, plan, None).await?;
         }
@@ -140,58 +174,95 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
     Ok(())
 }
 
-async fn execute(target: &Target<'_>, host: &Host, args: &MigrateArgs, mut plan: Plan, state: Option<State>) -> Result {
+async fn execute(
+    target: &Target<'_>,
+    host: &Host,
+    args: &MigrateArgs,
+    mut plan: Plan,
+    state: Option<State>,
+) -> Result {
     let (names, old) = (plan.names().join(" "), host.name());
-    let undo = format!("To go back to Docker, without the writes made in the cluster:\n  shoal migrate --undo {} {names}", args.source);
+    let undo = format!(
+        "To go back to Docker, without the writes made in the cluster:\n  shoal migrate --undo {} {names}",
+        args.source
+    );
 
+    let first = names.split(' ').next().unwrap_or_default();
     let mut transfers = Vec::new();
     for &phase in phase::remaining(state) {
-        let Err(error) = perform(target, host, &mut plan, &mut transfers, phase).boxed_local().await else {
+        let Err(error) = perform(target, host, &mut plan, &mut transfers, phase)
+            .boxed_local()
+            .await
+        else {
             continue;
         };
 
         let outcome = if state.is_some() || matches!(phase, Phase::Start | Phase::Finish) {
-            format!("Docker's containers are not restarted, because the cluster may have accepted writes. Fix the error, and run the command again.\n{undo}")
+            format!(
+                "Docker's containers are not restarted, because the cluster may have accepted writes. Fix the error, and run the command again.\n{undo}"
+            )
         } else if matches!(phase, Phase::Stage | Phase::LiveCopy) {
             format!("Nothing was stopped on {old}. Run the command again to continue.")
         } else {
             // No service has started in the cluster, so even a commit can be taken back.
             match host.ask(&Request::Restart(plan.names())).await {
-                Ok(_) => format!("The containers on {old} were started again. Run the command again to continue."),
-                Err(error) => format!("{error}\nThe containers on {old} may still be stopped. Run the command again now."),
+                Ok(_) => format!(
+                    "The containers on {old} were started again. Run the command again to continue."
+                ),
+                Err(error) => format!(
+                    "{error}\nThe containers on {old} may still be stopped. Run the command again now."
+                ),
             }
         };
         return Err(CliError::message(format!("{error}\n{outcome}")));
     }
-    output::line(format!("\nMigrated {names}. Point your DNS records and clients to the cluster.\n{undo}"))
+    output::line(format!(
+        "\nMigrated {names}. Point your DNS records and clients to the cluster.\nDeploy changes under the same name, to keep the data: shoal deploy -p {first}\n{undo}"
+    ))
 }
 
-async fn perform(target: &Target<'_>, host: &Host, plan: &mut Plan, transfers: &mut Vec<copy::Transfer>, phase: Phase) -> Result {
+async fn perform(
+    target: &Target<'_>,
+    host: &Host,
+    plan: &mut Plan,
+    transfers: &mut Vec<copy::Transfer>,
+    phase: Phase,
+) -> Result {
     let names = plan.names();
     let list = names.join(", ");
     match phase {
         Phase::Stage => {
             output::note(format!("Preparing {list} in the cluster"));
-            images::provide(target, host, &mut plan.projects).boxed_local().await?;
+            images::provide(target, host, &mut plan.projects)
+                .boxed_local()
+                .await?;
             for project in &mut plan.projects {
                 target.stage(host, project).boxed_local().await?;
             }
         }
         Phase::LiveCopy => {
             output::note("Copying the data while the containers run");
-            let services = target.session.api.services(&Filters::default(), false).await?;
+            let services = target
+                .session
+                .api
+                .services(&Filters::default(), false)
+                .await?;
             *transfers = copy::transfers(plan, &services)?;
             copy::live(target, host, transfers).await?;
 
             // The copy may have taken hours, in which another service can take a port.
             for project in &plan.projects {
-                refuse(plan::objections(target, project, &services).await?.iter())?;
+                refuse(checks::objections(target, project, &services).await?.iter())?;
             }
         }
         Phase::Stop => {
             output::note(format!("Stopping {list} on {}", host.name()));
             let entries = plan.projects.iter().map(|project| project.entry.clone());
-            host.ask(&Request::Stop(entries.collect())).await?;
+            for name in decode::<Vec<String>>(host.ask(&Request::Stop(entries.collect())).await?)? {
+                output::note(format!(
+                    "WARNING: {name} did not stop in time and was killed, so data in its memory is lost"
+                ));
+            }
         }
         Phase::FinalCopy => {
             output::note("Copying the last changes, and verifying all data");
@@ -205,7 +276,8 @@ async fn perform(target: &Target<'_>, host: &Host, plan: &mut Plan, transfers: &
             output::note(format!("Starting {list} in the cluster"));
             let mut errors = Vec::new();
             for projects in plan.projects.chunks(PARALLEL) {
-                let started = join_all(projects.iter().map(|project| target.start(&project.entry))).await;
+                let started =
+                    join_all(projects.iter().map(|project| target.start(&project.entry))).await;
                 errors.extend(started.into_iter().filter_map(Result::err));
             }
             CliError::all(errors)?;
@@ -222,7 +294,9 @@ async fn perform(target: &Target<'_>, host: &Host, plan: &mut Plan, transfers: &
 }
 
 fn indented<'a>(lines: impl Iterator<Item = &'a String>) -> String {
-    lines.flat_map(|line| ["\n  ".into(), printable::one_line(line)]).collect()
+    lines
+        .flat_map(|line| ["\n  ".into(), printable::one_line(line)])
+        .collect()
 }
 
 fn show(purpose: &str, lines: &[String]) -> Result {
@@ -241,10 +315,17 @@ fn confirm(args: &MigrateArgs) -> Result<bool> {
     if args.plan || args.yes || output::confirm("Apply this plan?")? {
         return Ok(!args.plan);
     }
-    Err(CliError::message("The plan was not applied. Pass --yes to skip the prompt."))
+    Err(CliError::message(
+        "The plan was not applied. Pass --yes to skip the prompt.",
+    ))
 }
 
 /// The error omits the value, which may be a secret.
 fn decode<T: DeserializeOwned>(value: Value) -> Result<T> {
-    serde_json::from_value(value).map_err(|_| CliError::message(format!("failed to decode a {} from the Docker host", std::any::type_name::<T>())))
+    serde_json::from_value(value).map_err(|_| {
+        CliError::message(format!(
+            "failed to decode a {} from the Docker host",
+            std::any::type_name::<T>()
+        ))
+    })
 }

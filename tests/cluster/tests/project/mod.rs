@@ -5,6 +5,7 @@ mod logs;
 mod logs_slow;
 mod maintenance;
 mod maintenance_slow;
+mod migrate_slow;
 mod one_off;
 mod one_off_slow;
 mod previews;

@@ -1,0 +1,165 @@
+use serde_json::{Value, json};
+
+use super::{
+    compose,
+    plan::{self, Project},
+    protocol::Survey,
+    settings,
+    storage::Storage,
+    swarm, target,
+};
+use crate::stack::{self, convert::Stack, desired::Desired};
+
+fn container(service: &str, is_running: bool, mounts: Value) -> Value {
+    json!({
+        "Id": service, "Name": format!("/shop-{service}-1"), "State": {"Running": is_running}, "Mounts": mounts,
+        "Config": {"Image": "app", "Labels": {
+            "com.docker.compose.project": "shop",
+            "com.docker.compose.project.working_dir": "/srv/shop",
+            "com.docker.compose.service": service,
+            "com.docker.compose.oneoff": "False",
+        }},
+    })
+}
+
+fn bind(source: &str, target: &str) -> Value {
+    json!({"Type": "bind", "Source": source, "Destination": target, "RW": true})
+}
+
+fn survey(containers: Vec<Value>) -> Survey {
+    let paths = json!({"/srv/shop/data": {}, "/srv/shop/data/db": {}, "/opt/media": {}});
+    serde_json::from_value(json!({"containers": containers, "paths": paths})).unwrap()
+}
+
+/// Returns the services of the project `shop`, the number of copies, and the problems.
+fn convert(survey: &Survey, leave: &[String]) -> (Desired, usize, String) {
+    let (names, mut project) = (["shop".to_owned()], Project::default());
+    project.entry.project.clone_from(&names[0]);
+    let mut storage = Storage::new(survey, &names, leave);
+    let file = compose::describe(&mut project, &mut storage, &[]);
+    storage.check(&names);
+
+    let desired = Desired::of(
+        &mut stack::compose::generated("shop", &file),
+        &Stack("shop"),
+    );
+    (
+        desired.unwrap(),
+        storage.copies.len(),
+        storage.problems.into_iter().collect(),
+    )
+}
+
+#[test]
+fn nested_paths_share_the_volume_that_deploy_expects() {
+    let survey = survey(vec![
+        container("db", true, json!([bind("/srv/shop/data/db", "/db")])),
+        container("seed", false, json!([bind("/srv/shop/data", "/all")])),
+    ]);
+    let (desired, copies, problems) = convert(&survey, &[]);
+
+    assert_eq!((copies, problems.as_str()), (1, ""));
+    for (service, (subpath, replicas)) in desired.services.iter().zip([("db", 1), ("", 0)]) {
+        let mount = &stack::changes::mounts(&service.spec)[0];
+        assert_eq!(mount.source, "shop_data-c2bbd0a0");
+        assert_eq!(mount.volume_options.as_ref().unwrap().subpath, subpath);
+        assert_eq!(service.spec.mode.replicas(), Some(replicas));
+    }
+}
+
+#[test]
+fn missing_or_shared_data_needs_an_explicit_decision() {
+    let mounts = json!([bind("/opt/media", "/media"), bind("/opt/gone", "/gone")]);
+    let other = json!({"Name": "/other", "State": {"Running": true}, "Mounts": mounts});
+    let survey = survey(vec![container("web", true, mounts), other]);
+
+    let (_, _, problems) = convert(&survey, &["typo".to_owned()]);
+    for text in [
+        "other also writes to /opt/media",
+        "--leave /opt/gone",
+        "typo matches no",
+    ] {
+        assert!(problems.contains(text), "{problems}");
+    }
+    let (_, copies, problems) = convert(&survey, &["/opt/media", "/opt/gone"].map(str::to_owned));
+    assert_eq!((copies, problems.as_str()), (0, ""));
+}
+
+#[test]
+fn unknown_settings_are_listed_and_inherited_ones_are_dropped() {
+    let container = json!({
+        "Config": {"Env": ["PATH=/bin", "A=$b"], "Cmd": ["run"], "Entrypoint": [], "User": "app"},
+        "HostConfig": {"FutureLimit": 1, "BlkioWeight": 0, "PidMode": "container:a", "IpcMode": "host"},
+    });
+    let image = json!({"Config": {"Env": ["PATH=/bin"], "Entrypoint": ["init"], "User": "app"}});
+    let (service, omitted) = settings::convert(&container, &image, &Value::Null);
+
+    assert_eq!(
+        service,
+        json!({"environment": ["A=$b"], "entrypoint": ["run"], "ipc": "host"})
+    );
+    assert_eq!(omitted, ["FutureLimit", "PidMode"]);
+}
+
+#[test]
+fn a_held_service_has_no_tasks_or_ports() {
+    let mut web = container("web", true, json!([]));
+    web["HostConfig"]["PortBindings"] = json!({"80/tcp": [{"HostPort": "8080"}]});
+    let spec = convert(&survey(vec![web]), &[]).0.services.remove(0).spec;
+    assert_eq!(spec.ports()[0].published_port, 8080);
+
+    let held = target::held(&spec, "old");
+    assert_eq!((held.mode.replicas(), held.ports().len()), (Some(0), 0));
+}
+
+#[test]
+fn data_on_another_swarm_node_prevents_the_migration() {
+    let survey: Survey = serde_json::from_value(json!({
+        "info": {"Swarm": {"NodeID": "here"}},
+        "nodes": [{"ID": "there", "Description": {"Hostname": "worker"}}],
+        "tasks": [{"ServiceID": "s", "NodeID": "there", "Status": {"State": "running"}}],
+        "services": [{"ID": "s", "Spec": {
+            "Name": "shop_db",
+            "Labels": {"com.docker.stack.namespace": "shop"},
+            "TaskTemplate": {"Future": 1, "ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "data"}]}},
+        }}],
+    })).unwrap();
+    assert!(plan::select(&survey, &["shoop".to_owned()]).is_err());
+    let (names, mut project) = (plan::select(&survey, &[]).unwrap(), Project::default());
+    project.entry.project.clone_from(&names[0]);
+
+    let mut storage = Storage::new(&survey, &names, &[]);
+    swarm::describe(&mut project, &mut storage, "node").unwrap();
+    assert!(
+        storage
+            .problems
+            .first()
+            .unwrap()
+            .contains("other Swarm nodes (worker)")
+    );
+    assert!(storage.omitted.contains("shop_db: TaskTemplate.Future"));
+}
+
+#[test]
+fn a_copied_bind_volume_stays_ordinary_in_later_deployments() {
+    let mounts = json!([{"Type": "volume", "Name": "media", "Destination": "/m"}]);
+    let mut survey = survey(vec![container("web", true, mounts)]);
+    let labels = json!({"com.docker.compose.project": "shop"});
+    let options = json!({"o": "bind", "device": "/opt/media"});
+    survey
+        .volumes
+        .push(json!({"Name": "media", "Driver": "local", "Labels": labels, "Options": options}));
+    let mut desired = convert(&survey, &[]).0;
+    let existing = stack::plan::Existing {
+        services: crate::json::typed(json!([{"Spec": desired.services[0].spec}])),
+        ..Default::default()
+    };
+
+    let mount = &mut desired.services[0].spec.container_mut().mounts[0];
+    mount.volume_options.as_mut().unwrap().driver_config = Some(Default::default());
+    stack::migrated::keep_volumes(&mut desired, &existing);
+    assert_eq!(
+        stack::changes::mounts(&desired.services[0].spec),
+        stack::changes::mounts(&existing.services[0].spec)
+    );
+}

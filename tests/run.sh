@@ -37,6 +37,7 @@ if [ "${1:-}" = --full ]; then
     need h2load nghttp2-client
     need chromium chromium
     need certutil libnss3-tools
+    need psql postgresql-client
 fi
 if [ "${#packages[@]}" -gt 0 ]; then
     echo "installing ${packages[*]}"

@@ -1,5 +1,14 @@
 name: notes
 
+x-environments:
+  # Reads .env.staging instead of .env.
+  staging: {}
+  preview:
+    stack: pr-*
+    env_file: []
+    variables:
+      DOMAIN: ${COMPOSE_PROJECT_NAME}.notes.localhost
+
 # The web server and the worker run the same code with the same settings.
 x-app: &app
   build: .

@@ -1,5 +1,6 @@
 //! `shoal project`, environments and previews.
 mod daily;
+mod first_month_slow;
 mod history;
 mod logs;
 mod logs_slow;

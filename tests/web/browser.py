@@ -84,7 +84,9 @@ class Browser:
 
     def record(self, event, params):
         if event == "Network.requestWillBeSent":
-            self.requests.append(params["request"]["url"])
+            # Chromium's own icon in a date field is a data URL.
+            if not params["request"]["url"].startswith("data:"):
+                self.requests.append(params["request"]["url"])
         elif event in ("Runtime.exceptionThrown", "Page.javascriptDialogOpening"):
             self.errors.append(params)
         elif event == "Log.entryAdded" and params["entry"]["source"] == "security":

@@ -38,12 +38,12 @@ volumes: {data: {}}
 
 
 def deploy_versions():
-    git = ["git", "-c", "user.name=Ann Lee", "-c", "user.email=ann@example.com"]
+    git = ["git", "-c", "user.name=Developer", "-c", "user.email=developer@example.com"]
     subprocess.run([*git, "init", "--quiet"], check=True)
     for version, subject in enumerate(["Open the shop", "Add an index to orders", f"Escape {MARKUP} in reviews"], 1):
         pathlib.Path("compose.yaml").write_text(COMPOSE.replace("VERSION", str(version)))
         subprocess.run([*git, "add", "."], check=True)
-        subprocess.run([*git, "commit", "--quiet", "--author", "Ann Lee <ann@example.com>", "-m", subject], check=True)
+        subprocess.run([*git, "commit", "--quiet", "--author", "Developer <developer@example.com>", "-m", subject], check=True)
         result = subprocess.run([SHOAL, "deploy", "--yes", "--no-check", "--expires", "3d"], capture_output=True, text=True)
         assert (result.returncode != 0) == (version == 2), result
 
@@ -89,6 +89,7 @@ def stack_and_service(browser):
     browser.wait_text("#services", "0% errors")
     browser.wait_text("#deployment-2", "Live")
     browser.wait_text("#expiry", "days")
+    browser.wait_text("#volumes [data-label=Size]", "B")
     check_sizes(browser, "stack")
 
     browser.follow("#services a[href$=shop_web]")
@@ -205,6 +206,7 @@ def main():
             browser.open(re.search(r"http://\S+", server.stdout.readline())[0])
             for step in [stack_and_service, logs, rollback, rollback_with_tokens, maintenance_and_outage]:
                 step(browser)
+            assert {urllib.parse.urlsplit(url).hostname for url in browser.requests} == {"127.0.0.1"}, browser.requests
     finally:
         server.kill()
     print("done")

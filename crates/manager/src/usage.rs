@@ -90,7 +90,7 @@ impl ClusterUsage {
         self.nodes.get(&node).map(|report| &**report)
     }
 
-    /// Returns the last measurement of a protected or backed-up volume, if its home is up.
+    /// Returns the last measurement of a protected, backed-up or viewed volume, if its home is up.
     pub fn volume(&self, name: &str) -> Option<&VolumeUsage> {
         self.volumes.get(name)
     }

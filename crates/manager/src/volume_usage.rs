@@ -1,4 +1,4 @@
-//! The leader's loop that asks the homes for the sizes of protected and backed-up volumes.
+//! The leader's loop that asks the homes for the sizes of protected, backed-up and viewed volumes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,6 +25,8 @@ const REST_FACTOR: u32 = 100;
 const TIMEOUT: Duration = Duration::from_mins(5);
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
 const DEBOUNCE: Duration = Duration::from_secs(2);
+/// A volume is measured for this long after the web page has shown it.
+const VIEW_TIME: Duration = Duration::from_mins(10);
 
 type Sizes = BTreeMap<String, VolumeUsage>;
 
@@ -37,6 +39,17 @@ struct Batch {
 }
 
 impl Control {
+    /// Measures these volumes for a while, because a user looks at them.
+    pub fn view_volumes(&self, names: Vec<String>) {
+        let now = Instant::now();
+        self.hub.viewed_volumes.send_if_modified(|viewed| {
+            viewed.retain(|_, until| *until > now);
+            let before = viewed.len();
+            viewed.extend(names.into_iter().map(|name| (name, now + VIEW_TIME)));
+            viewed.len() > before
+        });
+    }
+
     /// Measures volumes now. The result omits those for which `node` gives no answer.
     pub fn measure_volumes(&self, node: NodeId, names: Vec<String>) -> BoxFuture<'_, Sizes> {
         Box::pin(async move {
@@ -64,10 +77,13 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
 /// Keeps one job running for each batch. Returns when the store stops.
 async fn lead(store: &Store, hub: &Arc<Hub>) {
     let mut states = store.watch();
+    let mut views = hub.viewed_volumes.subscribe();
     let mut running = BTreeMap::<Batch, _>::new();
     loop {
         let state = states.borrow_and_update().clone();
-        let wanted = batches(&state);
+        let mut viewed = views.borrow_and_update().clone();
+        viewed.retain(|_, until| *until > Instant::now());
+        let wanted = batches(&state, &viewed);
         drop(state);
 
         for ended in running.keys().filter(|batch| !wanted.contains(batch)) {
@@ -86,20 +102,25 @@ async fn lead(store: &Store, hub: &Arc<Hub>) {
             });
         }
 
-        if states.changed().await.is_err() {
-            return;
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            _ = views.changed() => {}
+            () = sleep(DIRECTORY_INTERVAL), if !viewed.is_empty() => {}
         }
         sleep(DEBOUNCE).await;
     }
 }
 
-fn batches(state: &State) -> Vec<Batch> {
+fn batches(state: &State, viewed: &BTreeMap<String, Instant>) -> Vec<Batch> {
     let has_backups = state.backup_config().is_some_and(|c| c.body.is_enabled);
     let mut names = BTreeMap::<(NodeId, bool), Vec<String>>::new();
     for volume in state.volumes() {
         if let Some(home) = volume.body.home.and_then(|home| state.node(&home))
             && let Some(copy) = home.description.extensions.volumes.get(&volume.name)
-            && (has_backups || copy.is_image || volume.extensions.protect.is_some())
+            && (has_backups
+                || copy.is_image
+                || volume.extensions.protect.is_some()
+                || viewed.contains_key(&volume.name))
             && can_answer(state, home.id)
         {
             let batch = names.entry((home.id, copy.is_image)).or_default();

@@ -114,6 +114,8 @@ pub trait Control: Send + Sync + 'static {
     fn usage(&self) -> ClusterUsage {
         ClusterUsage::default()
     }
+    /// Adds the sizes of these volumes to later measurements.
+    fn view_volumes(&self, _names: Vec<String>) {}
     /// Searches the logs on all nodes. This works only on the leader.
     fn search_logs(
         &self,

@@ -160,6 +160,10 @@ impl Control for Manager {
         done(Self::remove_service(self, id))
     }
 
+    fn view_volumes(&self, names: Vec<String>) {
+        Self::view_volumes(self, names);
+    }
+
     fn usage(&self) -> ClusterUsage {
         Self::usage(self)
     }

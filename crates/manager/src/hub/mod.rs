@@ -45,6 +45,8 @@ pub(crate) struct Hub {
     pub(crate) idle: Mutex<IdleServices>,
     /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
     pub(crate) usage: watch::Sender<ClusterUsage>,
+    /// The volumes that the web page has shown, each with the end of its measurements.
+    pub(crate) viewed_volumes: watch::Sender<BTreeMap<String, tokio::time::Instant>>,
     /// `None` unless this manager is the leader.
     pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
     /// The progress of the downloads for restores, by volume.
@@ -67,6 +69,7 @@ impl Hub {
             restores: Mutex::default(),
             shared: Mutex::default(),
             usage: watch::Sender::default(),
+            viewed_volumes: watch::Sender::default(),
         }
     }
 

@@ -68,6 +68,14 @@ pub(crate) async fn overview(
             let scope = Scope::new(&state, &usage, &problems.list, &selection, leader)?;
             tables::overview(&scope, &tables, &paging)
         };
+        manager.view_volumes(
+            overview
+                .volumes
+                .iter()
+                .map(|volume| volume.name.clone())
+                .collect(),
+        );
+
         let mut hasher = DefaultHasher::new();
         hasher.write(&json::to_bytes(&overview));
         overview.tag = format!("{:016x}", hasher.finish());

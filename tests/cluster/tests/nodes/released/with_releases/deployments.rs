@@ -88,6 +88,12 @@ fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     );
     let records = || host.api("GET", "/swarm/deployments?stack=app", None)["Records"].clone();
     assert_eq!(records().as_array().unwrap().len(), 5);
+    let history = host.api("GET", "/swarm/deployments/history?stack=app", None);
+    assert_eq!(history["Entries"][0]["Live"], true, "{history}");
+    assert!(
+        history["Entries"].as_array().unwrap().len() > 5,
+        "{history}"
+    );
     assert_eq!(docker(host, "config ls --quiet"), "");
     docker(host, "stack rm app");
     assert_eq!(records(), json!([]));

@@ -10,6 +10,8 @@ use shoal_types::{
 use super::rules::{Checked, Confinement, has_prefix};
 
 pub(super) const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
+/// The label with the host path that `shoal migrate` has copied into a volume.
+const MIGRATED_FROM: &str = "shoal.migrated.from";
 
 impl Confinement<'_> {
     pub(super) fn mount(self, state: &State, mount: &Mount, discover_socket: bool) -> Checked {
@@ -68,6 +70,30 @@ impl Confinement<'_> {
         }
     }
 
+    /// Refuses a new claim that a volume replaces a host path. An administrator's deployment would
+    /// mount the token's files in place of that path, even in a privileged service.
+    pub(super) fn migrated_path(self, state: &State, mount: &Mount) -> Checked {
+        let Some((name, path)) = migrated(mount) else {
+            return Ok(());
+        };
+
+        let own = state.services().filter(|s| self.owns(&s.spec.labels));
+        let specs = own.flat_map(|service| {
+            let previous = service.previous.as_ref().map(|previous| &*previous.spec);
+            previous.into_iter().chain([&service.spec])
+        });
+        let mut stored = specs.flat_map(|spec| &spec.task.container.mounts);
+        if stored.any(|other| migrated(other) == Some((name, path))) {
+            return Ok(());
+        }
+
+        let needed = Allow::Bind {
+            path: path.into(),
+            read_only: false,
+        };
+        self.require(&needed, FIELD, "replace a host path with a volume")
+    }
+
     /// Refuses a template, whose result is unknown until a task exists.
     fn literal(self, text: &str) -> Checked {
         if !text.contains("{{") {
@@ -103,6 +129,16 @@ impl Confinement<'_> {
             return Ok(());
         }
         self.require(&needed, FIELD, "mount a volume outside the stack")
+    }
+}
+
+/// Returns the name of the mount's volume, and the host path that it replaces.
+fn migrated(mount: &Mount) -> Option<(&str, &str)> {
+    match &mount.kind {
+        MountKind::Volume { name, labels, .. } | MountKind::PluginVolume { name, labels, .. } => {
+            Some((name.as_str(), labels.get(MIGRATED_FROM)?.as_str()))
+        }
+        MountKind::Bind(_) | MountKind::Tmpfs(_) | MountKind::Image { .. } => None,
     }
 }
 

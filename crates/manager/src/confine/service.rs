@@ -58,6 +58,7 @@ impl Confinement<'_> {
         self.gpus(state, Some(name), task)?;
         for mount in &task.container.mounts {
             self.protection(state, name, mount)?;
+            self.migrated_path(state, mount)?;
         }
         for port in ports {
             let (first, last) = (port.published, port.published);

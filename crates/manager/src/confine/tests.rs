@@ -505,3 +505,28 @@ fn a_gpu_needs_an_exception_unless_a_token_has_reserved_it_for_that_service() {
         assert!(shop(&[]).service(&state, &web).is_err());
     }
 }
+
+#[test]
+fn a_token_keeps_but_cannot_invent_a_migrated_path() {
+    let claiming = |name: &str, path: &str| {
+        let mut spec = spec("shop", "shop_web");
+        let labels = pairs(&[("shoal.migrated.from", path)]);
+        mount(&mut spec, volume(name, labels, &[]));
+        spec
+    };
+    let (mut state, at) = (state(), Timestamp::EPOCH);
+    let changes = vec![Change::CreateService {
+        id: testing::service_id(3),
+        spec: Box::new(claiming("shop_data", "/srv/data")),
+    }];
+    state.apply(Version(2), &Command { at, changes }).unwrap();
+
+    for (name, path, expected) in [
+        ("shop_data", "/srv/data", true),
+        ("shop_data", "/srv/scripts", false),
+        ("shop_other", "/srv/data", false),
+    ] {
+        let checked = shop(&[]).service(&state, &claiming(name, path));
+        assert_eq!(checked.is_ok(), expected, "{name} {path}");
+    }
+}

@@ -64,17 +64,13 @@ pub(super) async fn load(
         first => sources.is_quiet = first.is_some(),
     }
 
-    sources.stored = stored;
+    sources.stored.clone_from(&stored);
     for variable in &mut sources.stored {
         // As with `.env`, `TAG=v2 shoal deploy` selects a value for one deployment.
         if let (Some(stored), Ok(given)) = (&variable.value, std::env::var(&variable.spec.name))
             && *stored != given
             && !given.is_empty()
         {
-            output::note(format!(
-                "The shell's {} overrides the stored value in this deployment",
-                variable.spec.name
-            ));
             *variable = Variable {
                 spec: take(&mut variable.spec),
                 value: Some(given),
@@ -82,10 +78,28 @@ pub(super) async fn load(
             };
         }
     }
-    Ok((
-        upgraded::load_project(api, &sources, name).await?,
-        is_supported,
-    ))
+
+    let mut loaded = upgraded::load_project(api, &sources, name).await?;
+    limit_overrides(&mut loaded, stored);
+    Ok((loaded, is_supported))
+}
+
+/// Returns to the `stored` value of each variable that the files do not refer to. A token could
+/// otherwise store the name `GITHUB_TOKEN`, and get that value from the next deployment's shell.
+fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
+    let uses = loaded.report.variables.uses.values();
+    let referenced: BTreeSet<String> = uses.flat_map(Uses::references).collect();
+
+    for (variable, original) in loaded.stored_mut().iter_mut().zip(stored) {
+        if !referenced.contains(&original.spec.name) {
+            *variable = original;
+        } else if variable.value != original.value {
+            output::note(format!(
+                "The shell's {} overrides the stored value in this deployment",
+                original.spec.name
+            ));
+        }
+    }
 }
 
 /// Like [`Desired::of`], with the stored variables.

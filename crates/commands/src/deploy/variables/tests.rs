@@ -206,3 +206,21 @@ fn a_new_variable_skips_the_database() {
         "LITERAL=written NEW=${stored:NEW} PASSED URL=db://u:${stored:PW}@db/main"
     );
 }
+
+#[test]
+fn the_shell_overrides_only_variables_that_files_name() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("compose.yaml");
+    std::fs::write(&file, "services:\n  web:\n    image: web:${TAG}\n").unwrap();
+    let stored = vec![variable("TAG"), variable("CI_KEY")];
+    let mut sources = Sources::of(&file);
+    sources.stored.clone_from(&stored);
+    for overridden in &mut sources.stored {
+        overridden.value = Some("shell".to_owned());
+    }
+
+    let mut loaded = load_project(&sources, Some("s")).unwrap();
+    limit_overrides(&mut loaded, stored);
+    let values: Vec<_> = loaded.stored().iter().map(|v| v.value.as_deref()).collect();
+    assert_eq!(values, [Some("shell"), None]);
+}

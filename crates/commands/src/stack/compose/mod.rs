@@ -173,6 +173,10 @@ impl Loaded {
         &self.environment.stored
     }
 
+    pub(crate) fn stored_mut(&mut self) -> &mut [Variable] {
+        &mut self.environment.stored
+    }
+
     /// Returns whether an env file gave variables to the Compose files.
     pub(crate) fn has_env_file(&self) -> bool {
         !self.environment.marked.is_empty()

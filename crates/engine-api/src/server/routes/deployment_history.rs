@@ -179,7 +179,23 @@ fn tail(text: &str, bytes: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use shoal_types::object::{AccessRole, Grant};
+
     use super::*;
+    use crate::server::access::auth::Origin;
+
+    #[test]
+    fn a_reader_of_all_stacks_may_name_any_stack() {
+        for (stack, expected) in [(None, true), (Some("shop"), true), (Some("blog"), false)] {
+            let grant = Grant {
+                role: AccessRole::Read,
+                stack: stack.map(str::to_owned),
+                allow: Vec::new(),
+            };
+            let caller = Caller::new(Origin::Client, grant);
+            assert_eq!(check_stack(&caller, "stack", "shop").is_ok(), expected);
+        }
+    }
 
     #[test]
     fn stored_texts_are_short_and_printable() {

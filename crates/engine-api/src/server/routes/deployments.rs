@@ -202,7 +202,8 @@ pub(super) fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResul
     }
     check_text(field, stack)?;
 
-    if let Some(confinement) = caller.confinement() {
+    // A reader may be for all stacks. The deploy role always has one.
+    if let Some(confinement) = caller.stack().and_then(|_| caller.confinement()) {
         let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
         confinement.owned(Kind::Deployment, stack, &labels)?;
     }

@@ -251,7 +251,18 @@ fn every_api_endpoint_checks_the_role_of_the_token() {
         };
         path.contains("{id}").then(|| (*method, fill(path, id)))
     });
-    let foreign: Vec<_> = foreign.collect();
+    let of_stack = [
+        ("GET", "/swarm/deployments/history?stack=blog&"),
+        ("GET", "/swarm/logs?stack=blog&"),
+        ("GET", "/swarm/variables?stack=blog&"),
+        ("GET", "/swarm/stacks/blog/expiry"),
+        ("GET", "/swarm/stacks/blog/responses"),
+        ("GET", "/swarm/stacks/blog/removal"),
+        ("POST", "/swarm/stacks/blog/removal"),
+        ("DELETE", "/swarm/stacks/blog/maintenance"),
+    ];
+    let of_stack = of_stack.map(|(method, path)| (method, path.to_owned()));
+    let foreign: Vec<_> = foreign.chain(of_stack).collect();
     let exec = &remotes[4].2;
     let knows_container = || exec.try_run("logs blog_web.1").stderr;
     wait_for(

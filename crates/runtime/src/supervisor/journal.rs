@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use rustix::pipe::{SpliceFlags, splice};
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +82,8 @@ impl Output {
         config: &crate::LogConfig,
     ) -> io::Result<Self> {
         let mut output = Self::adopt(id, paths, config);
+        // A container that starts again gets the real time, even if the clock was once ahead.
+        output.next_at = Timestamp::MIN;
         if !output.discard {
             output.log.open()?;
         }
@@ -97,10 +99,16 @@ impl Output {
         if !config.discard {
             let _ = log.open();
         }
+
+        // A search relies on the order of the entries' times.
+        let next_at = log
+            .last_time()
+            .and_then(|last| last.checked_add(SignedDuration::from_nanos(1)).ok())
+            .unwrap_or(Timestamp::MIN);
         Self {
             log,
             carry,
-            next_at: Timestamp::MIN,
+            next_at,
             discard: config.discard,
             attributes: output::encode_attributes(&config.attributes),
             replay: Replay::adopt(&paths.replay()),
@@ -442,6 +450,26 @@ mod tests {
                 .expect("a log")
                 .contains("kept")
         );
+    }
+
+    #[test]
+    fn an_adopted_log_never_goes_back_in_time() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let paths = Paths {
+            exec_root: directory.path().join("e"),
+            state_root: directory.path().join("s"),
+        };
+        let container = paths.container("c");
+        fs::create_dir_all(&container.state).expect("state");
+
+        for (file, second) in [(1, "2999-01-01T00:00:00"), (0, "2999-01-01T00:00:01")] {
+            let (mut entry, at) = (Vec::new(), format!("{second}Z"));
+            output::encode(b"\n", Stream::Stdout, &at, b"", &mut entry);
+            fs::write(crate::paths::rotated(&container.log(), file), entry).expect("writes");
+
+            let adopted = Output::adopt("c", &container, &crate::LogConfig::default());
+            assert_eq!(adopted.next_at.to_string(), format!("{second}.000000001Z"));
+        }
     }
 
     #[test]

@@ -171,6 +171,11 @@ impl LogFile {
         self.size
     }
 
+    /// Returns the time of the newest entry, also directly after a rotation.
+    pub(super) fn last_time(&self) -> Option<Timestamp> {
+        (0..2).find_map(|n| last_time_in(&rotated(&self.path, n)))
+    }
+
     /// Returns the batch size, at most `most`. Files rotate only between batches, and even an empty line takes about 70 bytes,
     /// so small files use small batches to stay near their size limit.
     pub(super) fn batch(&self, most: usize) -> usize {
@@ -240,7 +245,8 @@ impl LogFile {
         }
 
         if self.short_rotations == 0 {
-            let (mut notice, now) = (Vec::new(), Timestamp::now().to_string());
+            let at = Timestamp::now().max(self.last_time().unwrap_or(Timestamp::MIN));
+            let (mut notice, now) = (Vec::new(), at.to_string());
             encode(RESERVE_NOTICE, Stream::Stderr, &now, b"", &mut notice);
             self.write_at(self.size, &notice)?;
         }
@@ -272,6 +278,18 @@ impl LogFile {
         (self.size, self.reach, self.measured_at) = (0, 0, 0);
         Ok(())
     }
+}
+
+fn last_time_in(path: &Path) -> Option<Timestamp> {
+    // An entry ends with its time. A torn entry needs no search, because the journal rewrites it.
+    let mut end = [0_u8; 48];
+    let file = fs::File::open(path).ok()?;
+    let offset = file.metadata().ok()?.len().checked_sub(end.len() as u64)?;
+    file.read_exact_at(&mut end, offset).ok()?;
+
+    let text = String::from_utf8_lossy(&end);
+    let (_, time) = text.strip_suffix("\"}\n")?.rsplit_once('"')?;
+    time.parse().ok()
 }
 
 fn open(path: &Path) -> io::Result<fs::File> {

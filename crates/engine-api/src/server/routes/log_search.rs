@@ -14,7 +14,12 @@ use shoal_manager::{
     LogEvent, State,
     access::{Object, ObjectKind, Target},
 };
-use shoal_types::{format::FeatureLevel, spec::stack_of, wire::LogSearch};
+use shoal_types::{
+    format::FeatureLevel,
+    object::{Task, TaskSlot},
+    spec::stack_of,
+    wire::LogSearch,
+};
 
 use super::feature_gate;
 use crate::{
@@ -67,6 +72,20 @@ pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> Ap
     let mut found = found.ok_or_else(ApiError::not_the_leader)?;
     if let Some(services) = found.services.take() {
         check_names(&search, &state, services)?;
+    }
+
+    if let Some(replica) = search.replica
+        && !state.tasks().any(|task| is_replica(&search, task))
+    {
+        let kept = manager.search_logs(any_line(&search)).await;
+        let mut kept = kept.ok_or_else(ApiError::not_the_leader)?;
+        // A line, or a node that does not answer, would come first.
+        if matches!(kept.events.recv().await, Some(LogEvent::CaughtUp)) {
+            let message = format!(
+                "replica {replica} does not exist, and has no logs: list the replicas with shoal project ps"
+            );
+            return Err(ApiError::new(StatusCode::NOT_FOUND, message));
+        }
     }
 
     // Names are short only if the client has named the stack.
@@ -150,6 +169,32 @@ fn check_names(search: &LogSearch, state: &State, mut known: BTreeSet<String>) -
     Err(ApiError::new(StatusCode::NOT_FOUND, message))
 }
 
+/// Returns whether `task` belongs to the replica that the search names.
+fn is_replica(search: &LogSearch, task: &Task) -> bool {
+    let replica = match task.slot {
+        TaskSlot::Slot(slot) => slot.0,
+        TaskSlot::Node(_) => 0,
+    };
+    let is_named = |name: &String| search.selects(name, &task.service_name);
+
+    search.replica == Some(replica)
+        && (search.stack.is_none() || search.stack.as_deref() == stack_of(&task.service_labels))
+        && (search.services.is_empty() || search.services.iter().any(is_named))
+        && search.service_id.is_none_or(|id| id == task.service)
+}
+
+/// Returns a search for one line of the same logs, whatever its time and text.
+fn any_line(search: &LogSearch) -> LogSearch {
+    LogSearch {
+        since: None,
+        until: None,
+        tail: Some(1),
+        grep: String::new(),
+        follow: false,
+        ..search.clone()
+    }
+}
+
 fn entry(event: LogEvent, search: &LogSearch) -> LogEntry {
     match event {
         LogEvent::Line(node, line) => LogEntry {
@@ -172,5 +217,44 @@ fn entry(event: LogEvent, search: &LogSearch) -> LogEntry {
             time: format!("{:.9}", to_jiff(now())),
             ..LogEntry::default()
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::{
+        ServiceId, TaskId,
+        spec::{ContainerSpec, STACK_LABEL, TaskSpec},
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_replica_exists_only_in_its_own_service() {
+        let task = Task {
+            service_name: "shop_web".to_owned(),
+            service_labels: [(STACK_LABEL.to_owned(), "shop".to_owned())].into(),
+            ..Task::new(
+                TaskId::from_random([1; 17]),
+                ServiceId::from_random([1; 17]),
+                TaskSpec::new(ContainerSpec::new("busybox")),
+            )
+        };
+
+        for (stack, service, replica, exists) in [
+            ("shop", Some("web"), 1, true),
+            ("shop", None, 1, true),
+            ("shop", Some("web"), 2, false),
+            ("shop", Some("db"), 1, false),
+            ("blog", None, 1, false),
+        ] {
+            let search = LogSearch {
+                stack: Some(stack.to_owned()),
+                services: service.into_iter().map(str::to_owned).collect(),
+                replica: Some(replica),
+                ..LogSearch::default()
+            };
+            assert_eq!(is_replica(&search, &task), exists, "{search:?}");
+        }
     }
 }

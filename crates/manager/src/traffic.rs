@@ -8,6 +8,8 @@ use shoal_types::{
 };
 
 const MEMORY: Duration = Duration::from_mins(5);
+/// Silence does not show that errors have ended. This limit frees the samples of removed services.
+const ERROR_MEMORY: Duration = Duration::from_hours(7 * 24);
 /// Reports that arrive within this time share a sample.
 const STEP: Duration = Duration::from_secs(5);
 const MAX_SAMPLES: usize = 128;
@@ -27,12 +29,20 @@ pub(crate) struct Sample {
     pub(crate) responses: Responses,
 }
 
+/// Returns whether a service's samples still describe it.
+fn is_current(samples: &[Sample], now: Timestamp) -> bool {
+    samples.first().is_some_and(|newest| {
+        let has_errors = newest.responses.errors > 0;
+        now.since(newest.at) < if has_errors { ERROR_MEMORY } else { MEMORY }
+    })
+}
+
 impl RecentTraffic {
     pub(crate) fn insert(&mut self, report: TrafficReport, now: Timestamp) {
         self.now = now;
         let is_recent = |sample: &Sample| now.since(sample.at) < MEMORY;
         let services = Arc::make_mut(&mut self.services);
-        services.retain(|_, samples| samples.first().is_some_and(is_recent));
+        services.retain(|_, samples| is_current(samples, now));
 
         for (id, (release, responses)) in report {
             let samples = Arc::make_mut(services.entry(id).or_default());
@@ -61,8 +71,8 @@ impl RecentTraffic {
     pub(crate) fn samples(&self, service: ServiceId) -> impl Iterator<Item = (Duration, &Sample)> {
         let samples = self.services.get(&service).into_iter();
         samples
+            .filter(|samples| is_current(samples, self.now))
             .flat_map(|samples| samples.iter())
             .map(|sample| (self.now.since(sample.at), sample))
-            .take_while(|(age, _)| *age < MEMORY)
     }
 }

@@ -70,7 +70,11 @@ fn slow_errors_add_up_and_the_problem_does_not_flap() {
         (30, 100, 40, false),
         (30, 20, 20, true),
         (290, 0, 0, true),
-        (10, 0, 0, false),
+        (3600, 0, 0, true),
+        (10, 1, 1, true),
+        (3600, 1, 0, false),
+        (30, 20, 20, true),
+        (7 * 24 * 3600, 0, 0, false),
     ] {
         assert_eq!(
             answer(&mut world, seconds, requests, errors),

@@ -3,7 +3,10 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use shoal_api_types::wire::{Service, Task, TaskState};
+use shoal_api_types::{
+    client::Filters,
+    wire::{Node, NodeState, Service, Task, TaskState},
+};
 
 use super::{
     Project,
@@ -64,8 +67,10 @@ pub(super) async fn run(project: &Project<'_>, args: &ExecArgs) -> Result {
     }
 
     let tasks = project.session.api.tasks(&project.stack().filters());
-    let (services, tasks) = tokio::join!(project.services(), tasks.into_future());
-    let (services, tasks) = (services?, tasks?);
+    let nodes = project.session.api.nodes(&Filters::default());
+    let (services, tasks, nodes) =
+        tokio::join!(project.services(), tasks.into_future(), nodes.into_future());
+    let (services, tasks, nodes) = (services?, tasks?, nodes?);
 
     // `ps` calls the second replica `web.2`.
     let replica = args
@@ -76,7 +81,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ExecArgs) -> Result {
         Some((name, Ok(slot))) if args.index.is_none() => (name, Some(slot)),
         _ => (args.service.as_str(), args.index),
     };
-    let task = choose(project.find(&services, name)?, name, &tasks, index)?;
+    let task = choose(project.find(&services, name)?, name, &tasks, &nodes, index)?;
 
     // A terminal would corrupt redirected data, such as a database dump.
     let has_terminal = io::stdin().is_terminal() && output::is_terminal();
@@ -101,13 +106,21 @@ fn choose<'a>(
     service: &Service,
     name: &str,
     tasks: &'a [Task],
+    nodes: &[Node],
     index: Option<u64>,
 ) -> Result<&'a Task> {
+    // A task keeps its last reported state when its node goes down.
+    let is_lost = |task: &Task| {
+        nodes
+            .iter()
+            .any(|node| node.id == task.node_id && node.status.state == NodeState::Down)
+    };
     let is_usable = |task: &&Task| {
         task.service_id == service.id
             && matches!(task.status.state, TaskState::Running | TaskState::Starting)
             && matches!(task.desired_state, TaskState::Running | TaskState::Complete)
             && !container_id(task).is_empty()
+            && !is_lost(task)
     };
     let mut usable: Vec<&Task> = tasks.iter().filter(is_usable).collect();
     usable.sort_by_key(|&task| {
@@ -142,4 +155,30 @@ fn choose<'a>(
             idle_reason(service)
         ),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::json::typed;
+
+    #[test]
+    fn a_task_on_a_down_node_is_never_chosen() {
+        let nodes: Vec<Node> = typed(json!([
+            {"ID": "down", "Status": {"State": "down"}},
+            {"ID": "up", "Status": {"State": "ready"}},
+        ]));
+        let tasks: [Task; 2] = [(1, "down"), (2, "up")].map(|(slot, node)| {
+            typed(json!({
+                "Slot": slot, "NodeID": node, "DesiredState": "running",
+                "Status": {"State": "running", "ContainerStatus": {"ContainerID": "c"}},
+            }))
+        });
+
+        let pick = |index| choose(&Service::default(), "web", &tasks, &nodes, index);
+        assert_eq!(pick(None).unwrap().slot, 2);
+        assert!(pick(Some(1)).is_err());
+    }
 }

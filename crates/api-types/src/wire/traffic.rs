@@ -66,5 +66,7 @@ object! {
         requests: u64 = "Requests";
         /// The part of `Requests` with a status of 500 or above.
         errors: u64 = "Errors";
+        /// Further requests, whose client left before the response.
+        abandoned: u64 = "Abandoned" omitempty;
     }
 }

@@ -119,10 +119,12 @@ mod tests {
             responses: [0, 1, 0, 30, 2],
             local: 10,
             abandoned: 20,
+            latency: [13, 0, 0, 0, 0, 0, 0, 0, 0, 0, 20, 0, 0],
             ..Counts::default()
         };
         let sum = between(Counts::default(), &counts);
         assert_eq!((sum.requests, sum.errors), (3, 2));
+        assert_eq!(sum.latency.iter().sum::<u64>() - sum.requests, 20);
     }
 
     #[test]

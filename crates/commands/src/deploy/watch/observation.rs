@@ -48,6 +48,9 @@ impl Observation {
                 sum.errors = sum
                     .errors
                     .saturating_add(now.errors.saturating_sub(before.errors));
+                sum.abandoned = sum
+                    .abandoned
+                    .saturating_add(now.abandoned.saturating_sub(before.abandoned));
             }
         }
         self.last = reading;
@@ -58,14 +61,21 @@ impl Observation {
     #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^52")]
     pub(super) fn failure(&self, is_over: bool) -> Option<String> {
         self.rules.iter().find_map(|(name, rule)| {
-            let ResponseCounts { requests, errors } = self.sum(name);
-            let reason = if requests >= rule.min_requests && (is_over || errors >= EARLY_ERRORS) && errors as f64 * 100.0 >= rule.percent * requests as f64 {
+            let ResponseCounts { requests, errors, abandoned } = self.sum(name);
+            let received = requests.saturating_add(abandoned);
+            let reason = if requests >= rule.min_requests
+                && (is_over || errors >= EARLY_ERRORS)
+                && errors as f64 * 100.0 >= rule.percent * requests as f64
+            {
                 format!(
                     "answered {errors} of {requests} requests with a status of 500 or above (error_rate: {}%)",
                     rule.percent
                 )
             } else if is_over && self.last.unavailable.contains(name) {
                 "has no running task".to_owned()
+            } else if is_over && received >= rule.min_requests && abandoned > requests {
+                // Some clients of a healthy service leave too, so `error_rate` would be too strict.
+                format!("did not answer {abandoned} of {received} requests before the client left")
             } else {
                 return None;
             };
@@ -82,7 +92,9 @@ impl Observation {
             ""
         };
         for (name, rule) in &self.rules {
-            let ResponseCounts { requests, errors } = self.sum(name);
+            let ResponseCounts {
+                requests, errors, ..
+            } = self.sum(name);
             let (counted, needed) = (
                 format!("{errors} of {requests} requests failed"),
                 rule.min_requests,
@@ -134,7 +146,14 @@ mod tests {
         let mut readings = readings.iter().map(|counts| {
             let routers = ["a", "b"].into_iter().zip(counts).map(|(name, counts)| {
                 let web = counts.map(|(requests, errors)| {
-                    ("web".to_owned(), ResponseCounts { requests, errors })
+                    (
+                        "web".to_owned(),
+                        ResponseCounts {
+                            requests,
+                            errors,
+                            abandoned: 0,
+                        },
+                    )
                 });
                 RouterResponses {
                     id: name.to_owned(),
@@ -189,6 +208,29 @@ mod tests {
             let (verified, doubts) = observation.findings();
             assert_eq!(verified, ["web: 0 of 30 requests failed"]);
             assert_eq!(doubts.concat().contains("router on b"), is_named, "{b:?}");
+        }
+    }
+
+    #[test]
+    fn a_release_that_hangs_fails_at_the_end() {
+        for (requests, abandoned, fails) in [
+            (0, 20, true),
+            (30, 31, true),
+            (0, 19, false),
+            (30, 30, false),
+        ] {
+            let mut observation = observe(&[[Some((0, 0)), None]]);
+            let mut reading = observation.last.clone();
+            let counts = ResponseCounts {
+                requests,
+                errors: 0,
+                abandoned,
+            };
+            reading.routers[0].services.insert("web".to_owned(), counts);
+            observation.add(reading);
+
+            assert_eq!(observation.failure(false), None);
+            assert_eq!(observation.failure(true).is_some(), fails, "{counts:?}");
         }
     }
 

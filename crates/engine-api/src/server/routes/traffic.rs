@@ -58,9 +58,15 @@ pub(crate) async fn responses(
         let counts = members.iter().filter_map(|service| {
             let total = totals.as_ref()?.get(&service.id)?;
             let (requests, errors) = (total.requests, total.errors);
+            // An abandoned request has a latency, but no response.
+            let timed = total.latency.into_iter().fold(0, u64::saturating_add);
             Some((
                 service.spec.name.clone(),
-                wire::ResponseCounts { requests, errors },
+                wire::ResponseCounts {
+                    requests,
+                    errors,
+                    abandoned: timed.saturating_sub(requests),
+                },
             ))
         });
         shown.routers.push(wire::RouterResponses {

@@ -267,11 +267,11 @@ fn is_deferred(
     notes: &mut Vec<String>,
 ) -> bool {
     let name = &change.spec.name;
-    let id = find(after, "", name).map(|variable| &variable.id);
+    let stored = find(after, "", name);
     let mut places = Vec::new();
     for spec in specs {
         let (uses, short) = (Uses::of(spec), layout.short_name(spec));
-        let is_applied = uses.applied.get(name) == id && id.is_none_or(|id| !id.is_empty());
+        let is_applied = uses.has_applied(name, stored);
         if change.spec.service == short || (change.spec.service.is_empty() && !is_applied) {
             let keys = uses.fixed.get(name).into_iter().flatten();
             places.extend(keys.map(|key| format!("{key} of {short}")));

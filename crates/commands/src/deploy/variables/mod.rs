@@ -5,7 +5,10 @@ mod checks;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, mem::take};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+};
 
 use shoal_api_types::{
     client::{Client, DataKind},
@@ -143,6 +146,12 @@ fn convert(
     skip_stored_secrets(loaded, &stored);
     let mut desired = Desired::of(loaded, stack)?;
 
+    let all = loaded.report.variables.uses.values();
+    let local: BTreeMap<String, String> = all
+        .flat_map(|uses| uses.fixed.keys())
+        .filter(|name| find(&stored, "", name).is_none())
+        .filter_map(|name| Some((name.clone(), loaded.local_variable(name)?)))
+        .collect();
     for (name, uses) in &mut loaded.report.variables.uses {
         let applied = uses.fixed.keys().filter_map(|name| find(&stored, "", name));
         uses.applied = applied
@@ -153,6 +162,7 @@ fn convert(
             .iter_mut()
             .find(|new| new.spec.name == stack.scope(name))
         {
+            uses.record_shown(&new.spec, &local);
             uses.store(&mut new.spec);
         }
     }

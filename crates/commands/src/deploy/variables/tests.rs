@@ -224,3 +224,19 @@ fn the_shell_overrides_only_variables_that_files_name() {
     let values: Vec<_> = loaded.stored().iter().map(|v| v.value.as_deref()).collect();
     assert_eq!(values, [Some("shell"), None]);
 }
+
+#[test]
+fn storing_the_deployed_domain_needs_no_deployment() {
+    let compose = "services: {web: {image: x, environment: [SITE], x-routes: ['${SITE}:80']}}";
+    let deployed = deploy(compose, Some("SITE=www.a.test"), &[], &[]).unwrap();
+
+    for (value, expected) in [
+        ("www.a.test", "SITE=${stored:SITE}"),
+        ("a.test", "SITE=www.a.test"),
+    ] {
+        let mut stored = [variable("SITE")];
+        stored[0].value = Some(value.to_owned());
+        let changed = change(&deployed, &stored, &stored).unwrap();
+        assert_eq!(environment(&changed[0].spec), expected);
+    }
+}

@@ -135,7 +135,7 @@ fn user(
         .bind(&mut bound, stored, &[name.as_str()].into())
         .is_err()
         || bound.task_template != spec.task_template
-        || (is_fixed && uses.applied.get(name) != Some(&variable.id))
+        || (is_fixed && !uses.has_applied(name, Some(variable)))
     {
         return Some(format!("{service}{PENDING}"));
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use shoal_api_types::wire::ServiceSpec;
+use shoal_api_types::wire::{ServiceSpec, Variable};
 use shoal_types::variable::USES_LABEL;
 
 use super::text::{self, Token};
@@ -29,6 +29,8 @@ pub(crate) struct Uses {
     pub(crate) fixed: BTreeMap<String, BTreeSet<String>>,
     /// The IDs of the stored values that the deployment used for those.
     pub(crate) applied: BTreeMap<String, String>,
+    /// The local values that it used instead, if the image or a route shows them anyway.
+    pub(crate) shown: BTreeMap<String, String>,
     /// The variables whose values came from the deploying machine.
     pub(crate) local: BTreeSet<String>,
     /// The entries that a stored variable of the same name has added or replaced.
@@ -79,6 +81,30 @@ impl Uses {
         names.extend(self.passed.iter().chain(&self.steps).cloned());
         names.extend(self.files.values().chain(self.fixed.keys()).cloned());
         names
+    }
+
+    /// Records the `local` values that are part of the image's name or of a route.
+    pub(crate) fn record_shown(&mut self, spec: &ServiceSpec, local: &BTreeMap<String, String>) {
+        for (name, keys) in &self.fixed {
+            let Some(value) = local.get(name).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            let shows = |text: &str| text.contains(value.as_str());
+            if (keys.contains("image") && shows(spec.image()))
+                || (keys.contains("x-routes") && spec.labels.values().any(|text| shows(text)))
+            {
+                self.shown.insert(name.clone(), value.clone());
+            }
+        }
+    }
+
+    /// Returns whether the deployment used the value of `stored` for the fixed variable `name`.
+    pub(crate) fn has_applied(&self, name: &str, stored: Option<&Variable>) -> bool {
+        if let Some(shown) = self.shown.get(name) {
+            return stored.is_some_and(|variable| variable.value.as_ref() == Some(shown));
+        }
+        let id = stored.map(|variable| &variable.id);
+        self.applied.get(name) == id && id.is_none_or(|id| !id.is_empty())
     }
 
     pub(crate) fn original(&self, spec: &ServiceSpec, key: &str) -> Original {

@@ -240,3 +240,12 @@ fn storing_the_deployed_domain_needs_no_deployment() {
         assert_eq!(environment(&changed[0].spec), expected);
     }
 }
+
+#[test]
+fn a_label_file_never_uses_an_outdated_value() {
+    let compose = "services: {web: {image: x, label_file: .env}}";
+    let error = deploy(compose, Some("A=${PW:-old}"), &[variable("PW")], &[])
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("uses PW in label_file"), "{error}");
+}

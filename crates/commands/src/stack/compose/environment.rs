@@ -26,6 +26,8 @@ pub(crate) struct Environment {
     pub(super) stored: Vec<shoal_api_types::wire::Variable>,
     /// The values from env files, with marks around the variables that they are computed from.
     pub(super) marked: BTreeMap<String, String>,
+    /// The same for the variables of an entry of `x-environments`.
+    defined: BTreeMap<String, String>,
 }
 
 impl Environment {
@@ -96,8 +98,9 @@ impl Environment {
         same.map(|(name, _)| name.clone()).collect()
     }
 
-    pub(super) fn set(&mut self, name: &str, value: String) {
-        self.variables.insert(name.to_owned(), value);
+    pub(super) fn set(&mut self, name: &str, marked: String) {
+        self.variables.insert(name.to_owned(), split(&marked).0);
+        self.defined.insert(name.to_owned(), marked);
     }
 
     pub(super) fn add(&mut self, name: &str, report: &mut Report) {
@@ -164,6 +167,7 @@ impl Environment {
         self.ignores_shell = others.ignores_shell;
         self.stored.clone_from(&others.stored);
         self.marked.extend(others.marked.clone());
+        self.defined.extend(others.defined.clone());
     }
 
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
@@ -175,8 +179,9 @@ impl Environment {
     pub(super) fn get_marked(&self, name: &str) -> Option<String> {
         let value = self.get(name)?;
         let marked = self
-            .marked
+            .defined
             .get(name)
+            .or_else(|| self.marked.get(name))
             .filter(|marked| split(marked).0 == value);
         Some(marked.cloned().unwrap_or(value))
     }

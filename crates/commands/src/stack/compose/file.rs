@@ -316,6 +316,12 @@ impl File<'_> {
         if file.format == "raw" {
             return raw(&text);
         }
+        if let ["services", owner, "label_file"] = *path {
+            let owner = if self.within.is_empty() { owner } else { "" };
+            report
+                .variables
+                .add_label_file(owner, &text, self.environment);
+        }
         self.environment.parse(&file.path, &text, service, report)
     }
 

@@ -194,6 +194,17 @@ impl Expander<'_> {
 }
 
 impl Findings {
+    /// Records the variables in the `text` of a label file. `service` is empty if it is unknown.
+    pub(super) fn add_label_file(&mut self, service: &str, text: &str, environment: &Environment) {
+        let fixed = RefCell::new(&mut self.fixed);
+        // The caller reports syntax errors.
+        let _ = dotenv::parse(text, &|name| {
+            let used = (service.to_owned(), name.to_owned(), "label_file".to_owned());
+            fixed.borrow_mut().insert(used);
+            environment.known(name)
+        });
+    }
+
     /// Removes the marks from the merged project, and fills [`Self::uses`].
     pub(super) fn collect(&mut self, project: &mut Project, environment: &Environment) {
         let fixed_secrets = fixed_secrets(project);

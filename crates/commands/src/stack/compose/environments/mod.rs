@@ -386,7 +386,8 @@ impl Chosen {
 
         for (name, text) in &self.definition.variables {
             let mut expansion = Expansion::default();
-            let value = expansion.substitute(text, &|name| environment.get(name));
+            expansion.marks = true;
+            let value = expansion.substitute(text, &|name| environment.get_marked(name));
             match value {
                 Ok(value) if expansion.unset.is_empty() => environment.set(name, value),
                 _ => report.error(None, format!(

@@ -135,3 +135,21 @@ fn the_env_file_flag_warns_about_the_default_file() {
         assert_eq!(loaded.report.warnings().len(), warnings);
     }
 }
+
+#[test]
+fn a_computed_variable_records_its_inputs() {
+    let loaded = staging(
+        "variables: {LINK: 'db:${DB_PASSWORD}'}",
+        "environment: [LINK]",
+        "",
+    )
+    .unwrap();
+
+    let entries = &loaded.project.services.0["a"].environment.0;
+    assert_eq!(entries["LINK"].as_deref(), Some("db:test"));
+    assert!(
+        loaded.report.variables.uses["a"]
+            .references()
+            .contains("DB_PASSWORD")
+    );
+}

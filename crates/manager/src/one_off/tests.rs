@@ -102,3 +102,25 @@ fn a_job_without_a_node_or_service_is_removed() {
         .unwrap();
     assert!(is_over(&draft, 2, 0));
 }
+
+#[test]
+fn a_database_server_never_starts_on_live_data() {
+    let mut draft = database();
+    assert!(job(&draft, &["postgres"]).is_ok());
+
+    draft
+        .push(Change::CreateTask(Box::new(task(1, 1))))
+        .unwrap();
+    for (line, is_allowed) in [
+        ("postgres", false),
+        (
+            "docker-entrypoint.sh /usr/sbin/mysqld --skip-grant-tables",
+            false,
+        ),
+        ("postgres --version", true),
+        ("psql -U postgres", true),
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        assert_eq!(job(&draft, &words).is_ok(), is_allowed, "{line}");
+    }
+}

@@ -118,11 +118,17 @@ pub(super) async fn run(project: &Project<'_>, args: &ForwardArgs) -> Result {
         ));
     }
 
+    let services = project.services().await?;
+    let (name, index) = if project.find(&services, &args.service).is_ok() {
+        (args.service.as_str(), args.index)
+    } else {
+        replica(&args.service, args.index)
+    };
     let target = Arc::new(Target {
         api: project.session.api.clone(),
-        id: project.service(&args.service).await?.id,
-        name: args.service.clone(),
-        index: args.index,
+        id: project.find(&services, name)?.id.clone(),
+        name: name.to_owned(),
+        index,
         tunnel: watch::Sender::new(None),
         check: Notify::new(),
     });
@@ -148,6 +154,15 @@ pub(super) async fn run(project: &Project<'_>, args: &ForwardArgs) -> Result {
     tokio::select! {
         error = target.maintain() => Err(error),
         _signal = signals.next() => Ok(()),
+    }
+}
+
+/// Splits a name such as `web.2`, unless `--index` has selected a replica.
+fn replica(text: &str, index: Option<u64>) -> (&str, Option<u64>) {
+    let parts = text.rsplit_once('.');
+    match parts.map(|(name, slot)| (name, slot.parse::<u64>())) {
+        Some((name, Ok(slot))) if index.is_none() => (name, Some(slot)),
+        _ => (text, index),
     }
 }
 
@@ -351,6 +366,13 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_after_the_service_selects_a_replica() {
+        assert_eq!(replica("web.2", None), ("web", Some(2)));
+        assert_eq!(replica("web.api", None), ("web.api", None));
+        assert_eq!(replica("web.2", Some(1)), ("web.2", Some(1)));
+    }
 
     #[test]
     fn a_port_may_have_a_local_port_and_address() {

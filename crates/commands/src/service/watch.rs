@@ -246,6 +246,7 @@ fn activity<'a>(progress: &'a Progress, tasks: &'a [Task]) -> Option<&'a str> {
     wanted.find_map(|task| match task.status.state {
         TaskState::Preparing => pull_progress(task).or(Some("fetching the image")),
         TaskState::Starting if !task.status.err.is_empty() => Some(task.status.err.as_str()),
+        TaskState::Starting if progress.is_job => None,
         TaskState::Starting => Some("waiting for a task to pass its health check or open its port"),
         _ => None,
     })
@@ -301,5 +302,23 @@ async fn last_lines(api: &Client, task: &Task) -> String {
         "\nThe task wrote no output.".to_owned()
     } else {
         format!("\nSee its output with: {command}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_waits_for_no_health_check() {
+        let mut tasks = [Task::default()];
+        tasks[0].status.state = TaskState::Starting;
+        for is_job in [false, true] {
+            let progress = Progress {
+                is_job,
+                ..Progress::default()
+            };
+            assert_eq!(activity(&progress, &tasks).is_none(), is_job);
+        }
     }
 }

@@ -89,6 +89,9 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
     ids::<kind::Token>(state, hasher);
     ids::<kind::Alert>(state, hasher);
     ids::<kind::Deployment>(state, hasher);
+    for maintenance in state.list::<kind::Maintenance>() {
+        maintenance.meta.version.0.hash(hasher);
+    }
     hasher.finish()
 }
 
@@ -172,10 +175,13 @@ fn inventory(state: &State) -> Value {
 pub(super) fn encode(state: &State) -> Result<Files, String> {
     let finished = state
         .services()
+        .filter(|service| !service.spec.is_one_off())
         .flat_map(|service| finished_tasks(state, service));
     let finished: BTreeSet<_> = finished.map(|task| task.id).collect();
     let is_kept = |object: &StoredObject| match object {
         StoredObject::Task((_, Some(task))) => finished.contains(&task.id),
+        // Its client is gone after a recovery.
+        StoredObject::Service((_, Some(service))) => !service.spec.is_one_off(),
         _other => true,
     };
     let objects: Vec<StoredObject> = state

@@ -3,10 +3,10 @@ use shoal_types::{
     ClusterId, Desired, Id, Slot, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
-        Cluster, File, NodeState, Recovery, RecoveryFile, Secret, Sensitive, Task, Trust,
-        UnlockKey, Volume, VolumeState, kind,
+        Cluster, File, Maintenance, MaintenanceState, NodeState, Recovery, RecoveryFile, Secret,
+        Sensitive, Task, Trust, UnlockKey, Volume, VolumeState, kind,
     },
-    spec::{NetworkAttachmentSpec, ServiceMode},
+    spec::{NetworkAttachmentSpec, STACK_LABEL, ServiceMode},
     wire::backup::{Backup, Target},
 };
 
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     draft::Draft,
+    one_off::{OneOffCommand, one_off_job},
     planner::Planner,
     testing::{cluster_changes, network_id, node, node_id, service_id, service_spec, task},
 };
@@ -421,4 +422,26 @@ fn an_unfinished_import_is_listed_as_a_problem() {
     let (problems, _) = crate::problems::Tracker::new(&state).update(&state, &usage, NOW);
     let text = format!("{:?}", problems.list);
     assert!(text.contains("shoal recover"), "{text}");
+}
+
+#[test]
+fn a_backup_has_maintenance_but_no_one_off_jobs() {
+    let mut state = lost_cluster();
+    let before = fingerprint(&state);
+    let id = Id::from_random([3; 17]);
+    let mut maintenance = Maintenance::new(id, "shop", MaintenanceState::default());
+    maintenance
+        .labels
+        .insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    apply(&mut state, vec![Change::create_named(maintenance)]);
+    assert_ne!(fingerprint(&state), before);
+
+    let web = state.service(&service_id(1)).unwrap();
+    let (job, _) = one_off_job(&state, web, OneOffCommand::default(), 7).unwrap();
+    let (id, spec) = (service_id(3), Box::new(job));
+    apply(&mut state, vec![Change::CreateService { id, spec }]);
+
+    let saved = content::decode(&content::encode(&state).unwrap()).unwrap();
+    assert!(saved.state.service(&id).is_none());
+    assert_eq!(saved.state.list::<kind::Maintenance>().count(), 1);
 }

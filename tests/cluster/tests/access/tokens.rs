@@ -123,6 +123,10 @@ impl<'a> Remote<'a> {
 
     /// Returns the status of each request. Bodies are invalid, so that a permitted request changes nothing.
     fn statuses(&self, requests: &[(&str, String)]) -> Vec<String> {
+        self.statuses_with_body(requests, "[")
+    }
+
+    fn statuses_with_body(&self, requests: &[(&str, String)], data: &str) -> Vec<String> {
         let host = self.cluster.host(0);
         let (ca, address, token) = (host.path("ca.pem"), self.address(), &self.token);
         let mut config = String::new();
@@ -130,7 +134,7 @@ impl<'a> Remote<'a> {
             let body = match *method {
                 "HEAD" => "head".to_owned(),
                 "GET" => String::new(),
-                _ => format!("request = {method}\ndata = \"[\""),
+                _ => format!("request = {method}\ndata = \"{data}\""),
             };
             let next = if config.is_empty() { "" } else { "next" };
             // These query parameters make streaming routes return at once, and keep image searches
@@ -273,6 +277,15 @@ fn every_api_endpoint_checks_the_role_of_the_token() {
     for (request, status) in foreign.iter().zip(exec.statuses(&foreign)) {
         assert_eq!(status, "403", "{request:?}");
     }
+
+    // These routes parse the body before they check the stack.
+    let changes = [
+        "stacks/blog/maintenance",
+        "variables/check?stack=blog&",
+        "variables/update?stack=blog&",
+    ]
+    .map(|path| ("POST", format!("/swarm/{path}")));
+    assert_eq!(exec.statuses_with_body(&changes, "{}"), ["403"; 3]);
 
     let anonymous = Remote {
         cluster: &cluster,

@@ -1,5 +1,7 @@
 //! `shoal project`, environments and previews.
+mod confinement_slow;
 mod daily;
+mod daily_slow;
 mod first_month_slow;
 mod history;
 mod logs;

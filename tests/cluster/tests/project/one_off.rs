@@ -120,6 +120,17 @@ impl Shop {
 }
 
 impl Background {
+    pub(super) fn spawn(mut command: Command, log: String, text: &str) -> Self {
+        let file = fs::File::create(&log).unwrap();
+        command
+            .stdin(Stdio::null())
+            .stderr(file.try_clone().unwrap());
+        let child = command.stdout(file).spawn().unwrap();
+        let client = Self { child, log };
+        wait_for(text, || client.output(), |output| output.contains(text));
+        client
+    }
+
     fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }

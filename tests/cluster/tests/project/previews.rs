@@ -1,6 +1,6 @@
 //! One token deploys previews that are confined from each other, and that expire with their data.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use cluster_tests::{
     Host, Output, binary,
@@ -32,11 +32,16 @@ impl Job {
         ))
     }
 
-    pub(super) fn run(&self, host: &Host, line: &str) -> Output {
+    pub(super) fn command(&self, host: &Host, line: &str) -> Command {
         let mut command = host.in_network(binary());
         command.envs(self.0.lines().filter_map(|line| line.split_once('=')));
         command.args(["--config", &host.path("job-config")]);
-        let output = command.args(line.split(' ')).output().unwrap();
+        command.args(line.split(' '));
+        command
+    }
+
+    pub(super) fn run(&self, host: &Host, line: &str) -> Output {
+        let output = self.command(host, line).output().unwrap();
 
         let [stdout, stderr] = [&output.stdout, &output.stderr]
             .map(|bytes| String::from_utf8_lossy(bytes).into_owned());

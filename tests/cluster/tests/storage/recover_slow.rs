@@ -226,8 +226,10 @@ fn a_cluster_backup_can_be_extracted_with_plain_restic_and_tar() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn recovery_includes_volumes_that_are_newer_than_the_cluster_backup() {
+fn recovery_includes_stored_variables_and_newer_volumes() {
     let site = Site::new();
+    site.sh("shoal project -p app env set --service web APPLIED=one
+        shoal project -p app env set --service web --stage STAGED=two");
     site.sh("shoal service create -d --name late --replicas 0 --mount src=late,dst=/v busybox:musl sleep 1d
         shoal backup run _cluster
         shoal service scale late=1
@@ -237,6 +239,11 @@ fn recovery_includes_volumes_that_are_newer_than_the_cluster_backup() {
 
     site.sh("shoal recover -y rec root@node2; shoal service scale late=1");
     assert_eq!(site.sh("shoal exec late ls /v"), "row\n");
+
+    let values = "shoal project -p app exec web sh -c 'echo $APPLIED $STAGED'";
+    assert_eq!(site.sh(values), "one\n");
+    site.sh("cd app; shoal deploy --yes");
+    assert_eq!(site.sh(values), "one two\n");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
 
+mod daily_slow;
 mod deployments;
 mod elections;
 mod project_data;

@@ -36,6 +36,7 @@ pub(super) fn remaining(state: Option<State>) -> &'static [Phase] {
 }
 
 /// Returns whether the Docker host restarts a project that no client is working on.
+#[cfg(any(target_os = "linux", test))]
 pub(super) fn restarts(state: State) -> bool {
     state == State::Stopping
 }

@@ -91,7 +91,11 @@ pub(super) async fn load(
 /// otherwise store the name `GITHUB_TOKEN`, and get that value from the next deployment's shell.
 fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
     let uses = loaded.report.variables.uses.values();
-    let referenced: BTreeSet<String> = uses.flat_map(Uses::references).collect();
+    let mut referenced: BTreeSet<String> = uses.flat_map(Uses::references).collect();
+    // The same applies to the value of a build secret, which must not reach any service.
+    for secret in loaded.project.secrets.values() {
+        referenced.remove(&secret.environment);
+    }
 
     for (variable, original) in loaded.stored_mut().iter_mut().zip(stored) {
         if !referenced.contains(&original.spec.name) {

@@ -211,8 +211,10 @@ fn a_new_variable_skips_the_database() {
 fn the_shell_overrides_only_variables_that_files_name() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("compose.yaml");
-    std::fs::write(&file, "services:\n  web:\n    image: web:${TAG}\n").unwrap();
-    let stored = vec![variable("TAG"), variable("CI_KEY")];
+    let text = "services: {web: {image: 'web:${TAG}', build: {context: ., secrets: [npm]}}}\n\
+        secrets: {npm: {environment: NPM_KEY}}";
+    std::fs::write(&file, text).unwrap();
+    let stored = vec![variable("TAG"), variable("CI_KEY"), variable("NPM_KEY")];
     let mut sources = Sources::of(&file);
     sources.stored.clone_from(&stored);
     for overridden in &mut sources.stored {
@@ -222,7 +224,7 @@ fn the_shell_overrides_only_variables_that_files_name() {
     let mut loaded = load_project(&sources, Some("s")).unwrap();
     limit_overrides(&mut loaded, stored);
     let values: Vec<_> = loaded.stored().iter().map(|v| v.value.as_deref()).collect();
-    assert_eq!(values, [Some("shell"), None]);
+    assert_eq!(values, [Some("shell"), None, None]);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use shoal_engine::{
     StepNetwork,
-    image::{ImageStore, Reference},
+    image::{ImageStore, Reference, private_prefix},
 };
 use shoal_types::image::repository_of;
 
@@ -15,9 +15,6 @@ use crate::{
     request::{Request, StackScope},
     state::key,
 };
-
-/// The registry in the private names. The top-level domain is reserved, so no pull can replace such an image.
-const REGISTRY: &str = "stack.invalid";
 
 impl StackScope {
     /// Returns the name under which the node stores the stack's image `name`, or `None` unless `name` is a valid tag.
@@ -28,10 +25,7 @@ impl StackScope {
         }
         let (repository, tag) = (reference.familiar_name(), reference.tag()?);
         let repository = repository.to_lowercase().replace(':', "-");
-        Some(format!(
-            "{REGISTRY}/{}/{repository}:{tag}",
-            self.directory()
-        ))
+        Some(format!("{}{repository}:{tag}", private_prefix(&self.stack)))
     }
 
     /// Returns the name of the local image that `name` means to the stack, if it may use one.
@@ -43,16 +37,6 @@ impl StackScope {
             .get(name)
             .is_ok_and(|image| image.files_stack().is_some());
         own.or_else(|| (is_allowed && !has_files).then(|| name.to_owned()))
-    }
-
-    /// Returns a path component that is unique to the stack. Not every stack name is a valid one.
-    fn directory(&self) -> String {
-        let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-        let mut words = self.stack.split(['-', '_']);
-        if words.all(|word| !word.is_empty() && word.bytes().all(is_plain)) {
-            return self.stack.clone();
-        }
-        format!("x.{}", key(&json!(self.stack)))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use futures_util::future::BoxFuture;
-use shoal_image::Removal;
+use shoal_image::{Image, Removal, private_prefix};
 use shoal_types::{
     object::{PurgeReport, PurgeRequest, PurgeVerdict},
     spec::stack_of,
@@ -109,15 +109,8 @@ impl Engine {
 
     /// Removes the images that were built or copied for the stack, unless something else needs them.
     async fn purge_images(&self, request: &PurgeRequest) {
-        let stack = request.stack.as_str();
-        let (private, built) = (format!("stack.invalid/{stack}/"), format!("{stack}-"));
         for image in self.images().list() {
-            let is_listed = request.data.images.contains(image.id.as_str());
-            let mut names = image.repo_tags.clone();
-            names.retain(|tag| tag.starts_with(&private) || (is_listed && tag.starts_with(&built)));
-            if image.repo_tags.is_empty() && (is_listed || image.files_stack() == Some(stack)) {
-                names.push(image.id.to_string());
-            }
+            let names = image_names(request, &image);
             if names.is_empty()
                 || self
                     .kept_images()
@@ -133,6 +126,38 @@ impl Engine {
             }
         }
     }
+}
+
+/// Returns the tags or the ID by which `image` is removed with the stack. The result is empty if
+/// the image may belong to someone else.
+fn image_names(request: &PurgeRequest, image: &Image) -> Vec<String> {
+    let (stack, id) = (request.stack.as_str(), image.id.as_str());
+    let private = private_prefix(stack);
+    let is_built = image
+        .first_tag
+        .as_ref()
+        .map(|tag| tag.starts_with(&private));
+    let is_deployed = request.data.images.contains(id);
+
+    // A token can name any ID, so its word counts only for a copy that no user has asked for.
+    let is_own = is_built == Some(true)
+        || is_deployed
+        || image.files_stack() == Some(stack)
+        || (image.is_evictable && request.data.claimed_images.contains(id));
+    if image.repo_tags.is_empty() {
+        return is_own.then(|| id.to_owned()).into_iter().collect();
+    }
+
+    let mut tags = image.repo_tags.clone();
+    tags.retain(|tag| {
+        tag.starts_with(&private) || (is_deployed && tag.starts_with(&format!("{stack}-")))
+    });
+
+    // A build can give a private tag to an existing image. Removing its last tag would delete it.
+    if is_built == Some(false) && !is_own && tags.len() == image.repo_tags.len() {
+        tags.clear();
+    }
+    tags
 }
 
 /// A failure is only logged, because a full disk must not prevent a removal.

@@ -262,7 +262,7 @@ impl BuildStore {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
-        let mut stored = Names::default();
+        let mut stored = Names::tag(tags.first().cloned());
         if !index.is_empty() {
             let operation = operation.clone();
             let work = move |inner: &Arc<Inner>| image_index::store(inner, &operation, &index);

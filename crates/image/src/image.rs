@@ -32,6 +32,11 @@ pub struct Image {
     pub tagged_at: Option<Timestamp>,
     /// It was removed by force, and is kept for its stopped containers.
     pub is_removed: bool,
+    /// It was stored only for tasks, so the node may remove it when its disk is nearly full.
+    pub is_evictable: bool,
+    /// The tag that it was first stored for on this node, even if that tag has moved since. It is
+    /// empty if there was none, and `None` if release 0.3.0 or an earlier one stored the image.
+    pub first_tag: Option<String>,
 }
 
 impl Image {

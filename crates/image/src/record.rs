@@ -81,6 +81,7 @@ fn image_changes(
             cover: None,
             removed: false,
             evictable: true,
+            first_tag: Some(names.tag.clone().unwrap_or_default()),
         },
         |stored| stored.record.clone(),
     );

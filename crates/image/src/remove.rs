@@ -313,6 +313,7 @@ mod tests {
             cover: None,
             removed: false,
             evictable: false,
+            first_tag: None,
         };
         catalog.apply(vec![Change::PutImage(record, document)]);
         id

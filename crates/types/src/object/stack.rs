@@ -66,8 +66,10 @@ pub struct StackData {
     pub adopted: BTreeSet<String>,
     /// The names or templates of the volumes that it declared as external.
     pub external: BTreeSet<String>,
-    /// The IDs of its images.
+    /// The IDs of the images that administrators gave to its services.
     pub images: BTreeSet<String>,
+    /// The IDs of the images that a deploy token may have chosen. They can belong to anyone.
+    pub claimed_images: BTreeSet<String>,
 }
 
 /// Asks a node to delete the volumes, logs and images of a stack.
@@ -165,7 +167,7 @@ mod tests {
                 declared: set("a_imported a_found"),
                 adopted: set("a_imported"),
                 external: set("a_external"),
-                images: BTreeSet::new(),
+                ..StackData::default()
             },
             shared: set("a_shared a_slot-{{.Task.Slot}} {{.Node.ID}}"),
         };

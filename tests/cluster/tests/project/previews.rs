@@ -146,3 +146,60 @@ fn previews_are_confined_and_expire_with_their_data() {
     shoal(host, "ci disable");
     refused(&job.run(host, "stack ls"), "Cannot connect");
 }
+
+#[test]
+fn removing_a_stack_deletes_its_builds_but_no_image_that_its_token_named() {
+    let host = &Host::local();
+    let job = Job::enable(host, "--stack Shop");
+    let build = |label: &str, flags: &str| {
+        let directory = host.path(&format!("context-{label}"));
+        fs::create_dir_all(&directory).unwrap();
+        let dockerfile = format!("FROM busybox:1\nLABEL owner={label}");
+        fs::write(format!("{directory}/Dockerfile"), dockerfile).unwrap();
+        let id = shoal(host, &format!("build --quiet {flags}{directory}"));
+        id.trim().to_owned()
+    };
+    let (untagged, base) = (build("untagged", ""), build("base", ""));
+    let images = || shoal(host, "image ls --all --quiet --no-trunc");
+    let before = images();
+
+    // The second build takes the tag of the first one.
+    let project = PROJECT.replace("    volumes: ['data:/data', /cache]\n", "");
+    let named = format!("image: other@{untagged}\n    x-unused:");
+    for text in [
+        project.clone(),
+        project.replace("LABEL stack", "LABEL second"),
+        project.replace("build:", &named),
+    ] {
+        job.ok(host, &deploy(host, "Shop", &text));
+    }
+    assert_eq!(images().lines().count(), before.lines().count() + 2);
+    job.ok(host, "stack rm -v Shop");
+    assert_eq!(images(), before);
+
+    // This build only adds a private tag to an existing image.
+    let text = project.replace(
+        r"busybox:1\nLABEL stack=${COMPOSE_PROJECT_NAME}",
+        &format!("busybox@{base}"),
+    );
+    job.ok(host, &deploy(host, "Shop", &text));
+    job.ok(host, "stack rm -v Shop");
+    contains_all(&images(), &[&untagged, &base]);
+}
+
+#[test]
+fn a_token_cannot_delete_the_image_of_a_stack_with_a_longer_name() {
+    let host = &Host::local();
+    let job = Job::enable(host, "--stack shop");
+    shoal(host, "tag busybox:1 shop-admin-web");
+    let id = shoal(host, "image inspect --format {{.Id}} shop-admin-web");
+
+    let named = format!("image: other@{}\n    x-unused:", id.trim());
+    job.ok(
+        host,
+        &deploy(host, "shop", &PROJECT.replace("build:", &named)),
+    );
+    job.ok(host, "stack rm -v shop");
+
+    contains_all(&shoal(host, "image ls"), &["shop-admin-web"]);
+}

@@ -185,6 +185,7 @@ case ${1:-} in
     phase "release for x86_64 and aarch64" tests/release.sh || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
+    phase "reboot of a virtual machine" tests/vm.sh --node-reboot || status=1
     exit "$status"
     ;;
 *) phase tests cargo xtask test "$@" ;;

@@ -7,6 +7,7 @@
 #   tests/vm.sh --tests A,B        also runs the end-to-end tests whose names contain A or B: isolation,health,…
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --only node_add    only the installation by "shoal node add"
+#   tests/vm.sh --node-reboot      only "shoal node reboot", from outside the machine (tests/vm/node_reboot.sh)
 #   tests/vm.sh --debian 13        boots Debian 13 instead of 12
 #   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
@@ -90,15 +91,17 @@ UNIT
 }
 
 # Boots the VM with the directory $1 as /job, runs /job/run.sh, and returns its exit status.
+# Further arguments go to QEMU.
 boot() {
     local run status
     run=$(mktemp -d "$VM_DIR/run.XXXX")
     tar -cf "$run/job.tar" -C "$1" .
+    shift
     truncate -s %1M "$run/job.tar"
     # Writes go to a temporary copy of the image. With norandmaps, the emulator can reuse its
     # translation of a program at the next start.
     TMPDIR=$run timeout "${VM_TIMEOUT:-5400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
-        -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci \
+        -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci "$@" \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \
         -drive "file=$run/job.tar,format=raw,if=virtio,readonly=on" \
@@ -109,16 +112,17 @@ boot() {
     return "${status:-255}"
 }
 
-shoal='' tests='' only='' debian=12 security='' prepare_only=''
+shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot=''
 while [ $# -gt 0 ]; do
     case $1 in
     --prepare) prepare_only=yes ;;
+    --node-reboot) node_reboot=yes ;;
     --debian) debian=${2:?--debian needs a version}; shift ;;
     --selinux) security='security=selinux' only=${only:-compose_project,add_outside,with_networkd,selinux} ;;
     --shoal) shoal=${2:?--shoal needs a file}; shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;
-    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --debian VERSION, --selinux and --prepare" ;;
+    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --node-reboot, --debian VERSION, --selinux and --prepare" ;;
     esac
     shift
 done
@@ -140,6 +144,13 @@ if [ -z "$shoal" ] || [ -n "$tests" ]; then
 fi
 install -m 755 "${shoal:-$TARGET/debug/shoal}" "$job/debug/shoal"
 strip "$job/debug/shoal"
+if [ -n "$node_reboot" ]; then
+    # The forwarded SSH port exists only in this network namespace.
+    export -f boot
+    export VM_DIR ACCEL MODEL DEFAULT_CPUS security
+    unshare --net bash tests/vm/node_reboot.sh "$job"
+    exit
+fi
 if [ -n "$tests" ]; then
     install -m 755 "$built" "$job/debug/deps/cluster"
     strip "$job/debug/deps/cluster"

@@ -1,6 +1,6 @@
 //! Builds and sends API requests.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::BoxFuture};
@@ -14,6 +14,7 @@ use super::{
     endpoint::{Endpoint, ParseEndpointError},
     error::{ClientError, Result},
     options::Filters,
+    pool::{Pool, SendError},
 };
 use crate::{
     percent,
@@ -26,10 +27,14 @@ pub const API_VERSION: &str = "1.51";
 /// The maximum size of an error response, as in Docker's client.
 const ERROR_LIMIT: usize = 1 << 20;
 
-/// A client for one daemon. It holds no connection.
+/// The host name in every request.
+pub(super) const HOST: &str = "api.shoal.localhost";
+
+/// A client for one daemon. It connects when it is first used, and its clones share its connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoint: Endpoint,
+    pool: Option<Arc<Pool>>,
     headers: HeaderMap,
     on_warning: fn(&str),
     is_versioned: bool,
@@ -38,6 +43,7 @@ pub struct Client {
 impl Client {
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
+            pool: Pool::of(&endpoint),
             endpoint,
             headers: HeaderMap::new(),
             on_warning: |_| {},
@@ -94,6 +100,22 @@ impl Client {
         self
     }
 
+    /// Stops sharing connections with the other clones. A connection ends with the runtime that
+    /// has opened it, so a client needs this before it moves to another runtime.
+    #[must_use]
+    pub fn with_own_connections(mut self) -> Self {
+        self.pool = Pool::of(&self.endpoint);
+        self
+    }
+
+    /// Starts to open connections to a remote daemon, so that the next `count` streams or
+    /// upgrades do not wait for a handshake.
+    pub fn open_connections(&self, count: usize) {
+        if let Some(pool) = &self.pool {
+            pool.open_spares(count);
+        }
+    }
+
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -118,7 +140,8 @@ impl Client {
             path,
             has_empty_segment: segments.iter().any(|segment| segment.is_empty()),
             query: String::new(),
-            body: full(Bytes::new()),
+            body: Payload::Buffered(Bytes::new()),
+            is_streamed: false,
         };
         Call {
             request,
@@ -128,7 +151,12 @@ impl Client {
 }
 
 pub(super) type Response = http::Response<Incoming>;
-type Body = UnsyncBoxBody<Bytes, io::Error>;
+pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+enum Payload {
+    Buffered(Bytes),
+    Streamed(Body),
+}
 
 /// An API call that returns a `T`. Add optional parameters, then await it.
 #[must_use = "a call is only sent when it is awaited"]
@@ -157,7 +185,8 @@ impl<T> Call<T> {
     /// Streams a tar archive as the request body.
     pub fn tar(mut self, archive: impl tokio::io::AsyncRead + Send + 'static) -> Self {
         let chunks = tokio_util::io::ReaderStream::with_capacity(archive, 128 << 10);
-        self.request.body = BodyExt::boxed_unsync(StreamBody::new(chunks.map_ok(Frame::data)));
+        let body = BodyExt::boxed_unsync(StreamBody::new(chunks.map_ok(Frame::data)));
+        self.request.body = Payload::Streamed(body);
         self.header("content-type", "application/x-tar")
     }
 
@@ -187,7 +216,7 @@ impl<T> Call<T> {
     }
 
     pub(super) fn json(mut self, body: &impl Serialize) -> Self {
-        self.request.body = full(json::to_bytes(body));
+        self.request.body = Payload::Buffered(json::to_bytes(body));
         self.header("content-type", "application/json")
     }
 
@@ -197,6 +226,16 @@ impl<T> Call<T> {
     ) -> Call<U> {
         let request = self.request;
         Call { request, read }
+    }
+
+    /// Like [`Self::read_with`], for a response that is read as a stream. It gets its own
+    /// connection, so it cannot delay other calls, and its rate has no limit from HTTP/2's window.
+    pub(super) fn stream_with<U>(
+        mut self,
+        read: fn(Response) -> BoxFuture<'static, Result<U>>,
+    ) -> Call<U> {
+        self.request.is_streamed = true;
+        self.read_with(read)
     }
 
     /// Decodes the response body as JSON.
@@ -211,7 +250,7 @@ impl<T> Call<T> {
         let call = self
             .header("connection", "Upgrade")
             .header("upgrade", protocol);
-        call.read_with(|response| {
+        call.stream_with(|response| {
             async {
                 let status = response.status();
                 let taken = Hijacked::take(response).await;
@@ -241,7 +280,9 @@ struct Request {
     /// Whether a path segment is empty. If an object's name is empty, its path would address the whole collection.
     has_empty_segment: bool,
     query: String,
-    body: Body,
+    body: Payload,
+    /// The response is a stream or an upgrade.
+    is_streamed: bool,
 }
 
 impl Request {
@@ -275,17 +316,11 @@ impl Request {
         let Client {
             endpoint,
             mut headers,
+            pool,
             on_warning,
             ..
         } = self.client;
-        let connection = match endpoint.connect().await {
-            Ok(connection) => connection,
-            Err(source) => return Err(ClientError::connect(endpoint, source)),
-        };
-        headers.insert(
-            header::HOST,
-            HeaderValue::from_static("api.shoal.localhost"),
-        );
+        headers.insert(header::HOST, HeaderValue::from_static(HOST));
         if let Endpoint::Token(_, token) = &endpoint {
             add_token(&mut headers, token);
         }
@@ -297,15 +332,21 @@ impl Request {
         *request.headers_mut() = headers;
 
         let (method, path) = (self.method, self.path);
-        let response = exchange(connection, request).await;
-        let response = response.map_err(|source| match tls_alert(&source) {
-            Some(alert) => ClientError::Rejected { endpoint, alert },
-            None => ClientError::Transport {
-                method,
-                path,
-                source,
-            },
-        })?;
+        let response = match transmit(&endpoint, pool, request, self.is_streamed).await {
+            Ok(response) => response,
+            Err(SendError::Connect(source)) => return Err(ClientError::connect(endpoint, source)),
+            Err(SendError::Exchange(source)) => {
+                return Err(match tls_alert(&source) {
+                    Some(alert) => ClientError::Rejected { endpoint, alert },
+                    None => ClientError::Transport {
+                        method,
+                        path,
+                        source,
+                    },
+                });
+            }
+        };
+
         let status = response.status();
         if status.is_success()
             || matches!(
@@ -331,6 +372,31 @@ impl Request {
     }
 }
 
+/// Sends a request on the shared connection if it can use that, and otherwise on its own.
+async fn transmit(
+    endpoint: &Endpoint,
+    pool: Option<Arc<Pool>>,
+    request: http::Request<Payload>,
+    is_streamed: bool,
+) -> std::result::Result<Response, SendError> {
+    let (head, payload) = request.into_parts();
+    let body = match (payload, &pool) {
+        (Payload::Buffered(bytes), Some(pool)) if !is_streamed => {
+            return pool.send(http::Request::from_parts(head, bytes)).await;
+        }
+        (Payload::Buffered(bytes), _) => full(bytes),
+        (Payload::Streamed(body), _) => body,
+    };
+
+    let connection = match &pool {
+        Some(pool) => pool.connect().await,
+        None => endpoint.connect().await,
+    };
+    let connection = connection.map_err(SendError::Connect)?;
+    let response = exchange(connection, http::Request::from_parts(head, body)).await;
+    response.map_err(SendError::Exchange)
+}
+
 fn add_token(headers: &mut HeaderMap, token: &AccessToken) {
     if let Ok(mut value) = HeaderValue::try_from(format!("Bearer {}", token.reveal())) {
         value.set_sensitive(true);
@@ -347,7 +413,7 @@ fn tls_alert(error: &hyper::Error) -> Option<rustls::AlertDescription> {
     }
 }
 
-fn full(bytes: Bytes) -> Body {
+pub(super) fn full(bytes: Bytes) -> Body {
     Full::new(bytes)
         .map_err(|never| match never {})
         .boxed_unsync()

@@ -63,7 +63,7 @@ impl Client {
             .query("since", &options.since)
             .query("until", &options.until)
             .query("tail", &options.tail)
-            .read_with(|response| future::ok(LogFrames::new(response)).boxed())
+            .stream_with(|response| future::ok(LogFrames::new(response)).boxed())
     }
 }
 
@@ -77,10 +77,10 @@ impl<T: Serialize + DeserializeOwned + 'static> Call<T> {
 
 impl Call<()> {
     fn lines<T: DeserializeOwned + 'static>(self) -> Call<JsonStream<T>> {
-        self.read_with(|response| future::ok(JsonStream::new(response)).boxed())
+        self.stream_with(|response| future::ok(JsonStream::new(response)).boxed())
     }
 
     fn bytes(self) -> Call<ByteStream> {
-        self.read_with(|response| future::ok(ByteStream::new(response)).boxed())
+        self.stream_with(|response| future::ok(ByteStream::new(response)).boxed())
     }
 }

@@ -29,6 +29,11 @@ pub enum Endpoint {
 /// Opens connections to a daemon. It is displayed as the daemon's address, and its errors are shown to users unchanged.
 pub trait Dialer: fmt::Debug + fmt::Display + Send + Sync {
     fn dial(&self) -> BoxFuture<'_, io::Result<Connection>>;
+
+    /// Returns whether connections are slow to open, so that calls should share one.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }
 
 impl PartialEq for dyn Dialer {

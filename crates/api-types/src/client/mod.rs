@@ -1,7 +1,7 @@
 //! A typed client for the Engine API, over a Unix socket, TCP or TLS.
 //!
-//! Each method of [`Client`] returns a [`Call`], which is sent when it is awaited. Every call opens its own connection, so a
-//! stream never blocks another call, and dropping a stream tells the daemon to stop producing it.
+//! Each method of [`Client`] returns a [`Call`], which is sent when it is awaited. Calls over SSH or with a
+//! token share one connection. A stream never blocks another call, and dropping it tells the daemon to stop producing it.
 
 mod call;
 mod calls;
@@ -11,6 +11,7 @@ mod endpoint;
 mod error;
 mod options;
 mod pinned;
+mod pool;
 mod stream;
 mod tls;
 

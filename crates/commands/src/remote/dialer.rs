@@ -140,6 +140,10 @@ impl Dialer for SshDialer {
             Ok(Connection::new(Relay { child, _ssh: ssh }))
         })
     }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Display for SshDialer {

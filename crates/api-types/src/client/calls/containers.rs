@@ -66,7 +66,7 @@ impl Client {
 
     pub fn wait_container(&self, container: &str) -> Call<PendingExit> {
         let call = self.post(&["containers", container, "wait"]);
-        call.read_with(|response| future::ok(PendingExit(response)).boxed())
+        call.stream_with(|response| future::ok(PendingExit(response)).boxed())
     }
 
     pub fn attach_container(&self, container: &str) -> Call<Hijacked> {
@@ -134,7 +134,7 @@ impl Client {
         path: &str,
     ) -> Call<(Option<wire::PathStat>, ByteStream)> {
         let call = self.archive(Method::GET, container, path);
-        call.read_with(|response| {
+        call.stream_with(|response| {
             future::ok((path_stat(&response), ByteStream::new(response))).boxed()
         })
     }

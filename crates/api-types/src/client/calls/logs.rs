@@ -1,11 +1,15 @@
 //! The search of the cluster's logs.
 
+use futures_util::{FutureExt as _, future};
+
 use crate::{
     client::{Call, Client, JsonStream, LogSearch},
     wire,
 };
 
 impl Client {
+    /// Unlike other streams, this one uses the shared connection, so that its first line takes
+    /// one round trip. Its last entry shows whether it is complete.
     pub fn search_logs(&self, search: &LogSearch) -> Call<JsonStream<wire::LogEntry>> {
         let mut call = self.get(&["swarm", "logs"]).query("stack", &search.stack);
         for service in &search.services {
@@ -22,6 +26,6 @@ impl Client {
             .query("grep", &search.grep)
             .flag("ignore-case", search.ignore_case)
             .flag("follow", search.follow)
-            .lines()
+            .read_with(|response| future::ok(JsonStream::new(response)).boxed())
     }
 }

@@ -31,6 +31,18 @@ pub struct SolveRequest {
     pub source_policy: Option<Bytes>,
     #[prost(message, repeated, tag = "13")]
     pub exporters: Vec<TypedAttributes>,
+    /// An extension of Shoal: the Dockerfile and the ignore files, by the name of their directory.
+    /// Fetching them through the session takes up to four round trips. A daemon that does not
+    /// know this field still does that.
+    #[prost(map = "string, message", tag = "1000")]
+    pub inline_directories: HashMap<String, InlineDirectory>,
+}
+
+/// Small files by name. A Dockerfile or ignore file that is not listed does not exist.
+#[derive(Clone, PartialEq, Message)]
+pub struct InlineDirectory {
+    #[prost(map = "string, bytes", tag = "1")]
+    pub files: HashMap<String, Vec<u8>>,
 }
 
 /// An exporter or a cache location.

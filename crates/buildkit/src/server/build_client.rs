@@ -9,10 +9,10 @@ use shoal_engine::{Tree, image::ImageStore};
 use super::{
     context_cache::{CachedContext, ContextCache},
     progress::Progress,
-    receive::receive,
+    receive::{inline_tree, receive},
     session::{Session, no_session},
 };
-use crate::grpc::Status;
+use crate::{grpc::Status, messages::InlineDirectory};
 
 pub(super) struct BuildClient {
     /// The client's session. It is `None` if the client opened no session because the context is uploaded or remote.
@@ -27,6 +27,8 @@ pub(super) struct BuildClient {
     pub(super) remote: Option<Arc<Tree>>,
     /// The client provides the Dockerfile even if the context is remote.
     pub(super) has_local_dockerfile: bool,
+    /// The Dockerfile and the ignore files that came with the request.
+    pub(super) inline_directories: HashMap<String, InlineDirectory>,
     pub(super) cache: ContextCache,
 }
 
@@ -43,14 +45,19 @@ impl BuildClient {
         {
             return Ok(remote.clone());
         }
+
+        let spool = self.images.spool()?;
+        let is_small = directory == "dockerfile" || paths == [IGNORE_FILE];
+        if let Some(inline) = self.inline_directories.get(directory).filter(|_| is_small) {
+            return Ok(Arc::new(inline_tree(inline, paths, spool)?));
+        }
+
         let session = self
             .shared_sessions
             .get(directory)
             .or(self.session.as_ref());
         let session = session.ok_or_else(no_session)?;
         let call = session.directory(directory, paths, ignored).await?;
-        let spool = self.images.spool()?;
-        let is_small = directory == "dockerfile" || paths == [IGNORE_FILE];
         if is_small || session.shared_key.is_empty() {
             return Ok(Arc::new(receive(call, spool, None).await?.0));
         }

@@ -116,6 +116,7 @@ pub(super) async fn solve(
         named_contexts: options.directories,
         remote,
         has_local_dockerfile: options.has_local_dockerfile,
+        inline_directories: solve.inline_directories.clone(),
         cache: server.contexts.clone(),
     };
     let name = options.dockerfile;

@@ -5,17 +5,17 @@ use std::{
     fs::File,
     io,
     sync::Arc,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use bytes::{Bytes, BytesMut};
 use shoal_engine::{Bundle, ContentId, NewFile, Tree};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
 use super::context_cache::{CachedContext, Listing, Stamp};
 use crate::{
     grpc::{Call, Status, append, encode},
-    messages::{Packet, Stat},
+    messages::{InlineDirectory, Packet, Stat},
 };
 
 /// The maximum number of outstanding file requests.
@@ -26,6 +26,8 @@ const BATCH: usize = 256 << 10;
 const WRITE_OVERHEAD: usize = 1 << 10;
 /// The maximum number of batches queued for the writer.
 const QUEUE_LENGTH: usize = 4;
+/// How long a call stays open after its last file has arrived.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 enum Write {
     Entry(u32, Stat),
@@ -69,6 +71,27 @@ pub(super) async fn receive(
     Ok((Tree::bundle(bundle), listing?))
 }
 
+/// Returns a tree with those of `paths` that `directory` has.
+pub(super) fn inline_tree(
+    directory: &InlineDirectory,
+    paths: &[&str],
+    spool: File,
+) -> io::Result<Tree> {
+    let mut bundle = Bundle::new(spool);
+    let stat = Stat {
+        mode: 0o644,
+        ..Stat::default()
+    };
+
+    for (path, data) in &directory.files {
+        if paths.contains(&path.as_str()) {
+            let content = bundle.add_file(path.as_bytes(), new_file(&stat))?;
+            bundle.append(content, data)?;
+        }
+    }
+    Ok(Tree::bundle(bundle))
+}
+
 /// Requests the files that are not cached, and passes all entries to the writer.
 async fn transfer(
     call: Call,
@@ -104,12 +127,14 @@ async fn transfer(
             let _ = writes.send(batch).await;
             let finish = encode(&Packet::of(Packet::FINISH, 0));
             sender.send(finish).await.map_err(|_| gone())?;
-            // The client echoes the packet and ends the stream.
-            while messages
-                .next::<Packet>()
-                .await?
-                .is_some_and(|p| p.kind != Packet::FINISH)
-            {}
+            // The client echoes the packet and ends the stream. The build does not wait for that
+            // round trip, but dropping the call would cancel it.
+            tokio::spawn(timeout(FINISH_TIMEOUT, async move {
+                let _sender = sender;
+                while let Ok(Some(packet)) = messages.next::<Packet>().await
+                    && packet.kind != Packet::FINISH
+                {}
+            }));
             return Ok(listing);
         }
         let packet = messages.next::<Packet>().await?.ok_or_else(gone)?;

@@ -1,14 +1,14 @@
 //! The resources that the user attaches to a build: directories, secrets, SSH agents and registry logins.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     fs, io,
     path::{Path, PathBuf},
 };
 
 use shoal_buildkit::{
     client::{Directories, Logins},
-    messages::CredentialsResponse,
+    messages::{CredentialsResponse, InlineDirectory},
 };
 use shoal_image_name::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
 
@@ -22,6 +22,8 @@ use crate::{
 };
 
 const IGNORE_FILE: &str = ".dockerignore";
+/// The most bytes of one directory that are sent with the request.
+const MAX_INLINE_BYTES: usize = 256 << 10;
 
 /// The directories that a build can request, by name.
 #[derive(Default)]
@@ -37,6 +39,29 @@ impl LocalDirectories {
         let paths: Vec<_> = paths.collect();
         let all = format!("{:?} {paths:?}", platform::host_name());
         shoal_image_name::digest::Digest::of(all.as_bytes()).to_string()
+    }
+
+    /// Returns the Dockerfile and the ignore file of the context, to be sent with the request.
+    /// The daemon fetches those that are large or unreadable, and reports their errors.
+    pub(super) fn inline(&self) -> HashMap<String, InlineDirectory> {
+        let ignore_file = self.on_disk.get("context").and_then(|root| {
+            let (path, mut list) = (root.join(IGNORE_FILE), MemoryFiles::default());
+            // A pipe can be read only once.
+            let is_special = path.metadata().is_ok_and(|found| !found.is_file());
+            (!is_special && list.read(IGNORE_FILE, &path).is_ok()).then_some(list)
+        });
+        let dockerfile = self.in_memory.get("dockerfile").cloned();
+
+        let mut directories = HashMap::new();
+        for (name, files) in [("context", ignore_file), ("dockerfile", dockerfile)] {
+            if let Some(MemoryFiles(files)) = files
+                && files.values().map(Vec::len).sum::<usize>() <= MAX_INLINE_BYTES
+            {
+                let files = files.into_iter().collect();
+                directories.insert(name.to_owned(), InlineDirectory { files });
+            }
+        }
+        directories
     }
 
     pub(super) fn into_directories(self) -> Directories {

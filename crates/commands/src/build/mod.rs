@@ -48,6 +48,8 @@ use crate::{
     session::Session,
 };
 
+/// The number of connections that a build uses: one for its session, and one to control it.
+pub(crate) const CONNECTIONS: usize = 2;
 /// The session's name for the archive on standard input.
 const PIPED: &str = "stdin";
 /// The exporter's key for the ID of the image.
@@ -220,6 +222,7 @@ fn prepare(
                 .chain([("name".to_owned(), args.tag.join(","))])
                 .collect(),
         }],
+        inline_directories: directories.inline(),
         ..SolveRequest::default()
     };
     let key = directories.key();

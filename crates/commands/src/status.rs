@@ -85,13 +85,14 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         stack: stack.to_owned(),
         ..OverviewQuery::default()
     };
-    let overview = api.overview(&query).await.map_err(explain)?;
+    let (overview, problems) = tokio::join!(api.overview(&query), api.problems(stack));
+    let overview = overview.map_err(explain)?;
     let counts = overview.counts;
     if counts.services == 0 && !stack.is_empty() {
         let message = format!("nothing found in stack: {stack}");
         return Err(CliError::not_found("stack", stack, message));
     }
-    let problems = api.problems(stack).await?;
+    let problems = problems?;
     let is_stale = problems.iter().any(|problem| problem.kind == "quorum_lost");
     let prefix = if is_stale { "Last known: " } else { "" };
     if counts.volumes_without_backups > 0 && shows_hints {

@@ -10,7 +10,9 @@ use super::{
     history::History,
     journal::{Mask, Origin},
     lease::{Lease, local_user},
-    prepare, submitter, transaction,
+    prepare, submitter,
+    survey::Survey,
+    transaction,
 };
 use crate::{
     error::Result,
@@ -33,9 +35,17 @@ fn default_args() -> DeployArgs {
 /// Converts a Compose file without builds, variables or relative paths. It changes nothing.
 pub(crate) async fn prepare(session: &Session, name: &str, file: &Value) -> Result<Desired> {
     let loaded = compose::generated(name, file);
-    let prepared = prepare::run(session, &default_args(), loaded, Ok(false), Stack(name))
-        .boxed_local()
-        .await?;
+    let survey = Survey::read(&session.api, &Stack(name)).boxed_local().await;
+    let prepared = prepare::run(
+        session,
+        &default_args(),
+        loaded,
+        survey,
+        Ok(false),
+        Stack(name),
+    )
+    .boxed_local()
+    .await?;
 
     let mut desired = prepared.deployment.desired;
     plan::initializers_first(&mut desired.services);

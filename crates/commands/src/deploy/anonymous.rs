@@ -1,6 +1,6 @@
 //! The plan's lines about anonymous volumes, including those that an image declares.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::{Client, Filters},
@@ -9,23 +9,26 @@ use shoal_api_types::{
 };
 
 use super::{defaults::Cluster, service_list};
-use crate::stack::{desired::Desired, plan::Existing, step::Step};
+use crate::{
+    session::concurrently,
+    stack::{desired::Desired, plan::Existing, step::Step},
+};
 
 /// Returns the lines. The volumes of an image are known only if the manager has that image.
+///
+/// `api` is `None` if the caller may not inspect images. `images` has the image of each service.
 pub(super) async fn notes(
-    api: &Client,
+    api: Option<&Client>,
     desired: &Desired,
+    images: &BTreeMap<String, String>,
     existing: &Existing,
     cluster: Cluster,
 ) -> Vec<String> {
-    let may_inspect = sees_cluster(api).await;
+    let specs = || desired.services.iter().map(|service| &service.spec);
+    let lookups = specs().map(async |spec| api?.image(images.get(&spec.name)?).await.ok());
+
     let (mut lines, mut unknown) = (Vec::new(), Vec::new());
-    for spec in desired.services.iter().map(|service| &service.spec) {
-        let image = if may_inspect {
-            api.image(spec.image()).await.ok()
-        } else {
-            None
-        };
+    for (spec, image) in specs().zip(concurrently(lookups).await) {
         if image.is_none() && (existing.service(&spec.name).is_none() || !cluster.supports_projects)
         {
             unknown.push(spec.name.clone());
@@ -55,7 +58,7 @@ pub(super) async fn notes(
 
 /// Returns the lines about the anonymous volumes of the services that a deployment prunes.
 pub(super) async fn removal_notes(
-    api: &Client,
+    api: Option<&Client>,
     desired: &Desired,
     existing: &Existing,
 ) -> Vec<String> {
@@ -65,9 +68,9 @@ pub(super) async fn removal_notes(
         .filter(|old| !desired.has_service(&old.spec.name));
     let note = removal_note(removed.clone().map(|old| &old.spec));
     // A token cannot list the volumes.
-    if note.is_none() || !sees_cluster(api).await {
+    let Some(api) = api.filter(|_| note.is_some()) else {
         return Vec::from_iter(note);
-    }
+    };
 
     let volumes = api
         .swarm_volumes(&Filters::default())
@@ -116,13 +119,6 @@ fn lasting_names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> Option
     let lasting = specs.into_iter().filter(|spec| !spec.mode.is_job());
     let names: Vec<_> = lasting.map(|spec| spec.name.as_str()).collect();
     (!names.is_empty()).then(|| names.join(", "))
-}
-
-/// A stack's token would be refused, and each refusal would enter the audit log.
-pub(super) async fn sees_cluster(api: &Client) -> bool {
-    api.whoami()
-        .await
-        .is_ok_and(|caller| caller.stack.is_empty())
 }
 
 /// Lists the paths of a service's anonymous volumes.

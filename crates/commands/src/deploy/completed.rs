@@ -13,6 +13,7 @@ use shoal_api_types::{
 use super::one_shot::{is_unchecked, restarts_automatically, serves};
 use crate::{
     error::Result,
+    session::concurrently,
     stack::{
         changes,
         desired::Desired,
@@ -23,21 +24,20 @@ use crate::{
 
 /// Returns the names of the one-shot services that have their own restart policy and have succeeded.
 pub(super) async fn find(api: &Client, existing: &Existing) -> Result<BTreeSet<String>> {
-    let mut names = BTreeSet::new();
-    for service in &existing.services {
+    let stopped = existing.services.iter().filter(|service| {
         let spec = &service.spec;
-        if !plan::has_stopped(service) || restarts_automatically(spec) || serves(spec) {
-            continue;
-        }
-
+        plan::has_stopped(service) && !restarts_automatically(spec) && !serves(spec)
+    });
+    let lookups = stopped.map(async |service| {
         let filters = Filters::default()
             .with("service", &service.id)
             .with("_up-to-date", "true");
-        if have_succeeded(api.tasks(&filters).await?) {
-            names.insert(spec.name.clone());
-        }
-    }
-    Ok(names)
+        let has_succeeded = have_succeeded(api.tasks(&filters).await?);
+        Ok(has_succeeded.then(|| service.spec.name.clone()))
+    });
+
+    let names = concurrently(lookups).await.into_iter();
+    names.filter_map(Result::transpose).collect()
 }
 
 /// Returns whether the newest task of each slot has completed or still runs.

@@ -8,7 +8,8 @@ use shoal_api_types::{
 };
 use shoal_types::template;
 
-use super::{anonymous::sees_cluster, host_paths::is_created, service_list};
+use super::{host_paths::is_created, service_list};
+use crate::session::concurrently;
 use crate::stack::{
     changes,
     desired::Desired,
@@ -26,15 +27,16 @@ const STANDARD_PATHS: [&str; 6] = [
 ];
 
 /// Describes the services that `plan` creates or changes, with one line for each difference.
-pub(super) async fn notes(api: &Client, plan: &Plan, desired: &Desired) -> Vec<String> {
-    let may_inspect = sees_cluster(api).await;
-    let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for Submission { old, spec, .. } in changed(plan) {
-        let mut image_has_check = None;
-        if may_inspect && let Ok(image) = api.image(spec.image()).await {
-            image_has_check = Some(is_enabled(image.config.healthcheck.as_ref()) == Some(true));
-        }
+/// `api` is `None` if the caller may not inspect images.
+pub(super) async fn notes(api: Option<&Client>, plan: &Plan, desired: &Desired) -> Vec<String> {
+    let lookups = changed(plan).map(async |new| {
+        let image = api?.image(new.spec.image()).await.ok()?;
+        Some(is_enabled(image.config.healthcheck.as_ref()) == Some(true))
+    });
+    let checks = concurrently(lookups).await;
 
+    let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (Submission { old, spec, .. }, image_has_check) in changed(plan).zip(checks) {
         // The plan that introduced a difference has named it.
         let old = old.as_ref().map(|old| &old.spec);
         let known = old

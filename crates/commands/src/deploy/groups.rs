@@ -31,13 +31,21 @@ use crate::{
     },
 };
 
+/// Asks the cluster where the groups of a deployment would run.
+#[derive(Clone, Copy)]
+pub(super) struct Forecaster<'a> {
+    /// The verdicts of the deployment's dry run.
+    pub(super) answers: &'a dry_run::Answers,
+    pub(super) prunes: bool,
+}
+
 /// Fails if a group cannot run on any node.
 pub(super) async fn plan(
     deployment: &mut Deployment<'_>,
     existing: &Existing,
     loaded: &mut Loaded,
     cluster: Cluster,
-    prunes: bool,
+    forecaster: Forecaster<'_>,
 ) -> Result {
     if !cluster.supports_projects {
         loaded
@@ -48,7 +56,7 @@ pub(super) async fn plan(
     }
     resolve_links(&mut deployment.desired, &deployment.stack, loaded);
     loaded.report.check()?;
-    locate_host_paths(deployment, existing, loaded, prunes).await?;
+    locate_host_paths(deployment, existing, loaded, forecaster.prunes).await?;
 
     // An empty label turns the automatic links off.
     let mut proxies = proxies::find(&deployment.desired);
@@ -75,7 +83,7 @@ pub(super) async fn plan(
             unseen.insert(proxy, proxies::link(&mut deployment.desired, proxy, reach));
         }
 
-        let Some(answer) = forecast(deployment, existing, prunes).await? else {
+        let Some(answer) = forecaster.ask(deployment, existing).await? else {
             let note =
                 "The project is too large to plan its groups; they get their nodes as they start";
             loaded.report.plan_notes.push(note.to_owned());
@@ -93,7 +101,7 @@ pub(super) async fn plan(
 
     let warnings = keep_ungrouped(&mut deployment.desired, existing, &verdict.groups);
     if !warnings.is_empty()
-        && let Some(answer) = forecast(deployment, existing, prunes).await?
+        && let Some(answer) = forecaster.ask(deployment, existing).await?
         && answer.problems.is_empty()
     {
         verdict = answer;
@@ -272,16 +280,27 @@ pub(super) async fn check_rollback(api: &Client, plan: &Plan) -> Result<Vec<Stri
     Ok(empty.chain(moved.flat_map(describe)).collect())
 }
 
-/// Returns `None` if the services do not fit in one request.
-async fn forecast(
-    deployment: &Deployment<'_>,
-    existing: &Existing,
-    prunes: bool,
-) -> Result<Option<DeploymentVerdict>> {
-    let request = dry_run::services(&deployment.desired, existing, &deployment.stack, prunes);
-    match deployment.api.check_deployment(&request).await {
-        Err(error) if error.status() == Some(413) => Ok(None),
-        verdict => Ok(Some(verdict?)),
+impl Forecaster<'_> {
+    /// Returns `None` if the services do not fit in one request.
+    async fn ask(
+        self,
+        deployment: &Deployment<'_>,
+        existing: &Existing,
+    ) -> Result<Option<DeploymentVerdict>> {
+        let request = dry_run::services(
+            &deployment.desired,
+            existing,
+            &deployment.stack,
+            self.prunes,
+        );
+        if let Some(verdict) = self.answers.about(&request) {
+            return Ok(Some(verdict.clone()));
+        }
+
+        match deployment.api.check_deployment(&request).await {
+            Err(error) if error.status() == Some(413) => Ok(None),
+            verdict => Ok(Some(verdict?)),
+        }
     }
 }
 

@@ -34,6 +34,11 @@ pub(super) struct Request {
     pub(super) inline: Inline,
 }
 
+pub(super) fn has_builds(loaded: &Loaded) -> bool {
+    let mut services = loaded.project.services.0.values();
+    services.any(|service| service.build.0 != Build::default())
+}
+
 /// Returns the builds of the project, and adds their errors to its report.
 pub(super) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
     let mut requests: Vec<Request> = Vec::new();
@@ -177,15 +182,21 @@ pub(super) fn drop_build_secrets(loaded: &mut Loaded) {
 }
 
 /// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
+/// Returns those references.
 pub(super) async fn build(
     session: &Session,
     requests: Vec<Request>,
     stack: &Stack<'_>,
     desired: &mut Desired,
-) -> Result {
+) -> Result<Vec<String>> {
     let tagged = |image: &str| reference::parse(image).map(reference::Reference::with_default_tag);
     let mut built = Vec::new();
-    for request in requests {
+    let count = requests.len();
+    for (index, request) in requests.into_iter().enumerate() {
+        // The connections of the next build open while this one runs.
+        let builds = (count - index).min(2);
+        session.api.open_connections(builds * build::CONNECTIONS);
+
         let name = &request.service;
         let target = request
             .args
@@ -224,7 +235,7 @@ pub(super) async fn build(
             spec.container_mut().image = image;
         }
     }
-    Ok(())
+    Ok(built.into_iter().map(|(.., pinned)| pinned).collect())
 }
 
 #[cfg(test)]

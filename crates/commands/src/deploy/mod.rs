@@ -21,6 +21,7 @@ mod journal;
 mod labels;
 mod lease;
 mod migrations;
+mod notes;
 pub(crate) mod one_shot;
 pub(crate) mod page;
 pub(crate) mod paths;
@@ -37,6 +38,7 @@ mod rollback;
 mod route_keys;
 mod service_list;
 mod snapshots;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -49,13 +51,18 @@ mod watch;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use futures_util::{FutureExt as _, TryFutureExt as _};
+use futures_util::FutureExt as _;
 
 use self::{
-    history::History, journal::Origin, prepare::Prepared, restore::Restore,
+    history::History,
+    journal::Origin,
+    prepare::Prepared,
+    restore::Restore,
+    survey::{Manager, Survey},
     transaction::Transaction,
 };
 use crate::{
+    build,
     error::{CliError, Result},
     output,
     session::Session,
@@ -151,12 +158,9 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
 async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     let Some(number) = args.rollback else {
-        let (loaded, supports_variables) =
-            variables::load(&session.api, &args.sources, given).await?;
-        let session = &session.for_stack(&loaded.name);
-        return deploy(session, args, loaded, supports_variables)
-            .boxed_local()
-            .await;
+        let start = Start::read(session, args).boxed_local().await?;
+        let session = &session.for_stack(&start.loaded.name);
+        return deploy(session, args, start).boxed_local().await;
     };
     // A rollback needs only the name, so errors in the files do not prevent it.
     let name = match given {
@@ -169,52 +173,117 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
         .await
 }
 
-async fn deploy(
-    session: &Session,
-    args: &DeployArgs,
+/// The project and the state of its cluster. The errors of the cluster are reported later, so that
+/// errors in the files are found even without one.
+struct Start {
     loaded: Loaded,
+    survey: Result<Survey>,
     supports_variables: Result<bool>,
-) -> Result {
+    /// The plan's line about the stack's expiry.
+    expiry: Result<Option<String>>,
+}
+
+impl Start {
+    async fn read(session: &Session, args: &DeployArgs) -> Result<Self> {
+        let read = async |name: &str| {
+            let (api, stack) = (session.for_stack(name).api, Stack(name));
+            tokio::join!(
+                Survey::read(&api, &stack).boxed_local(),
+                variables::read(&api, name),
+                expiry::plan(&api, name, args.expires),
+            )
+        };
+
+        let given = args.project_name.as_deref();
+        let (name, first) = if let Some(name) = given {
+            (name.to_owned(), None)
+        } else {
+            let first = compose::load_project(&args.sources, None)?;
+            (first.name.clone(), Some(first))
+        };
+        if first.as_ref().is_none_or(images::has_builds) {
+            session.api.open_connections(build::CONNECTIONS);
+        }
+        let (mut survey, stored, mut expiry) = read(&name).await;
+
+        let deployed = survey.as_ref().map(|survey| &survey.existing.services[..]);
+        let (loaded, supports_variables) = variables::load(
+            &args.sources,
+            given,
+            first,
+            stored,
+            deployed.unwrap_or_default(),
+        )?;
+        // The name in the files may depend on a stored variable.
+        if loaded.name != name {
+            (survey, _, expiry) = read(&loaded.name).await;
+        }
+
+        Ok(Self {
+            loaded,
+            survey,
+            supports_variables,
+            expiry,
+        })
+    }
+}
+
+async fn deploy(session: &Session, args: &DeployArgs, start: Start) -> Result {
+    let Start {
+        loaded,
+        survey,
+        supports_variables,
+        expiry,
+    } = start;
     let (api, name) = (&session.api, loaded.name.clone());
     check_new_name(&name)?;
+    let expiry = expiry?;
     // The user may continue to work during the build.
     let commit = journal::commit(&loaded.directory).await;
     let ignored = loaded.report.ignored_override.clone();
     let explain_override = || ignored.iter().for_each(output::note);
-    let (expiry, prepared) = futures_util::future::try_join(
-        expiry::plan(api, &name, args.expires),
-        prepare::run(session, args, loaded, supports_variables, Stack(&name))
-            .inspect_err(|_| explain_override())
-            .boxed_local(),
-    )
-    .await?;
+
+    let prepared = prepare::run(
+        session,
+        args,
+        loaded,
+        survey,
+        supports_variables,
+        Stack(&name),
+    );
     let Prepared {
         mut deployment,
         mut existing,
+        history,
         architectures,
         notes,
-        standing_notes,
-        mut service_notes,
-        protection,
-    } = prepared;
+        snapshot_volumes,
+    } = prepared
+        .boxed_local()
+        .await
+        .inspect_err(|_| explain_override())?;
     migrated::check_finished(&existing.services)?;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
     let submitter = submitter(session, args);
-    for (note, is_pinned) in submitter.pin_all(desired, &existing).await? {
+    let (pins, completed) = tokio::try_join!(
+        submitter.pin_all(desired, &existing),
+        completed::find(api, &existing),
+    )?;
+    for (note, is_pinned) in pins {
         // The user knows that a built image is in no registry.
         if !is_pinned {
             output::note(note);
         }
     }
     let restrictions = architectures.check(desired, &existing)?;
-    existing.completed = completed::find(api, &existing).await?;
+    existing.completed = completed;
     let completions = completed::keep(desired, &existing);
 
     plan::initializers_first(&mut desired.services);
     route_order::apply(&mut desired.services, &existing.services);
     let mut plan = plan::plan(desired, &existing, Mode::Project, args.prune);
-    snapshots::add(&mut plan, &protection.snapshot_volumes);
+    snapshots::add(&mut plan, &snapshot_volumes);
 
     let mut lines = plan.lines();
     if lines.is_empty() {
@@ -228,24 +297,24 @@ async fn deploy(
         lines.extend(expiry);
         lines.extend(completions);
         lines.extend(restrictions);
-        if !args.no_check {
-            lines.extend(urls::dns(desired).await);
-        }
-        for changed in differences::changed(&plan) {
-            lines.extend(service_notes.remove(&changed.spec.name).unwrap_or_default());
-        }
-        lines.extend(protection.notes);
+        lines.extend(
+            notes
+                .lines(api, args, &plan, desired, &existing)
+                .boxed_local()
+                .await,
+        );
         if !differences::is_routine(&plan, &existing.networks) {
             explain_override();
-            lines.extend(standing_notes);
         }
-        lines.extend(notes);
-        lines.extend(differences::notes(api, &plan, desired).await);
     }
     if !confirm(session, args, &name, &lines)? {
         return Ok(());
     }
 
+    let history = match history {
+        Some(history) => history,
+        None => retry(async |_| History::read(api, stack).await).await?,
+    };
     let specs = desired.services.iter().map(|service| &service.spec);
     let lasting =
         specs.filter(|spec| !defaults::runs_once(spec) && !desired.must_complete(&spec.name));
@@ -254,7 +323,7 @@ async fn deploy(
         stack,
         plan: &plan,
         planned: &existing.services,
-        history: &retry(async |_| History::read(api, stack).await).await?,
+        history: &history,
         restored: None,
         origin: Origin {
             commit,
@@ -274,7 +343,7 @@ async fn roll_back(
     number: Option<u64>,
 ) -> Result {
     let api = &session.api;
-    prepare::cluster(api).await?;
+    Manager::read(api).await?;
     let restore = Box::pin(Restore::plan(api, stack, number)).await?;
     let Restore { record, plan, .. } = &restore;
 
@@ -297,9 +366,11 @@ async fn roll_back(
 }
 
 async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
-    let (api, stack) = (transaction.submitter.api, transaction.stack);
-    let check = retry(async |_| urls::report(api, stack, !args.no_check, args.quiet).await);
-    transaction.run(check).boxed_local().await
+    let report = urls::Report {
+        checks: !args.no_check,
+        quiet: args.quiet,
+    };
+    transaction.run(Some(report)).boxed_local().await
 }
 
 fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {

@@ -5,10 +5,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use futures_util::{
-    FutureExt as _,
-    future::{self, BoxFuture},
-};
+use futures_util::{FutureExt as _, future::BoxFuture};
 use shoal_image_name::digest::Digest;
 use shoal_web::{Deployer, PlanResult, RollbackPlan, RollbackRequest};
 use tokio::{
@@ -85,7 +82,10 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
     let too_slow = |_| CliError::message("The cluster did not respond in time.");
     // The registry credentials of this process are not the viewer's.
     let session = &Session {
-        api: request.api.with_stack(&request.stack),
+        api: request
+            .api
+            .with_own_connections()
+            .with_stack(&request.stack),
         config: Config::default(),
         context: String::new(),
     };
@@ -118,7 +118,7 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
         confined: "",
     };
     let transaction = restore.transaction(submitter, stack, origin, true);
-    timeout(TIMEOUT, transaction.run(future::ok(())).boxed_local())
+    timeout(TIMEOUT, transaction.run(None).boxed_local())
         .await
         .map_err(too_slow)?
 }

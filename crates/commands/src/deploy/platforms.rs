@@ -4,15 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::{
-    client::{Client, Filters},
-    wire::{self, ServiceSpec},
-};
+use shoal_api_types::wire::{self, ServiceSpec};
 use shoal_types::spec::Platform;
 
-use super::images::Request;
+use super::{images::Request, survey::Survey};
 use crate::{
     error::{CliError, Result},
+    session::concurrently,
     stack::{
         compose::Loaded, deploy::Deployment, desired::Desired, dry_run, plan::Existing,
         submit::Submitter,
@@ -32,17 +30,17 @@ pub(super) struct Architectures {
 }
 
 impl Architectures {
-    pub(super) async fn read(api: &Client) -> Result<Self> {
-        let nodes = api.nodes(&Filters::default()).await?.into_iter();
-        let names = nodes.map(|node| node.description.platform.architecture);
+    pub(super) fn of(survey: &Survey) -> Self {
+        let nodes = survey.nodes.iter();
+        let names = nodes.map(|node| node.description.platform.architecture.clone());
         let known = names.filter(|name| !name.is_empty());
-        Ok(Self {
-            builder: Platform::image_architecture(&api.info().await?.architecture),
+        Self {
+            builder: Platform::image_architecture(&survey.manager.info.architecture),
             nodes: known
                 .map(|name| (Platform::image_architecture(&name), name))
                 .collect(),
             candidates: BTreeMap::new(),
-        })
+        }
     }
 
     /// Turns each service's `platform` into a constraint. A platform that no node has is not an
@@ -101,6 +99,7 @@ impl Architectures {
             .map(|build| deployment.stack.scope(&build.service))
             .collect();
         let mut users: Vec<Vec<&mut ServiceSpec>> = builds.iter().map(|_| Vec::new()).collect();
+        let mut pulled = Vec::new();
         for spec in deployment
             .desired
             .services
@@ -115,14 +114,23 @@ impl Architectures {
             if let Some(index) = own.or(shared) {
                 users[index].push(spec);
             } else {
-                let mut pinned = spec.clone();
-                submitter
-                    .pin(existing.service(&spec.name), &mut pinned)
-                    .await?;
-                narrow_arm(&mut pinned);
-                spec.task_template.placement = pinned.task_template.placement;
+                pulled.push(spec);
             }
         }
+
+        let lookups = pulled.into_iter().map(async |spec| {
+            let mut pinned = spec.clone();
+            submitter
+                .pin(existing.service(&spec.name), &mut pinned)
+                .await?;
+            narrow_arm(&mut pinned);
+            spec.task_template.placement = pinned.task_template.placement;
+            Ok(())
+        });
+        concurrently(lookups)
+            .await
+            .into_iter()
+            .collect::<Result>()?;
 
         for (build, specs) in builds.iter_mut().zip(users) {
             let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();

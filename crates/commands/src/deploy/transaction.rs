@@ -8,9 +8,10 @@ use std::{
     io::{self, IsTerminal as _},
 };
 
+use futures_util::future::OptionFuture;
 use shoal_api_types::{
-    client::Client,
-    wire::{DeploymentOutcome, ErrorCode, LeaseRelease, MigrationOutput, Service},
+    client::{Client, DataKind},
+    wire::{DeploymentOutcome, ErrorCode, LeaseRelease, MigrationOutput, Secret, Service},
 };
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
     lease::{Lease, local_user},
     migrations::Recorder,
     undo::{Snapshot, undo},
-    watch,
+    urls, watch,
 };
 use crate::{
     container::{Signals, ended_by},
@@ -29,7 +30,7 @@ use crate::{
         convert::Stack,
         retry::{is_transient, retry},
         rollout::Rollout,
-        step::{Plan, Step},
+        step::{Content, Plan, Step},
         submit::Submitter,
         variables::Update,
     },
@@ -70,8 +71,8 @@ struct Report {
 }
 
 impl Transaction<'_> {
-    /// Runs `check` after a success. Signals stay caught, so they are handled during it too.
-    pub(super) async fn run(&self, check: impl Future<Output = Result>) -> Result {
+    /// Reports the `urls` after a success. Signals stay caught, so they are handled then too.
+    pub(super) async fn run(&self, urls: Option<urls::Report>) -> Result {
         let (mask, report) = (Mask::of(self.plan, self.planned), Report::default());
         let details = self.origin.details(self.plan, &mask);
         let user = self.origin.user.clone().unwrap_or_else(local_user);
@@ -116,8 +117,16 @@ impl Transaction<'_> {
         }
 
         let finish = async {
-            self.commit(lease, &report).await?;
-            check.await
+            let api = self.submitter.api;
+            let addresses = urls.map(|_| urls::Addresses::read(api, self.stack));
+            let (committed, addresses) =
+                tokio::join!(self.commit(lease, &report), OptionFuture::from(addresses));
+            committed?;
+
+            match urls.zip(addresses) {
+                Some((urls, addresses)) => urls.print(api, self.stack, addresses).await,
+                None => Ok(()),
+            }
         };
         tokio::select! {
             result = Box::pin(finish) => result,
@@ -126,7 +135,7 @@ impl Transaction<'_> {
     }
 
     async fn apply(&self, api: &Client, report: &Report) -> Result<(), Failure> {
-        let before = snapshot(api, self.stack).await?;
+        let (before, stored) = tokio::try_join!(snapshot(api, self.stack), self.stored(api))?;
         let is_planned = |service: &Service| {
             let mut planned = self.planned.iter();
             planned.any(|other| other.id == service.id && other.version == service.version)
@@ -137,7 +146,8 @@ impl Transaction<'_> {
         }
 
         let rollout = async {
-            self.execute(api, self.plan, &before, report).await?;
+            self.execute(api, self.plan, &before, &stored, report)
+                .await?;
             Box::pin(self.watch(api, report)).await
         };
         let Err(error) = rollout.await else {
@@ -165,11 +175,30 @@ impl Transaction<'_> {
         Err(Failure(CliError::Message(message), outcome))
     }
 
+    /// Returns the stack's secrets and configs, if the plan keeps any of them.
+    async fn stored(&self, api: &Client) -> Result<Vec<Secret>> {
+        let mut steps = self.plan.steps.iter();
+        if !steps.any(|step| matches!(step, Step::Store(.., Content::Same(_)))) {
+            return Ok(Vec::new());
+        }
+
+        let own = self.stack.filters();
+        retry(async |_| {
+            let (secrets, configs) = tokio::try_join!(
+                api.data_objects(DataKind::Secret, &own),
+                api.data_objects(DataKind::Config, &own),
+            )?;
+            Ok([secrets, configs].concat())
+        })
+        .await
+    }
+
     async fn execute(
         &self,
         api: &Client,
         plan: &Plan,
         before: &Snapshot,
+        stored: &[Secret],
         report: &Report,
     ) -> Result {
         let confined = self.restored.map_or("", |record| &record.confined);
@@ -188,7 +217,7 @@ impl Transaction<'_> {
         retry(async |_| submitter.renew_credentials(&unchanged).await).await?;
 
         let recorder = Recorder {
-            rollout: Rollout::watched(submitter, self.stack, self.quiet),
+            rollout: Rollout::watched(submitter, self.stack, self.quiet).with_stored(stored),
             api,
             earlier: &before.tasks,
             mask: Mask::of(self.plan, self.planned),
@@ -233,7 +262,8 @@ impl Transaction<'_> {
         if let Some(update) = self.variables() {
             retry(async |_| Ok(api.update_variables(self.stack.0, &update.undo).await?)).await?;
         }
-        self.execute(api, &plan, &now, &Report::default()).await?;
+        self.execute(api, &plan, &now, &[], &Report::default())
+            .await?;
         if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
             output::note(format!(
                 "WARNING: the changes of an earlier, unfinished deployment are still live. To undo them, run: shoal deploy --rollback {}",
@@ -305,10 +335,9 @@ impl Transaction<'_> {
 
 pub(super) async fn snapshot(api: &Client, stack: &Stack<'_>) -> Result<Snapshot> {
     retry(async |_| {
-        Ok(Snapshot {
-            services: api.services(&stack.filters(), true).await?,
-            tasks: api.tasks(&stack.filters()).await?,
-        })
+        let own = stack.filters();
+        let (services, tasks) = tokio::try_join!(api.services(&own, true), api.tasks(&own))?;
+        Ok(Snapshot { services, tasks })
     })
     .await
 }

@@ -1,6 +1,6 @@
 //! Keeps the meaning that release 0.3.0 gave to the files of a stack that it deployed.
 
-use shoal_api_types::{client::Client, convert::options, wire::Service};
+use shoal_api_types::{convert::options, wire::Service};
 
 use crate::{
     error::Result,
@@ -19,23 +19,21 @@ const VARIABLE: &str = "variable";
 
 /// Loads the project. In release 0.3.0, `--project-name` did not override `COMPOSE_PROJECT_NAME`
 /// inside the files. Its stacks keep that value, because their volumes may be named after it.
-pub(super) async fn load_project(
-    api: &Client,
+pub(super) fn load_project(
     sources: &Sources,
     name: Option<&str>,
+    deployed: &[Service],
 ) -> Result<Loaded> {
-    let Some(stack) = name.map(Stack) else {
+    if name.is_none() {
         return compose::load_project(sources, None);
-    };
+    }
 
-    let deployed = api.services(&stack.filters(), false).await;
     let mut sources = sources.clone();
-    sources.keeps_name_variable = deployed.as_deref().is_ok_and(uses_variable);
+    sources.keeps_name_variable = uses_variable(deployed);
     let mut loaded = compose::load_project(&sources, name)?;
     let Some(other) = loaded.other_name() else {
         return Ok(loaded);
     };
-    deployed?;
 
     let source = if sources.keeps_name_variable {
         loaded.report.plan_notes.push(format!(

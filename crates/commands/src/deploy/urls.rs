@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use shoal_api_types::{
     client::{Client, Filters},
     convert::options,
-    wire::{CertificateState, Map, Route, RouteState, Router, RouterNode},
+    wire::{CertificateState, Map, Route, RouteState, Router, RouterNode, Service},
 };
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +25,7 @@ use crate::{
         self,
         progress::{Board, POLL},
     },
-    stack::{changes::port_scope, convert::Stack, desired::Desired},
+    stack::{changes::port_scope, convert::Stack, desired::Desired, retry::retry},
 };
 
 /// The timeout for the first certificate of a host.
@@ -52,10 +52,67 @@ pub(super) async fn dns(desired: &Desired) -> Vec<String> {
     join_all(lines).await
 }
 
-/// Prints the published ports and the URLs. With `checks`, waits for certificates, and fails if a URL does not work.
-pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet: bool) -> Result {
+/// The services and routes of a stack.
+pub(super) struct Addresses {
+    services: Vec<Service>,
+    routes: Vec<Route>,
+    /// `None` if it could not be read. A stack without routes does not need it.
+    router: Option<Router>,
+}
+
+impl Addresses {
+    pub(super) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
+        let (services, routes, router) = tokio::join!(
+            api.services(&stack.filters(), false),
+            read_routes(api, stack),
+            api.router(),
+        );
+        Ok(Self {
+            services: services?,
+            routes: routes?,
+            router: router.ok(),
+        })
+    }
+}
+
+/// The end of a deployment's output: its published ports and its URLs.
+#[derive(Clone, Copy)]
+pub(super) struct Report {
+    /// Wait for certificates, and fail if a URL does not work.
+    pub(super) checks: bool,
+    pub(super) quiet: bool,
+}
+
+impl Report {
+    /// Starts from `known`, and reads the addresses again after a transient error.
+    pub(super) async fn print(
+        self,
+        api: &Client,
+        stack: &Stack<'_>,
+        known: Result<Addresses>,
+    ) -> Result {
+        let mut known = Some(known);
+        retry(async |_| {
+            let addresses = match known.take() {
+                Some(addresses) => addresses?,
+                None => Addresses::read(api, stack).await?,
+            };
+            report(api, stack, addresses, self).await
+        })
+        .await
+    }
+}
+
+async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: Report) -> Result {
+    let Addresses {
+        services,
+        mut routes,
+        mut router,
+    } = addresses;
+    let checks = options.checks;
+
     let mut private = BTreeSet::new();
-    for service in api.services(&stack.filters(), false).await? {
+    for service in services {
         private.extend(private_urls(&service.spec.labels));
         for port in service
             .endpoint
@@ -70,11 +127,19 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
             ))?;
         }
     }
-    let routes = wait_for_routes(api, stack, checks, quiet).await?;
+
+    if checks && routes.iter().any(is_broken) {
+        routes = wait_for_routes(api, stack, options.quiet).await?;
+        router = None;
+    }
     if routes.is_empty() {
         return Ok(());
     }
-    let router = &api.router().await?;
+
+    let router = &match router {
+        Some(router) => router,
+        None => api.router().await?,
+    };
     let private = &private;
     let mut works = true;
     // In batches, to limit the open connections.
@@ -123,22 +188,21 @@ pub(super) fn private_urls(labels: &Map) -> Vec<String> {
     routes.iter().map(shoal_types::spec::Route::url).collect()
 }
 
-async fn wait_for_routes(
-    api: &Client,
-    stack: &Stack<'_>,
-    waits: bool,
-    quiet: bool,
-) -> Result<Vec<Route>> {
+async fn read_routes(api: &Client, stack: &Stack<'_>) -> Result<Vec<Route>> {
+    match api.routes(&Filters::default().with("stack", stack.0)).await {
+        // The manager runs a release without routes.
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        routes => Ok(routes?),
+    }
+}
+
+async fn wait_for_routes(api: &Client, stack: &Stack<'_>, quiet: bool) -> Result<Vec<Route>> {
     let (mut board, since) = (Board::new(quiet), Instant::now());
     let mut hosts: BTreeMap<String, CertificateWait> = BTreeMap::new();
     loop {
-        let routes = match api.routes(&Filters::default().with("stack", stack.0)).await {
-            // The manager runs a release without routes.
-            Err(error) if error.is_not_found() => Vec::new(),
-            routes => routes?,
-        };
+        let routes = read_routes(api, stack).await?;
         let mut is_pending = false;
-        for route in routes.iter().filter(|route| waits && is_broken(route)) {
+        for route in routes.iter().filter(|route| is_broken(route)) {
             let wait = hosts.entry(route.host.clone()).or_default();
             let timeout = timeout(api, route, wait).await?;
             if since.elapsed() < timeout {

@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{NodeState, TaskState, UpdateState},
+    wire::{ImageCopies, NodeState, TaskState, UpdateState},
 };
 use tokio::time::Instant;
 
@@ -56,18 +56,23 @@ pub(crate) async fn wait(
     converge(api, service, operation, &mut board, &mut interrupt).await?;
     // Both branches are cancel-safe.
     tokio::select! {
-        copied = second_copy(api, service, &mut board) => copied,
+        copied = second_copy(api, service, None, &mut board) => copied,
         _ = interrupt.recv() => Err(CliError::INTERRUPTED),
     }
 }
 
 /// Waits until the service's cluster image would survive the loss of one node, or until no other node can fetch it.
-pub(super) async fn second_copy(api: &Client, service: &str, board: &mut Board) -> Result {
+/// `known` has the copies if the caller has just read them.
+pub(super) async fn second_copy(
+    api: &Client,
+    service: &str,
+    mut known: Option<ImageCopies>,
+    board: &mut Board,
+) -> Result {
     loop {
-        let copies = match api.image_copies(service).await {
-            // Release 0.2.0 has no cluster images, and lacks the endpoint.
-            Err(error) if error.is_not_found() => return Ok(()),
-            copies => copies?,
+        let copies = match known.take() {
+            Some(copies) => copies,
+            None => image_copies(api, service).await?,
         };
         if copies.present.len() >= 2 {
             return Ok(());
@@ -89,6 +94,14 @@ pub(super) async fn second_copy(api: &Client, service: &str, board: &mut Board) 
             )?;
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+pub(super) async fn image_copies(api: &Client, service: &str) -> Result<ImageCopies> {
+    match api.image_copies(service).await {
+        // Release 0.2.0 has no cluster images, and lacks the endpoint.
+        Err(error) if error.is_not_found() => Ok(ImageCopies::default()),
+        copies => Ok(copies?),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use futures_util::{TryStreamExt, future::OptionFuture};
 use shoal_api_types::{
     client::{Client, Filters, LogOptions},
     wire::{Service, Task, TaskState, UpdateState},
@@ -13,7 +13,7 @@ use super::{
     progress::{Obstacle, Progress, pull_progress, view},
     rollout::{Operation, Rollout, Status},
     schedule,
-    wait::{active_nodes, second_copy},
+    wait::{active_nodes, image_copies, second_copy},
 };
 use crate::{
     error::{CliError, Result},
@@ -21,6 +21,7 @@ use crate::{
         human, printable,
         progress::{Board, POLL},
     },
+    session::concurrently,
 };
 
 /// The number of log lines that a failure shows.
@@ -115,25 +116,55 @@ impl<'a> Watch<'a> {
 
     async fn poll(&mut self) -> Result {
         let api = self.api;
-        let mut services = api.services(&self.filters, false).await?;
-        let active = active_nodes(api).await?;
+        let mut of_pending = Filters::default().with("_up-to-date", "true");
+        for pending in &self.pending {
+            of_pending.add("service", &pending.name);
+        }
+        // An unchanged service usually needs only one poll, so its last check is part of it.
+        let copies = self.pending.iter().map(async |pending| {
+            let copies = pending.is_settled.then(|| image_copies(api, &pending.name));
+            OptionFuture::from(copies).await?.ok()
+        });
+        let (services, active, all_tasks, copies) = tokio::join!(
+            api.services(&self.filters, false),
+            active_nodes(api),
+            api.tasks(&of_pending),
+            concurrently(copies),
+        );
+        let (mut services, active) = (services?, active?);
+
+        // The list of tasks fails if a service is missing.
+        let mut names = self.pending.iter().map(|pending| &pending.name);
+        if let Some(name) = names.find(|name| services.iter().all(|s| s.spec.name != **name)) {
+            return Err(CliError::message(format!(
+                "{name} was removed during the deployment"
+            )));
+        }
+        let all_tasks = all_tasks?;
+
         let (mut lines, mut done) = (Vec::new(), Vec::new());
-        for pending in &mut self.pending {
+        for (pending, copies) in self.pending.iter_mut().zip(copies) {
             let name = pending.name.clone();
             let Some(service) = services.iter_mut().find(|s| s.spec.name == name) else {
-                return Err(CliError::message(format!(
-                    "{name} was removed during the deployment"
-                )));
+                continue;
             };
             if pending.is_settled {
                 service.update_status = None;
             }
-            let mut filters = Filters::default().with("service", &service.id);
-            // After an automatic rollback, the task that failed is no longer up to date.
-            if !pending.was_rolled_back(service) {
-                filters.add("_up-to-date", "true");
+
+            let own = all_tasks
+                .iter()
+                .filter(|task| task.service_id == service.id);
+            let mut tasks: Vec<Task> = own.cloned().collect();
+            if pending.needs_newer_tasks(service, &view(service, &tasks, &active, false)?) {
+                let mut filters = Filters::default().with("service", &service.id);
+                // After an automatic rollback, the task that failed is no longer up to date.
+                if !pending.was_rolled_back(service) {
+                    filters.add("_up-to-date", "true");
+                }
+                tasks = api.tasks(&filters).await?;
             }
-            let tasks = api.tasks(&filters).await?;
+
             if tasks.iter().any(has_started) {
                 pending.started_at.get_or_insert_with(Instant::now);
             }
@@ -150,7 +181,7 @@ impl<'a> Watch<'a> {
             let progress = view(service, &tasks, &active, false)?;
             match pending.observe(service, &progress, &tasks) {
                 Outcome::InProgress(text) => lines.push((name, text)),
-                Outcome::Done(text) => done.push((name, text)),
+                Outcome::Done(text) => done.push((name, text, copies)),
                 Outcome::Failed(why, task) => {
                     let logs = match task {
                         Some(task) => last_lines(api, &task).await,
@@ -160,8 +191,9 @@ impl<'a> Watch<'a> {
                 }
             }
         }
-        for (name, text) in done {
-            second_copy(api, &name, &mut self.board).await?;
+
+        for (name, text, copies) in done {
+            second_copy(api, &name, copies, &mut self.board).await?;
             self.board.clear();
             self.board.message(&format!("{name}: {text}"))?;
             self.pending.retain(|other| other.name != name);
@@ -183,6 +215,19 @@ impl Drop for Watch<'_> {
 impl Pending {
     fn was_rolled_back(&self, service: &Service) -> bool {
         self.operation != Operation::Rollback && service.update_state().is_rollback()
+    }
+
+    /// The tasks are read concurrently with the service, so they may lack the change that has
+    /// ended its update.
+    fn needs_newer_tasks(&self, service: &Service, progress: &Progress) -> bool {
+        match service.update_state() {
+            _ if self.was_rolled_back(service) => true,
+            UpdateState::Paused | UpdateState::RollbackPaused => true,
+            UpdateState::Completed | UpdateState::RollbackCompleted => {
+                progress.converged() < progress.desired
+            }
+            _ => false,
+        }
     }
 
     fn observe(&mut self, service: &Service, progress: &Progress, tasks: &[Task]) -> Outcome {

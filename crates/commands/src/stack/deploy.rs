@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use shoal_api_types::{
     client::{Client, DataKind, Filters},
-    wire::Secret,
+    wire::{Secret, Service},
 };
 
 use super::{
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     output, router,
-    session::Session,
+    session::{Session, concurrently},
 };
 
 #[derive(Debug, Args)]
@@ -85,7 +85,11 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         stack,
         desired,
     };
-    let mut existing = deployment.existing().await?;
+    let (mut existing, outside) = tokio::try_join!(
+        read_existing(&session.api, &deployment.stack),
+        deployment.read_outside()
+    )?;
+    outside.add_data(&mut existing);
     migrated::check_finished(&existing.services)?;
     migrated::keep_in_stack(&mut deployment.desired, &existing);
     let mut specs = existing.services.iter().map(|service| &service.spec);
@@ -97,12 +101,12 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     route_order::apply(&mut deployment.desired.services, &existing.services);
     let stack = &deployment.stack;
     let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
-    let (replaced, protection) = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
+    let answers = dry_run::send(&session.api, requests).await?;
+    let (replaced, protection) = answers.report(&mut loaded, stack);
     existing.replaced = replaced;
     protection.notes.iter().for_each(output::note);
     let checked = deployment
-        .check(&existing)
-        .await
+        .check(&existing, &outside)
         .and_then(|()| loaded.report.check());
     // With `--plan`, the objections follow the plan.
     if checked.is_err() && !args.plan {
@@ -170,67 +174,32 @@ pub(crate) struct Deployment<'a> {
     pub(crate) desired: Desired,
 }
 
-impl Deployment<'_> {
-    pub(crate) async fn existing(&self) -> Result<Existing> {
-        let own = self.stack.filters();
-        Ok(Existing {
-            networks: self.api.networks(&Filters::default()).await?,
-            secrets: self.data(DataKind::Secret).await?,
-            configs: self.data(DataKind::Config).await?,
-            services: self.api.services(&own, true).await?,
-            ..Existing::default()
-        })
+/// The objects outside a stack that its deployment refers to, or may conflict with.
+pub(crate) struct Outside {
+    /// The services of all stacks.
+    services: Vec<Service>,
+    /// The external secrets that exist.
+    secrets: Vec<Secret>,
+    configs: Vec<Secret>,
+    /// The scope of each external network, or `None` if it is missing.
+    network_scopes: Vec<(String, Option<String>)>,
+    /// The warning for a deployment with routes, if the daemon has no router.
+    router_warning: Option<String>,
+}
+
+impl Outside {
+    /// Adds the external secrets and configs to the stack's own.
+    pub(crate) fn add_data(&self, existing: &mut Existing) {
+        existing.secrets.extend(self.secrets.iter().cloned());
+        existing.configs.extend(self.configs.iter().cloned());
     }
 
-    /// Returns the stack's secrets or configs, and the external ones that it uses.
-    async fn data(&self, kind: DataKind) -> Result<Vec<Secret>> {
-        let mut objects = self.api.data_objects(kind, &self.stack.filters()).await?;
-        let external = self.desired.external_data(kind);
-        if !external.is_empty() {
-            let names = external
-                .iter()
-                .fold(Filters::default(), |names, name| names.with("name", *name));
-            let found = self.api.data_objects(kind, &names).await?.into_iter();
-            objects.extend(found.filter(|object| external.contains(object.spec.name.as_str())));
-        }
-        Ok(objects)
-    }
-
-    /// Fails if the deployment would stop halfway.
-    pub(crate) async fn check(&self, existing: &Existing) -> Result {
-        self.check_external_networks().await?;
-        // Docker and older releases store the labels without effect.
-        if self.desired.routes().next().is_some()
-            && let Err(error) = self.api.router().await
-            && error.status() == Some(404)
-        {
-            output::note(format!("WARNING: {}", router::explain(error)));
-        }
-        for kind in DataKind::ALL {
-            self.check_data(kind, existing)?;
-        }
-        conflicts::networks(&self.desired.networks, &existing.networks)
-            .iter()
-            .for_each(output::note);
-        let all = self.api.services(&Filters::default(), false).await?;
-        let found = conflicts::find(&self.desired, existing, &all);
-        CliError::all(found.into_iter().map(CliError::message).collect())
-    }
-
-    async fn check_external_networks(&self) -> Result {
-        for name in self
-            .desired
-            .external
-            .iter()
-            .filter(|name| convert::is_user_defined(name))
-        {
-            let scope = match self.api.network(name).await {
-                Err(error) if error.is_not_found() => {
-                    return Err(CliError::message(format!(
-                        "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
-                    )));
-                }
-                network => network?.scope,
+    fn check_networks(&self) -> Result {
+        for (name, scope) in &self.network_scopes {
+            let Some(scope) = scope else {
+                return Err(CliError::message(format!(
+                    "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
+                )));
             };
             if scope != "swarm" {
                 return Err(CliError::message(format!(
@@ -239,6 +208,92 @@ impl Deployment<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Reads the stack's own objects, and all networks.
+pub(crate) async fn read_existing(api: &Client, stack: &Stack<'_>) -> Result<Existing> {
+    let own = stack.filters();
+    let (networks, secrets, configs, services) = tokio::try_join!(
+        api.networks(&Filters::default()),
+        api.data_objects(DataKind::Secret, &own),
+        api.data_objects(DataKind::Config, &own),
+        api.services(&own, true),
+    )?;
+
+    Ok(Existing {
+        networks,
+        secrets,
+        configs,
+        services,
+        ..Existing::default()
+    })
+}
+
+impl Deployment<'_> {
+    pub(crate) async fn read_outside(&self) -> Result<Outside> {
+        let all = self.api.services(&Filters::default(), false);
+        let (services, secrets, configs, network_scopes, router_warning) = tokio::join!(
+            all,
+            self.external_data(DataKind::Secret),
+            self.external_data(DataKind::Config),
+            self.network_scopes(),
+            self.router_warning(),
+        );
+
+        Ok(Outside {
+            services: services?,
+            secrets: secrets?,
+            configs: configs?,
+            network_scopes: network_scopes?,
+            router_warning,
+        })
+    }
+
+    async fn external_data(&self, kind: DataKind) -> Result<Vec<Secret>> {
+        let external = self.desired.external_data(kind);
+        if external.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let names = external
+            .iter()
+            .fold(Filters::default(), |names, name| names.with("name", *name));
+        let mut found = self.api.data_objects(kind, &names).await?;
+        found.retain(|object| external.contains(object.spec.name.as_str()));
+        Ok(found)
+    }
+
+    async fn network_scopes(&self) -> Result<Vec<(String, Option<String>)>> {
+        let names = self.desired.external.iter();
+        let names = names.filter(|name| convert::is_user_defined(name));
+        let scopes = names.map(async |name| match self.api.network(name).await {
+            Err(error) if error.is_not_found() => Ok((name.clone(), None)),
+            network => Ok((name.clone(), Some(network?.scope))),
+        });
+        concurrently(scopes).await.into_iter().collect()
+    }
+
+    /// Docker and older releases store the labels of routes without effect.
+    async fn router_warning(&self) -> Option<String> {
+        self.desired.routes().next()?;
+        let error = self.api.router().await.err()?;
+        (error.status() == Some(404)).then(|| format!("WARNING: {}", router::explain(error)))
+    }
+
+    /// Fails if the deployment would stop halfway.
+    pub(crate) fn check(&self, existing: &Existing, outside: &Outside) -> Result {
+        outside.check_networks()?;
+        outside.router_warning.iter().for_each(output::note);
+        for kind in DataKind::ALL {
+            self.check_data(kind, existing)?;
+        }
+
+        conflicts::networks(&self.desired.networks, &existing.networks)
+            .iter()
+            .for_each(output::note);
+        let found = conflicts::find(&self.desired, existing, &outside.services);
+        CliError::all(found.into_iter().map(CliError::message).collect())
     }
 
     fn check_data(&self, kind: DataKind, existing: &Existing) -> Result {

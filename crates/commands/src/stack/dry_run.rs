@@ -1,8 +1,9 @@
 //! Asks the daemon whether it would accept a deployment, before anything is created.
 
+use futures_util::future::OptionFuture;
 use shoal_api_types::{
     client::Client,
-    wire::{DeployedService, DeploymentCheck, NetworkCreate, docker_phrases},
+    wire::{DeployedService, DeploymentCheck, DeploymentVerdict, NetworkCreate, docker_phrases},
 };
 
 use super::{
@@ -12,7 +13,9 @@ use super::{
     file_keys::blame,
     plan::{Existing, Replaced},
 };
-use crate::{error::Result, names::NAMESPACE, volume::support::require_protection};
+use crate::{
+    error::Result, names::NAMESPACE, session::concurrently, volume::support::require_protection,
+};
 
 /// The leader's answer about the deployment's protected volumes.
 #[derive(Default)]
@@ -22,51 +25,79 @@ pub(crate) struct Protection {
     pub(crate) snapshot_volumes: Vec<String>,
 }
 
-/// Adds everything that the daemon would refuse to the report, and returns the secrets and configs whose content would change.
-pub(crate) async fn check(
-    api: &Client,
-    loaded: &mut Loaded,
-    stack: &Stack<'_>,
-    requests: Vec<DeploymentCheck>,
-) -> Result<(Replaced, Protection)> {
-    let mut protection = Protection::default();
-    let mut replaced = Replaced::default();
-    for request in requests {
-        if request.services.iter().any(|s| s.spec.protects_volumes()) {
-            require_protection(api).await?;
-        }
+/// The daemon's verdicts about a deployment.
+#[derive(Default)]
+pub(crate) struct Answers {
+    verdicts: Vec<(DeploymentCheck, DeploymentVerdict)>,
+    /// Docker and older releases lack the route. The deployment itself then reports what they refuse.
+    is_unsupported: bool,
+}
 
-        let verdict = match api.check_deployment(&request).await {
-            // Docker and older releases lack the route. The deployment itself then reports what they refuse.
+/// Sends all `requests` at once.
+pub(crate) async fn send(api: &Client, requests: Vec<DeploymentCheck>) -> Result<Answers> {
+    let mut services = requests.iter().flat_map(|request| &request.services);
+    let protects_volumes = services.any(|service| service.spec.protects_volumes());
+    let support = OptionFuture::from(protects_volumes.then(|| require_protection(api)));
+    let calls = requests.iter().map(|request| api.check_deployment(request));
+    let (support, verdicts) = tokio::join!(support, concurrently(calls));
+    support.transpose()?;
+
+    let mut answers = Answers::default();
+    for (request, verdict) in requests.into_iter().zip(verdicts) {
+        match verdict {
             Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
-                replaced.is_unsupported = true;
+                answers.is_unsupported = true;
                 break;
             }
             // The services are too large for one request; the deployment sends them one by one.
-            Err(error) if error.status() == Some(413) && !request.services.is_empty() => continue,
-            verdict => verdict?,
-        };
-        replaced.secrets.extend(verdict.replaced_secrets);
-        replaced.configs.extend(verdict.replaced_configs);
-        protection.notes.extend(verdict.protection_notes);
-        protection.snapshot_volumes.extend(verdict.snapshot_volumes);
-        for mut problem in verdict.problems {
-            problem.message = docker_phrases::reason(&problem.message);
-            let kind = problem.kind.to_lowercase();
-            let key = key(&loaded.project, stack, &kind, &problem.name);
-            let (field, message) = match loaded.project.services.0.get(&key) {
-                Some(service) if kind == "services" => {
-                    blame(service, &problem.field, &problem.message)
-                }
-                _ if problem.field.starts_with("Labels") => ("labels".to_owned(), problem.message),
-                _ => (String::new(), problem.message),
-            };
-            loaded
-                .report
-                .problem(&field_path(&kind, &key, &field), message);
+            Err(error) if error.status() == Some(413) && !request.services.is_empty() => {}
+            verdict => answers.verdicts.push((request, verdict?)),
         }
     }
-    Ok((replaced, protection))
+    Ok(answers)
+}
+
+impl Answers {
+    /// Returns the verdict about `request`, if it was one of the requests.
+    pub(crate) fn about(&self, request: &DeploymentCheck) -> Option<&DeploymentVerdict> {
+        let found = self.verdicts.iter().find(|(sent, _)| sent == request);
+        found.map(|(_, verdict)| verdict)
+    }
+
+    /// Adds everything that the daemon would refuse to the report, and returns the secrets and configs whose content would change.
+    pub(crate) fn report(&self, loaded: &mut Loaded, stack: &Stack<'_>) -> (Replaced, Protection) {
+        let mut protection = Protection::default();
+        let mut replaced = Replaced {
+            is_unsupported: self.is_unsupported,
+            ..Replaced::default()
+        };
+
+        for (_, verdict) in &self.verdicts {
+            let verdict = verdict.clone();
+            replaced.secrets.extend(verdict.replaced_secrets);
+            replaced.configs.extend(verdict.replaced_configs);
+            protection.notes.extend(verdict.protection_notes);
+            protection.snapshot_volumes.extend(verdict.snapshot_volumes);
+            for mut problem in verdict.problems {
+                problem.message = docker_phrases::reason(&problem.message);
+                let kind = problem.kind.to_lowercase();
+                let key = key(&loaded.project, stack, &kind, &problem.name);
+                let (field, message) = match loaded.project.services.0.get(&key) {
+                    Some(service) if kind == "services" => {
+                        blame(service, &problem.field, &problem.message)
+                    }
+                    _ if problem.field.starts_with("Labels") => {
+                        ("labels".to_owned(), problem.message)
+                    }
+                    _ => (String::new(), problem.message),
+                };
+                loaded
+                    .report
+                    .problem(&field_path(&kind, &key, &field), message);
+            }
+        }
+        (replaced, protection)
+    }
 }
 
 /// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.

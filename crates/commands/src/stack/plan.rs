@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::{
     client::DataKind,
     convert::options,
-    wire::{NetworkCreate, NetworkInspect, Secret, Service, ServiceSpec},
+    wire::{NetworkCreate, NetworkInspect, Secret, Service, ServiceSpec, UpdateState},
 };
 
 use super::{
@@ -71,6 +71,26 @@ impl Existing {
         }
         self.data(kind, name)
             .map_or(Content::New, |object| Content::Same(object.id.clone()))
+    }
+
+    /// Takes the objects of `newer`. A secret or config that someone else has stored meanwhile has
+    /// unknown content, so it counts as replaced.
+    pub(crate) fn refresh(&mut self, mut newer: Self) {
+        let changed = |kind, objects: &[Secret]| {
+            let others = objects.iter().filter(|new| {
+                let old = self.data(kind, &new.spec.name);
+                old.is_none_or(|old| old.id != new.id)
+            });
+            let names = others.map(|new| new.spec.name.clone());
+            names.chain(self.replaced.of(kind).to_vec()).collect()
+        };
+
+        newer.replaced = Replaced {
+            secrets: changed(DataKind::Secret, &newer.secrets),
+            configs: changed(DataKind::Config, &newer.configs),
+            is_unsupported: self.replaced.is_unsupported,
+        };
+        *self = newer;
     }
 
     /// Returns the service's spec with the IDs of the secrets and configs that keep their content.
@@ -241,12 +261,32 @@ impl<'a> Planner<'a> {
 
     fn wait(&mut self, name: &'a str, until: Until) {
         if let Some(old) = self.unwatched.remove(name) {
-            self.plan.steps.push(Step::Keep(Box::new(old.clone())));
+            let position = self.start_of_checks();
+            let step = Step::Keep(Box::new(old.clone()));
+            self.plan.steps.insert(position, step);
         }
         if self.awaited.get(name) < Some(&until) {
             self.awaited.insert(name, until);
             self.plan.steps.push(Step::Await(name.to_owned(), until));
         }
+    }
+
+    /// Returns the index of the trailing steps that only check unchanged services. Those checks
+    /// cannot affect each other, so they start together, and one poll can finish them all.
+    fn start_of_checks(&self) -> usize {
+        let steps = &self.plan.steps;
+        let is_settled = |name: &str| {
+            steps.iter().any(|step| {
+                matches!(step, Step::Keep(old) if old.spec.name == name && !is_rolling_out(old))
+            })
+        };
+
+        let last = steps.iter().rposition(|step| match step {
+            Step::Await(name, _) => !is_settled(name),
+            Step::Require { .. } => false,
+            _ => true,
+        });
+        last.map_or(0, |index| index + 1)
     }
 
     fn service(&mut self, service: &'a DesiredService) {
@@ -346,6 +386,13 @@ pub(crate) fn has_stopped(service: &Service) -> bool {
         "on-failure" => status.running_tasks == 0,
         _ => false,
     }
+}
+
+fn is_rolling_out(service: &Service) -> bool {
+    matches!(
+        service.update_state(),
+        UpdateState::Updating | UpdateState::RollbackStarted
+    )
 }
 
 /// Returns the volumes and host paths that a service can write to.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use shoal_api_types::{
     client::{Client, DataKind},
     wire::{
-        ErrorCode, NetworkCreate, NetworkInspect, SecretSpec, Service, ServiceSpec, SnapshotCreate,
-        Variable,
+        ErrorCode, NetworkCreate, NetworkInspect, Secret, SecretSpec, Service, ServiceSpec,
+        SnapshotCreate, Variable,
     },
 };
 use tokio::time::timeout;
@@ -40,6 +40,8 @@ pub(crate) struct Rollout<'a> {
     watch: Option<Watch<'a>>,
     /// The volumes that have a snapshot from this rollout.
     saved: Vec<String>,
+    /// See [`Self::with_stored`].
+    stored: &'a [Secret],
     /// Set by [`Step::Variables`]: the stack's variables, and the networks that specs refer to.
     variables: Option<(Vec<Variable>, Vec<NetworkInspect>)>,
 }
@@ -63,6 +65,7 @@ impl<'a> Rollout<'a> {
             quiet,
             watch: None,
             saved: Vec::new(),
+            stored: &[],
             variables: None,
         }
     }
@@ -74,6 +77,11 @@ impl<'a> Rollout<'a> {
             watch: Some(Watch::new(submitter.api, stack.filters(), quiet)),
             ..Self::new(submitter, stack, true)
         }
+    }
+
+    /// Takes the stack's current secrets and configs. Those that match the plan need no request.
+    pub(crate) fn with_stored(self, stored: &'a [Secret]) -> Self {
+        Self { stored, ..self }
     }
 
     /// With `is_repeated`, an earlier attempt may have taken effect.
@@ -159,6 +167,13 @@ impl<'a> Rollout<'a> {
     }
 
     async fn store(&self, kind: DataKind, spec: &SecretSpec, content: &Content) -> Result {
+        let is_current = |old: &Secret| {
+            matches!(content, Content::Same(id) if *id == old.id) && old.spec.labels == spec.labels
+        };
+        if self.stored.iter().any(is_current) {
+            return Ok(());
+        }
+
         let (api, noun, name) = (self.api, kind.singular(), &spec.name);
         match api.data_object(kind, name).await {
             Err(error) if error.is_not_found() => {

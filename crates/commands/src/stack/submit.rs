@@ -6,7 +6,11 @@ use shoal_api_types::{
 };
 
 use super::{convert::IMAGE, desired::Desired, objects::failed, order, plan::Existing};
-use crate::{error::Result, output, service, session::Session};
+use crate::{
+    error::Result,
+    output, service,
+    session::{Session, concurrently},
+};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Submitter<'a> {
@@ -27,12 +31,13 @@ impl Submitter<'_> {
         desired: &mut Desired,
         existing: &Existing,
     ) -> Result<Vec<(String, bool)>> {
-        let mut notes = Vec::new();
-        for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
+        let pins = desired.services.iter_mut().map(async |service| {
+            let spec = &mut service.spec;
             let note = self.pin(existing.service(&spec.name), spec).await?;
-            notes.extend(note.map(|note| (note, spec.image().contains('@'))));
-        }
-        Ok(notes)
+            Ok(note.map(|note| (note, spec.image().contains('@'))))
+        });
+        let notes = concurrently(pins).await.into_iter();
+        notes.filter_map(Result::transpose).collect()
     }
 
     /// Pins the image of `spec`, which is about to replace the spec of `old`. Returns a note for the user.
@@ -124,14 +129,19 @@ impl Submitter<'_> {
             return Ok(());
         }
 
-        for old in unchanged {
-            let name = &old.spec.name;
+        let renewals = unchanged.iter().map(async |old| -> Result<bool> {
             let auth = service::registry_auth(self.session, &old.spec, true)?.unwrap_or_default();
             let set = self.api.set_registry_auth(old, &auth).await;
-            if set
-                .map_err(failed("renew the registry credentials of", "service", name))?
-                .changed
-            {
+            let failure = failed(
+                "renew the registry credentials of",
+                "service",
+                &old.spec.name,
+            );
+            Ok(set.map_err(failure)?.changed)
+        });
+        for (old, has_changed) in unchanged.iter().zip(concurrently(renewals).await) {
+            if has_changed? {
+                let name = &old.spec.name;
                 output::line(format!("Renewed the registry credentials of {name}"))?;
             }
         }
@@ -143,9 +153,9 @@ impl Submitter<'_> {
     async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
         let filters =
             Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
-        let (Ok(image), Ok(running)) = (
-            self.api.image(image).await,
-            self.api.containers(false).filters(&filters).await,
+        let (Ok(image), Ok(running)) = tokio::join!(
+            self.api.image(image),
+            self.api.containers(false).filters(&filters),
         ) else {
             return false;
         };

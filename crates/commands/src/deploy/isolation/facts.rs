@@ -6,7 +6,7 @@ use std::{
 };
 
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::Client,
     convert::{container_options, options},
     wire::{
         self, DeployedService, DeploymentCheck, DeploymentProblem, ErrorCode, PortConfig,
@@ -16,6 +16,7 @@ use shoal_api_types::{
 
 use super::{UNAPPLIED, gpus, ports::address, privileges};
 use crate::{
+    deploy::survey::Survey,
     error::Result,
     names::NAMESPACE,
     stack::{
@@ -58,13 +59,14 @@ impl Facts {
         })
     }
 
-    pub(crate) async fn read(
+    pub(in crate::deploy) async fn read(
         api: &Client,
         loaded: &Loaded,
-        supports_options: bool,
+        survey: &Survey,
     ) -> Result<Self> {
         let (stack, services) = (Stack(&loaded.name), &loaded.project.services.0);
-        let existing = api.services(&stack.filters(), false).await?;
+        let (existing, features) = (&survey.existing.services, &survey.manager.features);
+        let supports_options = features.supports_projects;
         let specs = existing
             .iter()
             .map(|old| (old.spec.name.clone(), old.spec.clone()));
@@ -75,15 +77,13 @@ impl Facts {
         };
 
         if services.values().any(gpus::are_requested) {
-            let verdict = api.check_deployment(&DeploymentCheck::default()).await?;
-            facts.cdi_devices = Some(verdict.cdi_devices);
+            facts.cdi_devices = Some(features.cdi_devices.clone());
         }
 
         let mut ports = services.values().flat_map(|service| &service.ports.0);
         if ports.any(|port| !port.host_ip.is_empty()) {
-            // A token may be unable to list the nodes.
-            let nodes = api.nodes(&Filters::default()).await.unwrap_or_default();
-            facts.node_addresses = nodes
+            facts.node_addresses = survey
+                .nodes
                 .iter()
                 .filter_map(|node| address(&node.status.addr))
                 .collect();

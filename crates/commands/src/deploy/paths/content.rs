@@ -169,14 +169,9 @@ impl Content {
         Ok(writer.finish().1)
     }
 
-    /// Sends the archive unless the manager has it, and returns the ID of its files image.
+    /// Sends the archive, and returns the ID of its files image.
     pub(super) async fn upload(self, api: &Client, stack: &str) -> Result<String> {
         let digest = self.digest().map_err(CliError::file("read"))?;
-        match api.project_files(stack, digest.as_str()).await {
-            Err(error) if error.is_not_found() => {}
-            found => return Ok(found?.id),
-        }
-
         let (reader, writer) = io::pipe().map_err(CliError::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(CliError::file("pipe"))?;
         // If this fails or a file has changed, the manager reports that the digest differs.

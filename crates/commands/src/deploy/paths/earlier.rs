@@ -9,7 +9,7 @@ use shoal_api_types::{
 use shoal_types::project_files::{self, PATH_LABEL};
 
 use super::decide::{NodePath, Source, below};
-use crate::{error::Result, stack::convert::Stack};
+use crate::{deploy::survey::Survey, error::Result};
 
 /// Marks shipped files that the Compose file mounts writable.
 pub(super) const WRITABLE_LABEL: &str = "shoal.path.writable";
@@ -26,25 +26,29 @@ pub(super) struct Earlier {
 }
 
 impl Earlier {
-    pub(super) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
-        let services = api.services(&stack.filters(), false).await?;
-        let swarm = api.info().await?.swarm;
+    pub(super) fn of(api: &Client, survey: &Survey) -> Self {
+        let (services, swarm) = (&survey.existing.services, &survey.manager.info.swarm);
         let is_local = matches!(api.endpoint(), Endpoint::Unix(_)) && swarm.nodes <= 1;
-        Ok(Self {
-            services: services.into_iter().map(|service| service.spec).collect(),
+        Self {
+            services: services.iter().map(|old| old.spec.clone()).collect(),
             volumes: None,
-            local_node: is_local.then_some(swarm.node_id),
-        })
+            local_node: is_local.then(|| swarm.node_id.clone()),
+        }
     }
 
     /// Adds the volumes, which outlive their services.
-    pub(super) async fn read_volumes(&mut self, api: &Client) -> Result {
-        if !api.whoami().await?.stack.is_empty() {
+    pub(super) async fn read_volumes(&mut self, api: &Client, survey: &Survey) -> Result {
+        if !survey.sees_cluster {
             return Ok(());
         }
 
-        let volumes = api.swarm_volumes(&Filters::default()).await?.into_iter();
-        let stored = volumes.filter(|volume| !volume.copies.is_empty());
+        let volumes = match &survey.volumes {
+            Some(volumes) => volumes.clone(),
+            None => api.swarm_volumes(&Filters::default()).await?,
+        };
+        let stored = volumes
+            .into_iter()
+            .filter(|volume| !volume.copies.is_empty());
         self.volumes = Some(stored.map(|volume| volume.name).collect());
         Ok(())
     }

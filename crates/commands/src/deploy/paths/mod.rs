@@ -23,10 +23,11 @@ use self::{
     decide::{Kind, NodePath, Setting, Source},
     earlier::Earlier,
 };
-use super::{adapt, defaults::Cluster};
+use super::{adapt, survey::Survey};
 use crate::{
     error::Result,
     platform,
+    session::concurrently,
     stack::{compose::Loaded, convert::Stack, desired::Desired, migrated},
 };
 
@@ -38,29 +39,33 @@ const MAX_BYTES: u64 = 2_000_000_000;
 
 /// The content to store in the cluster, by path.
 #[derive(Debug, Default)]
-pub(super) struct Uploads(Vec<(String, Content)>);
+pub(super) struct Uploads {
+    missing: Vec<(String, Content)>,
+    /// The ID of the files image of each path whose content the manager has.
+    stored: Vec<(String, String)>,
+}
 
-/// Rewrites the project's mounts. Errors and plan lines go to its report. `cluster` is `None` if
+/// Rewrites the project's mounts. Errors and plan lines go to its report. `survey` is `None` if
 /// no manager answers.
 pub(super) async fn apply(
     api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
-    cluster: Option<Cluster>,
+    survey: Option<&Survey>,
 ) -> Result<Uploads> {
     let services = loaded.project.services.0.values();
     let mut mounts = services.flat_map(|service| &service.volumes.0);
     let has_binds = mounts.any(|mount| mount.kind == "bind");
-    let Some(cluster) = cluster.filter(|_| has_binds) else {
+    let Some(survey) = survey.filter(|_| has_binds) else {
         return Ok(Uploads::default());
     };
 
-    let mut earlier = Earlier::read(api, stack).await?;
-    if !cluster.supports_projects {
+    let mut earlier = Earlier::of(api, survey);
+    if !survey.manager.features.supports_projects {
         adapt::mounts(loaded, earlier.local_node.as_deref());
         return Ok(Uploads::default());
     }
-    earlier.read_volumes(api).await?;
+    earlier.read_volumes(api, survey).await?;
     Ok(convert(loaded, stack, &earlier))
 }
 
@@ -120,7 +125,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
                     report.mount_warning(&first.key, &first.target, &warning);
                 }
                 if !content.is_missing() {
-                    uploads.0.push((source.path.clone(), content));
+                    uploads.missing.push((source.path.clone(), content));
                 }
             }
             Err(problem) => report.mount_problem(
@@ -131,7 +136,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         }
     }
 
-    if !uploads.0.is_empty() {
+    if !uploads.missing.is_empty() {
         let line =
             "A container's user becomes the owner of copied files that it could not use otherwise";
         loaded.report.plan_notes.push(line.to_owned());
@@ -262,6 +267,22 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
 }
 
 impl Uploads {
+    /// Finds the content that need not be sent. [`Self::send`] reports any error.
+    pub(super) async fn find_stored(&mut self, api: &Client, stack: &Stack<'_>) {
+        let lookups = self.missing.iter().map(async |(_, content)| {
+            let digest = content.digest().ok()?;
+            Some(api.project_files(stack.0, digest.as_str()).await.ok()?.id)
+        });
+        let ids = concurrently(lookups).await;
+
+        for ((path, content), id) in std::mem::take(&mut self.missing).into_iter().zip(ids) {
+            match id {
+                Some(id) => self.stored.push((path, id)),
+                None => self.missing.push((path, content)),
+            }
+        }
+    }
+
     /// Stores the content on the manager, and makes the mounts refer to it.
     pub(super) async fn send(
         self,
@@ -269,7 +290,10 @@ impl Uploads {
         stack: &Stack<'_>,
         desired: &mut Desired,
     ) -> Result {
-        for (path, content) in self.0 {
+        for (path, id) in self.stored {
+            pin(desired, &path, &id);
+        }
+        for (path, content) in self.missing {
             let id = content.upload(api, stack.0).await.map_err(|error| {
                 error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
             })?;

@@ -122,7 +122,7 @@ impl Current {
             origin,
             quiet,
         };
-        Box::pin(transaction.run(async { Ok(()) })).await?;
+        Box::pin(transaction.run(None)).await?;
         notes.iter().for_each(output::note);
         Ok(())
     }

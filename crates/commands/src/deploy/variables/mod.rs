@@ -39,19 +39,19 @@ pub(crate) async fn read(api: &Client, stack: &str) -> Result<Option<Vec<Variabl
     }
 }
 
-/// Loads the project with its stored variables. The second value is whether the cluster supports
-/// them. Its error comes later, because errors in the files are reported even without a cluster.
-pub(super) async fn load(
-    api: &Client,
+/// Loads the project with the result of [`read`]. `first` is the project without them, if it had
+/// to be loaded for its name.
+///
+/// The second value is whether the cluster supports variables. Its error comes later, because
+/// errors in the files are reported even without a cluster.
+pub(super) fn load(
     sources: &Sources,
     name: Option<&str>,
+    first: Option<Loaded>,
+    stored: Result<Option<Vec<Variable>>>,
+    deployed: &[Service],
 ) -> Result<(Loaded, Result<bool>)> {
-    let first = match name {
-        Some(_) => None,
-        None => Some(upgraded::load_project(api, sources, None).await?),
-    };
-    let stack = name.or_else(|| first.as_ref().map(|loaded| loaded.name.as_str()));
-    let (stored, is_supported) = match read(api, stack.unwrap_or_default()).await {
+    let (stored, is_supported) = match stored {
         Ok(Some(stored)) => (stored, Ok(true)),
         other => (Vec::new(), other.map(|_| false)),
     };
@@ -82,7 +82,7 @@ pub(super) async fn load(
         }
     }
 
-    let mut loaded = upgraded::load_project(api, &sources, name).await?;
+    let mut loaded = upgraded::load_project(&sources, name, deployed)?;
     limit_overrides(&mut loaded, stored);
     Ok((loaded, is_supported))
 }
@@ -114,8 +114,9 @@ pub(super) async fn desired(
     api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
+    deployed: &[Service],
 ) -> Result<Desired> {
-    let (mut services, mut equal) = (Vec::new(), BTreeSet::new());
+    let mut equal = BTreeSet::new();
     if !loaded.stored().is_empty() {
         let local = loaded.stored().iter().filter_map(|variable| {
             Some(VariableChange {
@@ -127,15 +128,10 @@ pub(super) async fn desired(
         let local = VariableUpdate {
             changes: local.collect(),
         };
-        let (deployed, compared) = tokio::try_join!(
-            api.services(&stack.filters(), false).into_future(),
-            api.check_variables(stack.0, &local).into_future(),
-        )?;
-
-        services = deployed;
+        let compared = api.check_variables(stack.0, &local).await?;
         equal.extend(compared.into_iter().map(|variable| variable.id));
     }
-    convert(loaded, stack, &services, &equal)
+    convert(loaded, stack, deployed, &equal)
 }
 
 /// `equal` has the IDs of the variables that have no other value on this machine.

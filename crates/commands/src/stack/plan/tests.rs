@@ -211,3 +211,70 @@ fn renaming_a_database_without_prune_causes_a_warning() {
     let notes = plan(&desired, &stored(&[db("db")]), Mode::Project, false).notes;
     assert!(notes[1].starts_with("WARNING: db and pg will both write to data"));
 }
+
+/// Plans a chain in which each service depends on the one before it, and lists its checks.
+fn checks_of_chain(change: impl Fn(&mut Vec<Service>)) -> String {
+    let mut services = ["a", "b", "c"].map(|name| service(name, json!({})));
+    for (index, dependency) in [(1, "a"), (2, "b")] {
+        services[index].depends_on.push(Dependency {
+            service: dependency.to_owned(),
+            condition: Condition::Healthy,
+            is_required: true,
+        });
+    }
+    let mut existing = stored(&services);
+    change(&mut existing.services);
+    let desired = Desired {
+        services: services.into(),
+        ..Desired::default()
+    };
+
+    let steps = plan(&desired, &existing, Mode::Project, false).steps;
+    let words = steps.iter().filter_map(|step| match step {
+        Step::Submit(new) => Some(format!("submit {}", new.spec.name)),
+        Step::Keep(old) => Some(format!("keep {}", old.spec.name)),
+        Step::Await(name, _) => Some(format!("await {name}")),
+        _ => None,
+    });
+    words.collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn unchanged_services_are_checked_together() {
+    assert_eq!(
+        checks_of_chain(|_| {}),
+        "keep a, keep b, keep c, await a, await b, await c"
+    );
+}
+
+#[test]
+fn unchanged_services_are_checked_after_the_rollouts_before_them() {
+    assert_eq!(
+        checks_of_chain(|services| drop(services.remove(1))),
+        "keep a, await a, submit b, await b, keep c, await c"
+    );
+
+    let interrupted = || Some(typed(json!({"State": "updating"})));
+    assert_eq!(
+        checks_of_chain(|services| services[0].update_status = interrupted()),
+        "keep a, await a, keep b, keep c, await b, await c"
+    );
+}
+
+#[test]
+fn a_secret_that_was_stored_during_a_build_is_replaced() {
+    let with_secrets = |ids: [&str; 2]| Existing {
+        secrets: typed(json!([
+            {"ID": ids[0], "Spec": {"Name": "same"}},
+            {"ID": ids[1], "Spec": {"Name": "changed"}},
+        ])),
+        ..Existing::default()
+    };
+    let mut existing = with_secrets(["1", "2"]);
+
+    existing.refresh(with_secrets(["1", "3"]));
+
+    let content = |name| existing.content(DataKind::Secret, name);
+    assert_eq!(content("same"), Content::Same("1".to_owned()));
+    assert_eq!(content("changed"), Content::Replaced);
+}

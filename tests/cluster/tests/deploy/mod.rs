@@ -6,6 +6,7 @@ mod failures;
 mod groups;
 mod networks;
 mod project_files;
+mod round_trips;
 mod stack;
 mod stack_checks;
 

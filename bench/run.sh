@@ -62,7 +62,7 @@ echo "bench/run.sh: downloading the peers" >&2
 peers=(docker.io docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
 ! wants router || peers+=(nginx haproxy nghttp2-client)
-! wants forward || peers+=(openssh-server openssh-client)
+! { wants forward || wants deploy; } || peers+=(openssh-server openssh-client)
 ! wants bodies || peers+=(nginx nghttp2-client)
 missing() {
     apt-get --simulate --yes --no-install-recommends install "${peers[@]}" | awk '$1 == "Inst" { print $2 }'

@@ -1,10 +1,8 @@
 //! Downloads through `shoal project forward`, and through `ssh -L` to a published port.
 
 use std::{
-    ffi::OsString,
     io::Read,
     net::{Ipv4Addr, TcpStream},
-    path::Path,
     time::{Duration, Instant},
 };
 
@@ -16,7 +14,7 @@ use super::{
     hub::{Hub, within},
     machines::Machines,
     node::Side,
-    tasks,
+    ssh, tasks,
 };
 use crate::{
     report::Report,
@@ -27,7 +25,7 @@ const CASES: [&str; 2] = [
     "forwarded port, task on the SSH server",
     "forwarded port, task on a worker",
 ];
-/// The local ports of Shoal and of SSH for each case, as in the script.
+/// The local ports of Shoal and of SSH for each case.
 const PORTS: [[u16; 2]; 2] = [[7000, 7100], [7001, 7101]];
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -49,24 +47,16 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
         tasks::wait_running(&mut engine, &name, 1).await?;
     }
 
-    let server: [OsString; 2] = [plan.tools.find("sshd")?.into(), engine.socket().into()];
-    let client = [0, 1].map(|node| OsString::from(Hub::address(node).to_string()));
-    for (node, role, rest) in [(0, "server", server), (1, "client", client)] {
-        let mut args: Vec<OsString> = plan
-            .tools
-            .environment()
-            .into_iter()
-            .map(|(name, value)| [name, value].join(std::ffi::OsStr::new("=")))
-            .collect();
-        args.extend(
-            ["sh", "-c", include_str!("forward.sh"), "forward.sh", role].map(OsString::from),
-        );
-        args.extend([&dir, &plan.shoal].map(OsString::from));
-        args.extend(rest);
-        machines.nodes[node]
-            .sandbox()?
-            .run(Path::new("env"), &args)?;
-    }
+    ssh::start(plan, &mut machines, &dir)?;
+    let [manager, worker] = [0, 1].map(Hub::address);
+    let script = format!(
+        "exec >client.log 2>&1
+        ssh -N -L 7100:{manager}:9000 -L 7101:{worker}:9000 root@{manager} &
+        for node in 0 1; do
+            shoal --host ssh://root@{manager} project -p bench forward source$node 700$node:9000 &
+        done"
+    );
+    ssh::run(&mut machines, &dir, &script)?;
 
     let laptop = machines.nodes[1].sandbox()?.init();
     let mebibytes = if plan.quick { 128 } else { 1024 };

@@ -5,6 +5,7 @@
 mod agents;
 mod alert;
 mod creates;
+mod deploy;
 mod etcd;
 mod failover;
 mod forward;
@@ -12,12 +13,14 @@ mod heal;
 mod hiccup;
 mod hub;
 mod images;
+mod link;
 mod logs;
 mod loss;
 mod machines;
 mod node;
 mod overview;
 mod router;
+mod ssh;
 mod storage;
 mod tasks;
 mod traffic;
@@ -68,6 +71,8 @@ pub(crate) enum Case {
     Router,
     /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
     Bodies,
+    /// Deployments and daily commands through a link with a round trip of 100 ms.
+    Deploy,
     /// A forwarded port, compared with `ssh -L`.
     Forward,
     /// A search of 1 GiB of logs, compared with grep.
@@ -162,6 +167,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         eprintln!("bench: {:?}", Case::Bodies);
         if let Err(error) = router::measure_bodies(plan, &ours, report).await {
             report.note(format!("{:?}: {error:#}", Case::Bodies));
+        }
+    }
+    if plan.wants(Case::Deploy) {
+        eprintln!("bench: {:?}", Case::Deploy);
+        if let Err(error) = deploy::measure(plan, &ours, report).await {
+            report.note(format!("{:?}: {error:#}", Case::Deploy));
         }
     }
     if plan.wants(Case::Forward) {
@@ -339,6 +350,7 @@ async fn one_swarm(
             // These cases create their own swarms.
             Case::Agents
             | Case::Creates
+            | Case::Deploy
             | Case::Forward
             | Case::Logs
             | Case::Migrate

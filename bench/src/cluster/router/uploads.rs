@@ -3,14 +3,14 @@
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Read, Write},
-    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpStream},
     process::Stdio,
     sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
     peers::{Server, complete},
 };
 use crate::{
-    cluster::hub::within,
+    cluster::link::{self, serve},
     process,
     report::Report,
     stats::{Series, Unit},
@@ -26,9 +26,6 @@ use crate::{
 
 const SINK_PORT: u16 = BACKEND_PORT + 2;
 const LINK_PORT: u16 = 7443;
-const ONE_WAY: Duration = Duration::from_millis(50);
-/// The link's bytes per second. Linux's largest default send buffer allows this at 100 ms.
-const LINK_RATE: u32 = 40 << 20;
 const UPLOAD_MIB: u32 = 128;
 const STALLED: u32 = 1000;
 /// The sink reads this much of a stalled upload, which makes its window grow.
@@ -53,7 +50,11 @@ pub(super) fn measure(
     serve(site.backend_namespace, SINK_PORT, move |stream| {
         sink(stream, &sender)
     })?;
-    serve(router.namespace, LINK_PORT, link)?;
+    link::relay(
+        router.namespace,
+        LINK_PORT,
+        (Ipv4Addr::LOCALHOST, 443).into(),
+    )?;
 
     let case = format!("router: HTTP/2 upload of {UPLOAD_MIB} MiB at a round trip of 100 ms");
     let mut http2 = Series::new(case, Unit::MebibytesPerSecond);
@@ -118,27 +119,6 @@ fn stalled_memory(
     }
 }
 
-/// Serves a port in the network namespace of a process, with a thread for each connection.
-fn serve(
-    namespace: u32,
-    port: u16,
-    handle: impl Fn(TcpStream) -> Result<()> + Clone + Send + 'static,
-) -> Result<()> {
-    let listening = within(namespace, move || -> Result<()> {
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
-        thread::spawn(move || {
-            while let Ok((stream, _)) = listener.accept() {
-                let handle = handle.clone();
-                thread::spawn(move || handle(stream));
-            }
-        });
-        Ok(())
-    })?;
-    listening
-        .join()
-        .map_err(|_| anyhow!("a thread panicked"))??
-}
-
 /// Discards an upload, or reads its start and passes the connection to `stalled`.
 fn sink(stream: TcpStream, stalled: &mpsc::Sender<TcpStream>) -> Result<()> {
     let (mut reader, mut head) = (BufReader::with_capacity(64 << 10, &stream), String::new());
@@ -156,34 +136,6 @@ fn sink(stream: TcpStream, stalled: &mpsc::Sender<TcpStream>) -> Result<()> {
     } else {
         (&stream)
             .write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")?;
-    }
-    Ok(())
-}
-
-/// Relays a connection to the router. Unlike netem, this needs no kernel module.
-fn link(client: TcpStream) -> Result<()> {
-    let router = TcpStream::connect((Ipv4Addr::LOCALHOST, 443))?;
-    let (from, to) = (router.try_clone()?, client.try_clone()?);
-    thread::spawn(move || delay(from, to));
-    delay(client, router)
-}
-
-/// Copies one direction with the link's rate and delay.
-fn delay(mut from: TcpStream, mut to: TcpStream) -> Result<()> {
-    to.set_nodelay(true)?;
-    let (sender, in_flight) = mpsc::sync_channel::<(Instant, Vec<u8>)>(1024);
-    thread::spawn(move || -> io::Result<()> {
-        for (arrival, data) in in_flight {
-            thread::sleep(arrival.saturating_duration_since(Instant::now()));
-            to.write_all(&data)?;
-        }
-        to.shutdown(Shutdown::Write)
-    });
-
-    let (mut buffer, mut free_at) = (vec![0; 64 << 10], Instant::now());
-    while let count @ 1.. = from.read(&mut buffer)? {
-        free_at = free_at.max(Instant::now()) + Duration::from_secs(count as u64) / LINK_RATE;
-        sender.send((free_at + ONE_WAY, buffer[..count].to_vec()))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Starts one end of the SSH connections of forward.rs. It runs in a sandbox, whose /run is private.
-#   forward.sh server DIRECTORY SHOAL SSHD SOCKET
-#   forward.sh client DIRECTORY SHOAL MANAGER WORKER
+# Prepares one end of an SSH connection. It runs in a sandbox, whose /run is private.
+#   ssh.sh server DIRECTORY SHOAL SSHD SOCKET
+#   ssh.sh client DIRECTORY SHOAL SERVER
 set -eu
 cd "$2"
 mkdir /run/bin
@@ -16,15 +16,8 @@ if [ "$1" = server ]; then
         -o StrictModes=no -o "SetEnv=PATH=/run/bin SHOAL_HOST=unix://$5"
 fi
 
-echo "$4 $(cat key.pub)" >known_hosts
+echo "* $(cat key.pub)" >known_hosts
 printf '#!/bin/sh\nexec %s -F none -i %s -o UserKnownHostsFile=%s -o ConnectionAttempts=5 "$@"\n' \
     "$(command -v ssh)" "$PWD/key" "$PWD/known_hosts" >/run/bin/ssh
 chmod +x /run/bin/ssh
-PATH=/run/bin:$PATH
-ssh "root@$4" shoal version
-
-exec >client.log 2>&1
-ssh -N -L "7100:$4:9000" -L "7101:$5:9000" "root@$4" &
-for node in 0 1; do
-    shoal --host "ssh://root@$4" project -p bench forward "source$node" "700$node:9000" &
-done
+/run/bin/ssh "root@$4" shoal version

@@ -1,0 +1,121 @@
+//! `shoal deploy` and the daily commands through a link with a round trip of 100 ms, compared with
+//! the same commands without a delay.
+
+use std::{fmt::Write as _, fs, path::Path, time::Instant};
+
+use anyhow::{Context as _, Result};
+
+use super::{Plan, hub::Hub, link, machines::Machines, node::Side, ssh};
+use crate::{
+    report::Report,
+    stats::{Series, Unit, order},
+};
+
+const DEPLOY: &str = "shoal deploy --yes --quiet";
+/// Gives the file an old modification time, because the builder does not cache recent files.
+const CHANGE: &str = "date +%N >version; touch -d \"$(tail -c 5 version) hours ago\" version";
+
+/// A case, and its script.
+const COMMANDS: [(&str, &str); 4] = [
+    ("one request", "shoal config ls"),
+    ("status", "shoal status"),
+    ("project ps", "shoal project ps"),
+    ("project logs", "shoal project logs --tail 1"),
+];
+
+/// A way to reach the manager. Each one deploys its own stack.
+struct Transport {
+    name: &'static str,
+    /// The variables for the delayed link, and for the direct one.
+    variables: [String; 2],
+}
+
+pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+    let dir = plan.dir.join("deploy");
+    let mut machines = Machines::form(side, &dir, 1, 1, &plan.image).await?;
+    ssh::start(plan, &mut machines, &dir)?;
+    let transports = transports(&mut machines, &dir)?;
+
+    let project = dir.join("project");
+    fs::create_dir(&project)?;
+    fs::write(project.join("password"), "secret")?;
+    let dockerfile = format!("FROM {}\nCOPY version /\n", machines.image);
+    fs::write(project.join("Dockerfile"), dockerfile)?;
+    ssh::run(&mut machines, &project, CHANGE)?;
+
+    let changed = format!("{CHANGE}; {DEPLOY}");
+    let mut small = vec![
+        ("deploy, no change", DEPLOY),
+        ("deploy, one changed file", &changed),
+    ];
+    small.extend(COMMANDS);
+    let large = vec![("deploy of 30 services, no change", DEPLOY)];
+
+    for (services, cases) in [(3, small), (30, large)] {
+        let text = compose_file(&machines.image, services)?;
+        fs::write(project.join("compose.yaml"), text)?;
+        for transport in &transports {
+            let mut run = |link: usize, script: &str| {
+                let script = format!("export {}\n{script}", transport.variables[link]);
+                let began = Instant::now();
+                ssh::run(&mut machines, &project, &script).map(|()| began.elapsed())
+            };
+            run(1, DEPLOY)?;
+
+            for (case, script) in &cases {
+                let case = format!("{case}, {}", transport.name);
+                let mut series = [0, 1].map(|_| Series::new(&case, Unit::Seconds));
+                for link in (0..plan.trials(side, 7, 0)).flat_map(|round| order(round, 2)) {
+                    series[link].samples.push(run(link, script)?.as_secs_f64());
+                }
+                report.compare_paired("no delay", &series[..1], &series[1..]);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Creates a deploy token, and starts the relays.
+fn transports(machines: &mut Machines, dir: &Path) -> Result<[Transport; 2]> {
+    let (manager, laptop) = (Hub::address(0), machines.nodes[1].sandbox()?.init());
+    let enable = "ci enable --stack ci --allow image=shoal-bench";
+    let script = format!("shoal --host ssh://root@{manager} {enable} >access");
+    ssh::run(machines, dir, &script)?;
+    let access = fs::read_to_string(dir.join("access"))?;
+    let token = access.lines().find(|line| line.starts_with("SHOAL_TOKEN="));
+    let token = token.context("ci enable printed no token")?;
+
+    for port in [22, 2376] {
+        link::relay(laptop, port, (manager, port).into())?;
+    }
+    let hosts = ["127.0.0.1".to_owned(), manager.to_string()];
+    let over_ssh = |host| format!("COMPOSE_PROJECT_NAME=laptop SHOAL_HOST=ssh://root@{host}");
+    let with_token = |host| format!("COMPOSE_PROJECT_NAME=ci SHOAL_HOST=tcp://{host}:2376 {token}");
+    Ok([
+        Transport {
+            name: "SSH",
+            variables: hosts.clone().map(over_ssh),
+        },
+        Transport {
+            name: "token",
+            variables: hosts.map(with_token),
+        },
+    ])
+}
+
+/// Returns a project in which `web` is built, and the other services use `image`.
+fn compose_file(image: &str, services: usize) -> Result<String> {
+    let common = "command: sh -c 'echo started; exec sleep 100000', restart: always, \
+                  stop_signal: SIGKILL, secrets: [password]";
+    let mut text = format!(
+        "secrets: {{password: {{file: password}}}}
+services:
+  web: {{build: ., depends_on: [service1], {common}}}
+"
+    );
+
+    for number in 1..services {
+        writeln!(text, "  service{number}: {{image: '{image}', {common}}}")?;
+    }
+    Ok(text)
+}

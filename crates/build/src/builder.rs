@@ -80,7 +80,8 @@ pub async fn build(
     if let Some(refusal) = check_for(engine, request.clone()).await?.refusal() {
         return Err(BuildError::Request(refusal));
     }
-    let (file, store) = (Arc::new(file), Arc::new(engine.images().build_store()));
+    let store = engine.images().build_store().for_stack(&request.stack);
+    let (file, store) = (Arc::new(file), Arc::new(store));
     let shared = Arc::new(Shared {
         machine,
         is_multi_platform: plans.len() > 1,

@@ -56,6 +56,8 @@ pub struct Request {
     pub keeps_failed_step: bool,
     /// Set if the client is limited to one stack.
     pub scope: Option<StackScope>,
+    /// The stack that the image is for, or an empty string.
+    pub stack: String,
 }
 
 /// The stack that a build is limited to.

@@ -133,24 +133,19 @@ impl Engine {
 fn image_names(request: &PurgeRequest, image: &Image) -> Vec<String> {
     let (stack, id) = (request.stack.as_str(), image.id.as_str());
     let private = private_prefix(stack);
-    let is_built = image
-        .first_tag
-        .as_ref()
-        .map(|tag| tag.starts_with(&private));
-    let is_deployed = request.data.images.contains(id);
+    let is_built = image.built_for.as_ref().map(|owner| owner == stack);
 
-    // A token can name any ID, so its word counts only for a copy that no user has asked for.
+    // A token can name any ID, so a listed ID counts only for a copy that no user has asked for.
     let is_own = is_built == Some(true)
-        || is_deployed
         || image.files_stack() == Some(stack)
-        || (image.is_evictable && request.data.claimed_images.contains(id));
+        || (image.is_evictable && request.data.images.contains(id));
     if image.repo_tags.is_empty() {
         return is_own.then(|| id.to_owned()).into_iter().collect();
     }
 
     let mut tags = image.repo_tags.clone();
     tags.retain(|tag| {
-        tag.starts_with(&private) || (is_deployed && tag.starts_with(&format!("{stack}-")))
+        tag.starts_with(&private) || (is_own && tag.starts_with(&format!("{stack}-")))
     });
 
     // A build can give a private tag to an existing image. Removing its last tag would delete it.

@@ -51,6 +51,8 @@ pub struct BuildStore {
     pub(crate) images: ImageStore,
     pub(crate) operation: Arc<Operation>,
     last_pinned: Mutex<Vec<Digest>>,
+    /// See [`Self::for_stack`].
+    stack: String,
 }
 
 /// A temporary path on the store's file system. Its content is deleted on drop, or at the next start.
@@ -79,6 +81,7 @@ impl ImageStore {
             images: self.clone(),
             operation: Arc::new(Operation::new(&self.inner)),
             last_pinned: Mutex::default(),
+            stack: String::new(),
         }
     }
 
@@ -248,6 +251,13 @@ impl BuildStore {
         base.filter(|base| base.base.is_none())
     }
 
+    /// Marks the images that this build creates as those of `stack`, which are removed with it.
+    #[must_use]
+    pub fn for_stack(mut self, stack: &str) -> Self {
+        stack.clone_into(&mut self.stack);
+        self
+    }
+
     /// Records an image with this configuration, and tags it with `names`. For a multi-platform image, `index` has the
     /// configurations of all platforms, including this one. This build must have pinned all their layers.
     pub async fn assemble(
@@ -262,7 +272,10 @@ impl BuildStore {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
-        let mut stored = Names::tag(tags.first().cloned());
+        let mut stored = Names {
+            built_for: self.stack.clone(),
+            ..Names::default()
+        };
         if !index.is_empty() {
             let operation = operation.clone();
             let work = move |inner: &Arc<Inner>| image_index::store(inner, &operation, &index);

@@ -96,10 +96,9 @@ pub(crate) struct ImageRecord {
     /// It was stored only for tasks (see `evict`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) evictable: bool,
-    /// The key of the tag that it was first stored for, or an empty string if it had none. Release
-    /// 0.3.0 and earlier ones do not record this.
+    /// See [`Image::built_for`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) first_tag: Option<String>,
+    pub(crate) built_for: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -345,7 +344,7 @@ impl Catalog {
             parent: stored.record.parent.clone(),
             is_removed: stored.record.removed,
             is_evictable: stored.record.evictable,
-            first_tag: stored.record.first_tag.as_deref().map(familiar_key),
+            built_for: stored.record.built_for.clone(),
             tagged_at: Timestamp::from_nanosecond(stored.record.tagged_at.into()).ok(),
             config: document,
         }))

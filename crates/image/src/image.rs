@@ -34,9 +34,9 @@ pub struct Image {
     pub is_removed: bool,
     /// It was stored only for tasks, so the node may remove it when its disk is nearly full.
     pub is_evictable: bool,
-    /// The tag that it was first stored for on this node, even if that tag has moved since. It is
-    /// empty if there was none, and `None` if release 0.3.0 or an earlier one stored the image.
-    pub first_tag: Option<String>,
+    /// The stack whose build has created it on this node, or an empty string if there is none.
+    /// It is `None` if release 0.3.0 or an earlier one has stored the image.
+    pub built_for: Option<String>,
 }
 
 impl Image {

@@ -426,6 +426,7 @@ impl Pull {
                     manifests,
                     parent: None,
                     for_task,
+                    built_for: String::new(),
                 };
                 record_image(inner, &raw, &operation.pins, names)
             })

@@ -35,6 +35,8 @@ pub(crate) struct Names {
     pub(crate) parent: Option<ImageId>,
     /// The image is stored for a task, not at a user's request.
     pub(crate) for_task: bool,
+    /// The stack that the image is built for, or an empty string.
+    pub(crate) built_for: String,
 }
 
 impl Names {
@@ -81,7 +83,7 @@ fn image_changes(
             cover: None,
             removed: false,
             evictable: true,
-            first_tag: Some(names.tag.clone().unwrap_or_default()),
+            built_for: Some(names.built_for.clone()),
         },
         |stored| stored.record.clone(),
     );

@@ -313,7 +313,7 @@ mod tests {
             cover: None,
             removed: false,
             evictable: false,
-            first_tag: None,
+            built_for: None,
         };
         catalog.apply(vec![Change::PutImage(record, document)]);
         id

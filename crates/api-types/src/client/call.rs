@@ -78,7 +78,7 @@ impl Client {
         self
     }
 
-    /// Selects one stack of a token for a pattern. It has no effect on other callers.
+    /// Selects one stack of a token for a pattern. For any caller, it also names the owner of built images.
     #[must_use]
     pub fn with_stack(mut self, stack: &str) -> Self {
         // No pattern matches an empty value.

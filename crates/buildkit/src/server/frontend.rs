@@ -181,6 +181,7 @@ fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, 
     }
     let mut options = Options::parse(&request.options)?;
     options.request.scope.clone_from(&server.scope);
+    options.request.stack.clone_from(&server.stack);
     (server.check_limits)(&options.request).map_err(Status::invalid)?;
     for (name, input) in options.inputs.drain() {
         let id = request.inputs.get(&input).and_then(result_of);

@@ -39,6 +39,8 @@ pub struct Server {
     pub(super) uploads: Uploads,
     /// Set if the client is limited to one stack.
     pub(super) scope: Option<StackScope>,
+    /// The stack that the client builds for, or an empty string.
+    pub(super) stack: String,
     stacks: Arc<Mutex<HashMap<String, StackState>>>,
 }
 
@@ -53,6 +55,7 @@ impl Server {
             contexts: ContextCache::default(),
             uploads: Uploads::default(),
             scope: None,
+            stack: String::new(),
             stacks: Arc::default(),
         }
     }
@@ -68,7 +71,17 @@ impl Server {
             builds,
             contexts,
             uploads,
+            stack: scope.stack.clone(),
             scope: Some(scope),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the server for an administrator whose images belong to `stack`.
+    #[must_use]
+    pub fn building_for(&self, stack: &str) -> Self {
+        Self {
+            stack: stack.to_owned(),
             ..self.clone()
         }
     }

@@ -7,7 +7,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     image::digest_of,
-    object::{Deployer, NodeState, PurgeRequest, Service, StackData},
+    object::{NodeState, PurgeRequest, Service, StackData},
     spec::{Mount, MountKind, stack_of},
     template,
 };
@@ -107,12 +107,7 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
     let mut data = StackData::default();
     for service in services(state, stack) {
         let task = &service.spec.task;
-        let images = match service.spec.extensions.confined {
-            Some(_) => &mut data.claimed_images,
-            None => &mut data.images,
-        };
-        images.extend(task.cluster_image().map(str::to_owned));
-
+        data.images.extend(task.cluster_image().map(str::to_owned));
         data.declared.extend(
             state
                 .tasks_of(service.id)
@@ -135,15 +130,12 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
     }
 
     for deployment in deployments::records(state, stack) {
-        let body = &deployment.body;
-        // A record without a deployer was stored as a config, whose labels can list any image.
-        let images = if body.confined.is_some() || body.deployer == Deployer::default() {
-            &mut data.claimed_images
-        } else {
-            &mut data.images
-        };
-        let ids = body.images.iter().filter_map(|image| digest_of(image));
-        images.extend(ids.map(str::to_owned));
+        let ids = deployment
+            .body
+            .images
+            .iter()
+            .filter_map(|image| digest_of(image));
+        data.images.extend(ids.map(str::to_owned));
     }
 
     if let Some(stored) = record(state, stack) {

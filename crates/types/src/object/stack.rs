@@ -66,10 +66,8 @@ pub struct StackData {
     pub adopted: BTreeSet<String>,
     /// The names or templates of the volumes that it declared as external.
     pub external: BTreeSet<String>,
-    /// The IDs of the images that administrators gave to its services.
+    /// The IDs of the images that it used. A deploy token can name any ID.
     pub images: BTreeSet<String>,
-    /// The IDs of the images that a deploy token may have chosen. They can belong to anyone.
-    pub claimed_images: BTreeSet<String>,
 }
 
 /// Asks a node to delete the volumes, logs and images of a stack.
@@ -167,7 +165,7 @@ mod tests {
                 declared: set("a_imported a_found"),
                 adopted: set("a_imported"),
                 external: set("a_external"),
-                ..StackData::default()
+                images: BTreeSet::new(),
             },
             shared: set("a_shared a_slot-{{.Task.Slot}} {{.Node.ID}}"),
         };

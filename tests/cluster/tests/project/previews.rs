@@ -203,3 +203,21 @@ fn a_token_cannot_delete_the_image_of_a_stack_with_a_longer_name() {
 
     contains_all(&shoal(host, "image ls"), &["shop-admin-web"]);
 }
+
+#[test]
+fn removing_a_stack_deletes_the_builds_of_its_token_and_of_administrators() {
+    let host = &Host::local();
+    let job = Job::enable(host, "--stack shop");
+    let images = || shoal(host, "image ls --all --quiet --no-trunc");
+    let before = images();
+
+    job.ok(host, &deploy(host, "shop", PROJECT));
+    for label in ["LABEL second", "LABEL third"] {
+        let text = PROJECT.replace("LABEL stack", label);
+        shoal(host, &deploy(host, "shop", &text));
+    }
+    assert_eq!(images().lines().count(), before.lines().count() + 3);
+
+    shoal(host, "stack rm -v shop");
+    assert_eq!(images(), before);
+}

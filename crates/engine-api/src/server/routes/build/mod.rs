@@ -5,6 +5,7 @@ mod request;
 mod version2;
 
 use axum::{extract::Request, response::Response};
+use http::HeaderMap;
 use shoal_api_types::convert::signed;
 use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
 use shoal_buildkit::{
@@ -33,7 +34,7 @@ pub(crate) async fn grpc(
     caller: Caller,
     mut request: Request,
 ) -> ApiResult<Response> {
-    let server = builder(&backend, &caller)?;
+    let server = builder(&backend, &caller, request.headers())?;
     hijack(&mut request, false, |client| server.serve(client)).ok_or_else(not_upgraded)
 }
 
@@ -43,7 +44,10 @@ pub(crate) async fn session(
     caller: Caller,
     mut request: Request,
 ) -> ApiResult<Response> {
-    let (server, headers) = (builder(&backend, &caller)?, request.headers().clone());
+    let (server, headers) = (
+        builder(&backend, &caller, request.headers())?,
+        request.headers().clone(),
+    );
     if metadata::get(&headers, protocol::SESSION_ID).is_empty() {
         return Err(ApiError::bad_request("the session ID header is missing"));
     }
@@ -51,12 +55,16 @@ pub(crate) async fn session(
     hijack(&mut request, false, attach).ok_or_else(not_upgraded)
 }
 
-fn builder(backend: &Backend, caller: &Caller) -> ApiResult<Server> {
+fn builder(backend: &Backend, caller: &Caller, headers: &HeaderMap) -> ApiResult<Server> {
     let server = backend.require_builder()?;
-    Ok(match caller.image_scope() {
-        Some(scope) => server.for_stack(scope),
-        None => server.clone(),
-    })
+    if let Some(scope) = caller.image_scope() {
+        return Ok(server.for_stack(scope));
+    }
+
+    // `shoal deploy` names its stack in every request.
+    let stack = headers.get(wire::STACK_HEADER);
+    let stack = stack.and_then(|stack| stack.to_str().ok());
+    Ok(server.building_for(stack.unwrap_or_default()))
 }
 
 fn not_upgraded() -> ApiError {

@@ -120,6 +120,21 @@ pub(super) async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// Closes `stream` when its peer has been unreachable for 30 seconds. By default, Linux retransmits
+/// for 15 minutes. HTTP/2's pings would also time out while a pager blocks this process.
+#[cfg(target_os = "linux")]
+pub(super) fn watch_peer(stream: &TcpStream) -> io::Result<()> {
+    use nix::sys::socket::{setsockopt, sockopt};
+
+    const PROBE_SECONDS: u32 = 10;
+    const TIMEOUT_MILLISECONDS: u32 = 30_000;
+    setsockopt(stream, sockopt::KeepAlive, &true)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &PROBE_SECONDS)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &PROBE_SECONDS)?;
+    setsockopt(stream, sockopt::TcpUserTimeout, &TIMEOUT_MILLISECONDS)?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use http_body_util::Empty;

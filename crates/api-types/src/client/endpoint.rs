@@ -109,6 +109,19 @@ impl Endpoint {
             Self::Custom(dialer) => dialer.dial().await?.0,
         }))
     }
+
+    /// Like [`Self::connect`], but the connection fails if the daemon's host stops answering.
+    /// A dialer has its own means, such as SSH's keepalive messages.
+    pub(super) async fn connect_watched(&self) -> io::Result<Connection> {
+        let Self::Token(address, token) = self else {
+            return self.connect().await;
+        };
+
+        let stream = pinned::connect(address, token).await?;
+        #[cfg(target_os = "linux")]
+        super::connection::watch_peer(stream.get_ref().0)?;
+        Ok(Connection::new(stream))
+    }
 }
 
 #[cfg(test)]

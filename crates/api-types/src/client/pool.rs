@@ -203,7 +203,7 @@ impl Shared {
     async fn open(endpoint: &Endpoint) -> io::Result<Arc<Self>> {
         let first_byte = Arc::new(OnceLock::new());
         let stream = Observed {
-            connection: endpoint.connect().await?,
+            connection: endpoint.connect_watched().await?,
             first_byte: first_byte.clone(),
         };
 

@@ -62,7 +62,7 @@ pub(super) async fn run<'a>(
     isolation::apply(&mut loaded, &facts);
     let mut architectures = reached.map(Architectures::of).unwrap_or_default();
     architectures.constrain(&mut loaded);
-    let mut uploads = paths::apply(api, &mut loaded, &stack, reached).await?;
+    let uploads = paths::apply(api, &mut loaded, &stack, reached).await?;
     let options = images::Options {
         no_cache: args.no_cache,
         pull: args.pull,
@@ -135,11 +135,11 @@ pub(super) async fn run<'a>(
         &deployment.stack,
         args.prune,
     );
-    let (support, answers, outside, ()) = tokio::join!(
+    let (support, answers, outside, uploads) = tokio::join!(
         route_keys::check_support(api, &deployment.stack, &deployment.desired),
         dry_run::send(api, requests),
         deployment.read_outside(),
-        uploads.find_stored(api, &deployment.stack),
+        uploads.look_up(api, &deployment.stack),
     );
     support?;
     let (answers, outside) = (answers?, outside?);
@@ -165,9 +165,11 @@ pub(super) async fn run<'a>(
     groups::plan(&mut deployment, &existing, &mut loaded, cluster, forecaster).await?;
     deployment.check(&existing, &outside)?;
 
-    uploads
-        .send(api, &deployment.stack, &mut deployment.desired)
-        .await?;
+    for upload in uploads? {
+        upload
+            .send(api, &deployment.stack, &mut deployment.desired)
+            .await?;
+    }
     let built = images::build(session, builds, &deployment.stack, &mut deployment.desired).await?;
     // The stack may have changed during a build, unless its result came from the cache.
     if !built.iter().all(|image| is_deployed(image, &existing)) {

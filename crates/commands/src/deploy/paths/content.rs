@@ -170,8 +170,7 @@ impl Content {
     }
 
     /// Sends the archive, and returns the ID of its files image.
-    pub(super) async fn upload(self, api: &Client, stack: &str) -> Result<String> {
-        let digest = self.digest().map_err(CliError::file("read"))?;
+    pub(super) async fn upload(self, api: &Client, stack: &str, digest: &Digest) -> Result<String> {
         let (reader, writer) = io::pipe().map_err(CliError::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(CliError::file("pipe"))?;
         // If this fails or a file has changed, the manager reports that the digest differs.

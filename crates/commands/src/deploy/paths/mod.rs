@@ -1,7 +1,7 @@
 //! Replaces the bind mounts of the project's own paths, which the nodes do not have.
 //!
 //! [`sources`] collects the paths, [`decide`] chooses what each becomes, and [`rewrite`] changes
-//! the mounts. After the cluster has accepted the project, [`Uploads::send`] stores the content.
+//! the mounts. After the cluster has accepted the project, [`Upload::send`] stores the content.
 
 mod content;
 mod decide;
@@ -15,6 +15,7 @@ mod tests;
 use std::path::Path;
 
 use shoal_api_types::client::Client;
+use shoal_image_name::digest::Digest;
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL};
 
 pub(crate) use self::decide::{data_volume, is_data_file};
@@ -25,7 +26,7 @@ use self::{
 };
 use super::{adapt, survey::Survey};
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     platform,
     session::concurrently,
     stack::{compose::Loaded, convert::Stack, desired::Desired, migrated},
@@ -39,11 +40,7 @@ const MAX_BYTES: u64 = 2_000_000_000;
 
 /// The content to store in the cluster, by path.
 #[derive(Debug, Default)]
-pub(super) struct Uploads {
-    missing: Vec<(String, Content)>,
-    /// The ID of the files image of each path whose content the manager has.
-    stored: Vec<(String, String)>,
-}
+pub(super) struct Uploads(Vec<(String, Content)>);
 
 /// Rewrites the project's mounts. Errors and plan lines go to its report. `survey` is `None` if
 /// no manager answers.
@@ -125,7 +122,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
                     report.mount_warning(&first.key, &first.target, &warning);
                 }
                 if !content.is_missing() {
-                    uploads.missing.push((source.path.clone(), content));
+                    uploads.0.push((source.path.clone(), content));
                 }
             }
             Err(problem) => report.mount_problem(
@@ -136,7 +133,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         }
     }
 
-    if !uploads.missing.is_empty() {
+    if !uploads.0.is_empty() {
         let line =
             "A container's user becomes the owner of copied files that it could not use otherwise";
         loaded.report.plan_notes.push(line.to_owned());
@@ -267,40 +264,58 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
 }
 
 impl Uploads {
-    /// Finds the content that need not be sent. [`Self::send`] reports any error.
-    pub(super) async fn find_stored(&mut self, api: &Client, stack: &Stack<'_>) {
-        let lookups = self.missing.iter().map(async |(_, content)| {
-            let digest = content.digest().ok()?;
-            Some(api.project_files(stack.0, digest.as_str()).await.ok()?.id)
+    /// Asks the manager which contents it has.
+    pub(super) async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
+        let lookups = self.0.into_iter().map(async |(path, content)| {
+            let digest = content.digest().map_err(CliError::file("read"));
+            let digest = digest.map_err(failed_upload(&path))?;
+            let id = match api.project_files(stack.0, digest.as_str()).await {
+                Err(error) if error.is_not_found() => None,
+                found => Some(found.map_err(|e| failed_upload(&path)(e.into()))?.id),
+            };
+
+            Ok(Upload {
+                path,
+                content,
+                digest,
+                id,
+            })
         });
-        let ids = concurrently(lookups).await;
-
-        for ((path, content), id) in std::mem::take(&mut self.missing).into_iter().zip(ids) {
-            match id {
-                Some(id) => self.stored.push((path, id)),
-                None => self.missing.push((path, content)),
-            }
-        }
+        concurrently(lookups).await.into_iter().collect()
     }
+}
 
-    /// Stores the content on the manager, and makes the mounts refer to it.
+/// The content of one path.
+pub(super) struct Upload {
+    path: String,
+    content: Content,
+    digest: Digest,
+    /// The ID of its files image, if the manager has it.
+    id: Option<String>,
+}
+
+impl Upload {
+    /// Stores the content unless the manager has it, and makes the mounts refer to it.
     pub(super) async fn send(
         self,
         api: &Client,
         stack: &Stack<'_>,
         desired: &mut Desired,
     ) -> Result {
-        for (path, id) in self.stored {
-            pin(desired, &path, &id);
-        }
-        for (path, content) in self.missing {
-            let id = content.upload(api, stack.0).await.map_err(|error| {
-                error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
-            })?;
-            pin(desired, &path, &id);
-        }
+        let id = if let Some(id) = self.id {
+            id
+        } else {
+            let stored = self.content.upload(api, stack.0, &self.digest).await;
+            stored.map_err(failed_upload(&self.path))?
+        };
+
+        pin(desired, &self.path, &id);
         Ok(())
     }
+}
+
+fn failed_upload(path: &str) -> impl Fn(CliError) -> CliError {
+    move |error| error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
 }
 
 /// Sets the files image of all mounts of `path`.

@@ -47,7 +47,7 @@ fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deploy
     let mut loaded = compose::load_project(&compose::Sources::of(&file), Some("s"))?;
     let uploads = convert(&mut loaded, &STACK, earlier);
     let mut desired = Desired::of(&mut loaded, &STACK)?;
-    for (path, content) in uploads.missing {
+    for (path, content) in uploads.0 {
         pin(&mut desired, &path, content.digest().unwrap().as_str());
     }
     Ok(Deployed {

@@ -24,6 +24,7 @@ need nsenter util-linux
 need curl curl
 need git git
 need tmux tmux
+need strace strace
 need node nodejs
 need zstd zstd
 need xz xz-utils

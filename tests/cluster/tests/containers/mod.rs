@@ -2,6 +2,7 @@
 
 mod environment;
 mod files;
+mod flushes;
 mod isolation;
 mod nested_slow;
 mod node_roles;

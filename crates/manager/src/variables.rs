@@ -45,11 +45,9 @@ pub struct Decision {
 
 /// Returns the secrets that hold the current values.
 pub fn current(state: &State, stack: &str) -> Vec<Secret> {
-    let own = state.list::<kind::Secret>().filter(|secret| {
-        secret.extensions.variable.is_some()
-            && !secret.extensions.replaced
-            && stack_of(&secret.labels) == Some(stack)
-    });
+    let own = state
+        .list_in_stack::<kind::Secret>(stack)
+        .filter(|secret| secret.extensions.variable.is_some() && !secret.extensions.replaced);
     own.map(|secret| Secret::clone(secret)).collect()
 }
 

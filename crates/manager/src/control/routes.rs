@@ -32,6 +32,8 @@ fn invalid(route: &Route, message: impl AsRef<str>) -> ControlError {
 /// Validates the routes of service `id`, or of a new service.
 pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
     let routes = &spec.extensions.routes;
+    let stored = id.and_then(|id| state.service(&id));
+    let stored = stored.map_or(&[][..], |service| &service.spec.extensions.routes);
     if let Some(last) = routes.last() {
         state.admit(FeatureLevel::ROUTES)?;
         if routes.len() > Route::MAX_PER_SERVICE {
@@ -43,16 +45,13 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
                 ),
             ));
         }
-        let others = state.routes().filter(|(service, _)| Some(service.id) != id);
-        if others.count() + routes.len() > MAX_ROUTES {
+        if state.route_count() - stored.len() + routes.len() > MAX_ROUTES {
             return Err(invalid(
                 last,
                 format!("a swarm can have at most {MAX_ROUTES} routes"),
             ));
         }
     }
-    let stored = id.and_then(|id| state.service(&id));
-    let stored = stored.map_or(&[][..], |service| &service.spec.extensions.routes);
     let sleeps = routes.iter().any(|route| route.idle.is_some());
     let (mut names, mut locations) = (BTreeSet::new(), BTreeSet::new());
     for route in routes {
@@ -99,7 +98,7 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
                     .any(|old| (&old.host, &old.cert) == (&other.host, &other.cert))
             };
             let others = state
-                .routes()
+                .routes_of_host(&route.host)
                 .filter(|(service, other)| Some(service.id) != id && !is_old(other));
             let same_host = others
                 .map(|(_, other)| other)

@@ -109,8 +109,7 @@ fn from_lease(lease: &Lease) -> Config {
 
 /// Returns the stored deployments and the lease of `stack` as configs.
 pub fn of_stack(state: &State, stack: &str) -> Vec<Config> {
-    let records = state.list::<kind::Deployment>();
-    let records = records.filter(|record| stack_of(&record.labels) == Some(stack));
+    let records = state.list_in_stack::<kind::Deployment>(stack);
     let lease = state
         .get_by_name::<kind::Lease>(stack)
         .map(|lease| from_lease(lease));

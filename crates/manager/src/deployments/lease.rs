@@ -8,7 +8,7 @@ use shoal_types::{
     object::{
         Deployer, Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind,
     },
-    spec::{STACK_LABEL, stack_of},
+    spec::STACK_LABEL,
 };
 
 use super::{
@@ -104,9 +104,8 @@ pub(crate) fn decide(
 /// Returns a lease with only its marks. They are copied now, because a token could later remove
 /// the service or the record that has them.
 fn marks(state: &State, stack: &str, restore: Option<&str>) -> Result<LeaseState, ControlError> {
-    let specs = state.services().map(|service| &service.spec);
+    let specs = state.services_in_stack(stack).map(|service| &service.spec);
     let marks: BTreeMap<_, _> = specs
-        .filter(|spec| stack_of(&spec.labels) == Some(stack))
         .filter_map(|spec| Some((spec.name.clone(), spec.extensions.confined.clone()?)))
         .collect();
 

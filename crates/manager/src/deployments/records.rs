@@ -8,7 +8,7 @@ use shoal_types::{
     image::KEEP_LABEL,
     object::{Deployment, DeploymentState, Kind, Sensitive, kind},
     project_files,
-    spec::{MountKind, ServiceSpec, stack_of},
+    spec::{MountKind, ServiceSpec},
 };
 
 use super::configs;
@@ -18,10 +18,8 @@ const KEPT: usize = 5;
 
 /// Returns the deployments of `stack`, oldest first, including those that are still configs.
 pub fn records(state: &State, stack: &str) -> Vec<Arc<Deployment>> {
-    let stored = state.list::<kind::Deployment>();
-    let stored = stored.filter(|record| stack_of(&record.labels) == Some(stack));
-    let configs = state.list::<kind::Config>();
-    let configs = configs.filter(|config| stack_of(&config.labels) == Some(stack));
+    let stored = state.list_in_stack::<kind::Deployment>(stack);
+    let configs = state.list_in_stack::<kind::Config>(stack);
     let converted = configs.filter_map(|config| configs::to_record(config).map(Arc::new));
 
     let mut records: Vec<_> = stored.cloned().chain(converted).collect();

@@ -16,11 +16,11 @@ pub fn maintenance_of<'a>(state: &'a State, service: &Service) -> Option<&'a Mai
 /// deployment may remove the only service before it creates another.
 pub(crate) fn end_orphaned_maintenance(state: &State) -> Vec<Change> {
     let orphans = state.list::<kind::Maintenance>().filter(|maintenance| {
-        let (stack, mut services) = (maintenance.name.as_str(), state.services());
+        let stack = maintenance.name.as_str();
         state
             .get_by_name::<kind::Lease>(stack)
             .is_none_or(|lease| !lease.body.is_partial())
-            && !services.any(|service| stack_of(&service.spec.labels) == Some(stack))
+            && state.services_in_stack(stack).next().is_none()
     });
     orphans
         .map(|orphan| Change::remove_named(Kind::Maintenance, orphan.id.erase()))

@@ -16,8 +16,7 @@ use super::record;
 use crate::deployments;
 
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
-    let all = state.services().map(|service| &**service);
-    all.filter(move |service| stack_of(&service.spec.labels) == Some(stack))
+    state.services_in_stack(stack).map(|service| &**service)
 }
 
 pub(super) fn has_services(state: &State, stack: &str) -> bool {

@@ -277,10 +277,7 @@ impl Step {
     }
 
     fn remove_all<K: NamedKind>(&mut self, state: &State, stack: &str) {
-        for object in state
-            .list::<K>()
-            .filter(|own| stack_of(&own.labels) == Some(stack))
-        {
+        for object in state.list_in_stack::<K>(stack) {
             let change = Change::remove_named(K::KIND, object.id.erase());
             match &object.extensions.variable {
                 Some(variable) => self.remove(format!("variable {}", variable.name), change),

@@ -1,6 +1,6 @@
 //! Keeps the tables and their indexes consistent. Every change of the state passes through [`State::set`].
 
-use shoal_types::spec::{PortConfig, PublishMode};
+use shoal_types::spec::{PortConfig, PublishMode, stack_of};
 
 use super::{AddressOwner, State};
 use crate::{ObjectChange, Table};
@@ -32,6 +32,9 @@ impl State {
                 reindex(&mut self.named_ids, before, after, |o| {
                     (!o.is_replaced()).then(|| ((o.kind(), o.kind().name_key(o.name())), o.id()))
                 });
+                reindex(&mut self.stack_objects, before, after, |o| {
+                    stack_of(o.labels()).map(|stack| ((o.kind(), stack.to_owned(), o.id()), ()))
+                });
             }
             ObjectChange::Service { before, after } => {
                 replace(&mut self.services, before, after, |s| s.id);
@@ -57,6 +60,13 @@ impl State {
                 });
                 reindex(&mut self.routed, before, after, |s| {
                     (!s.spec.extensions.routes.is_empty()).then_some((s.id, ()))
+                });
+                reindex(&mut self.route_hosts, before, after, |s| {
+                    let routes = s.spec.extensions.routes.iter().enumerate();
+                    routes.map(|(position, route)| ((route.host.clone(), s.id, position), ()))
+                });
+                reindex(&mut self.stack_services, before, after, |s| {
+                    stack_of(&s.spec.labels).map(|stack| ((stack.to_owned(), s.id), ()))
                 });
                 reindex(&mut self.network_services, before, after, |s| {
                     let named = s.spec.task.networks.iter();

@@ -46,6 +46,11 @@ pub struct State {
     host_ports: Table<(Protocol, u16, ServiceId), ()>,
     network_services: Table<(NetworkId, ServiceId), ()>,
     routed: Table<ServiceId, ()>,
+    /// Each route, as its host, its service and its position in that service's routes.
+    route_hosts: Table<(String, ServiceId, usize), ()>,
+    /// The names of stacks keep their case.
+    stack_services: Table<(String, ServiceId), ()>,
+    stack_objects: Table<(Kind, String, ObjectId), ()>,
 }
 
 /// The holder of an address in a network.
@@ -103,6 +108,17 @@ impl State {
         self.services.get(id)
     }
 
+    /// Returns the services that have the label of `stack`, by id.
+    pub fn services_in_stack<'a>(
+        &'a self,
+        stack: &str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+        let key = |id| (stack.to_owned(), id);
+        self.stack_services
+            .range(key(ServiceId::MIN)..=key(ServiceId::MAX))
+            .filter_map(|((_, id), ())| self.services.get(id))
+    }
+
     /// Returns a service by its name, ignoring case.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.services
@@ -154,6 +170,17 @@ impl State {
         self.named
             .range((K::KIND, ObjectId::MIN)..=(K::KIND, ObjectId::MAX))
             .filter_map(|(_, object)| K::downcast(object))
+    }
+
+    /// Returns the named objects of kind `K` that have the label of `stack`, by id.
+    pub fn list_in_stack<'a, K: NamedKind>(
+        &'a self,
+        stack: &str,
+    ) -> impl Iterator<Item = &'a Arc<Named<K>>> + use<'a, K> {
+        let key = |id| (K::KIND, stack.to_owned(), id);
+        self.stack_objects
+            .range(key(ObjectId::MIN)..=key(ObjectId::MAX))
+            .filter_map(|((.., id), ())| self.get(Id::<K>::from(*id)))
     }
 
     /// Returns a named object by its id.

@@ -27,6 +27,39 @@ impl State {
         })
     }
 
+    pub fn route_count(&self) -> usize {
+        self.route_hosts.len()
+    }
+
+    /// Returns the routes whose host is exactly `host`, ordered by the ID of their service.
+    pub fn routes_of_host<'a>(
+        &'a self,
+        host: &str,
+    ) -> impl Iterator<Item = (&'a Arc<Service>, &'a Route)> + use<'a> {
+        let first = (host.to_owned(), ServiceId::MIN, 0);
+        let last = (host.to_owned(), ServiceId::MAX, usize::MAX);
+        let keys = self.route_hosts.range(first..=last);
+        keys.filter_map(|((_, id, position), ())| {
+            let service = self.services.get(id)?;
+            Some((service, service.spec.extensions.routes.get(*position)?))
+        })
+    }
+
+    /// Returns the routes whose hosts cover `host`, or are covered by it.
+    fn overlapping_routes(&self, host: &str) -> Vec<(&Arc<Service>, &Route)> {
+        if host.starts_with('*') {
+            let overlaps = |other: &str| covers(other, host) || covers(host, other);
+            return self
+                .routes()
+                .filter(|(_, other)| overlaps(&other.host))
+                .collect();
+        }
+
+        let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
+        let wildcards = suffixes.flat_map(|suffix| self.routes_of_host(&format!("*{suffix}")));
+        self.routes_of_host(host).chain(wildcards).collect()
+    }
+
     /// Returns the service that `auth` names, if routers reach it: it needs a route to the port.
     pub fn auth_service(&self, auth: &ForwardAuth) -> Option<&Arc<Service>> {
         self.service_named(&auth.service)
@@ -69,10 +102,7 @@ impl State {
             return Err(Rejection::not_found(Kind::Secret, name));
         }
         for route in routes {
-            let related = self.routes().filter(|(_, other)| {
-                covers(&other.host, &route.host) || covers(&route.host, &other.host)
-            });
-            let related: Vec<_> = related.collect();
+            let related = self.overlapping_routes(&route.host);
             check_claim(id, Owner::of(spec), &route.host, &related)?;
             let duplicate = related.iter().find(|(service, other)| {
                 Some(service.id) != id

@@ -10,8 +10,8 @@ use shoal_types::{
     },
     spec::{
         Availability, ContainerSpec, EndpointMode, EndpointSpec, FileReference,
-        NetworkAttachmentSpec, NetworkSpec, NodeSpec, PortConfig, PublishMode, Role, ServiceMode,
-        ServiceSpec, TaskSpec,
+        NetworkAttachmentSpec, NetworkSpec, NodeSpec, PortConfig, PublishMode, Role, Route,
+        STACK_LABEL, ServiceMode, ServiceSpec, TaskSpec,
     },
 };
 
@@ -818,4 +818,49 @@ fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_olde
     let refused = apply(&mut state, Change::CreateNode(Box::new(node(2))));
     assert_eq!(refused, Err(too_old(2)));
     check(&state);
+}
+
+#[test]
+fn routes_and_stacks_are_indexed_through_updates_and_removals() {
+    let with = |name, stack: &str, hosts: &[&str]| {
+        let mut spec = Box::new(spec(name, None, None));
+        spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+        let route = |host| Route::parse("", &format!("{host}:80")).expect("a valid route");
+        spec.extensions.routes = hosts.iter().map(route).collect();
+        spec
+    };
+    let create = |id, spec| Change::CreateService {
+        id: service_id(id),
+        spec,
+    };
+    let mut state = State::default();
+    let first = with(0, "shop", &["a.test", "*.b.test"]);
+    apply(&mut state, create(1, first)).expect("the first service");
+
+    for (host, is_taken) in [
+        ("a.test", true),
+        ("*.test", true),
+        ("x.y.b.test", true),
+        ("b.test", false),
+        ("x.a.test", false),
+    ] {
+        let checked = state.check_routes(None, &with(1, "blog", &[host]));
+        assert_eq!(checked.is_err(), is_taken, "{host}");
+    }
+
+    let update = Change::UpdateServiceSpec {
+        id: service_id(1),
+        version: Version(1),
+        spec: with(0, "blog", &["c.test", "a.test", "d.test"]),
+    };
+    apply(&mut state, update).expect("the hosts are free");
+    let hosts = state.routes_of_host("a.test").map(|(_, route)| &route.host);
+    assert!(hosts.eq(["a.test"]));
+    assert_eq!(state.route_count(), 3);
+    let sizes = ["blog", "shop"].map(|stack| state.services_in_stack(stack).count());
+    assert_eq!(sizes, [1, 0]);
+
+    apply(&mut state, Change::RemoveService { id: service_id(1) }).expect("it exists");
+    assert_eq!(state.route_count(), 0);
+    assert_eq!(state.services_in_stack("blog").count(), 0);
 }

@@ -161,6 +161,10 @@ macro_rules! named_kinds {
                 match self { $(Self::$name(object) => &mut Arc::make_mut(object).meta),+ }
             }
 
+            pub fn labels(&self) -> &BTreeMap<String, String> {
+                match self { $(Self::$name(object) => &object.labels),+ }
+            }
+
             pub fn labels_mut(&mut self) -> &mut BTreeMap<String, String> {
                 match self { $(Self::$name(object) => &mut Arc::make_mut(object).labels),+ }
             }

@@ -150,8 +150,8 @@ fn check_names(search: &LogSearch, state: &State, mut known: BTreeSet<String>) -
     let Some(stack) = search.stack.as_deref() else {
         return Ok(());
     };
-    let specs = state.services().map(|service| &service.spec);
-    let specs = specs.filter(|spec| stack_of(&spec.labels) == Some(stack) && !spec.is_one_off());
+    let specs = state.services_in_stack(stack).map(|service| &service.spec);
+    let specs = specs.filter(|spec| !spec.is_one_off());
     known.extend(specs.map(|spec| spec.name.clone()));
 
     let is_unknown = |name: &&String| !known.iter().any(|service| search.selects(name, service));

@@ -6,7 +6,6 @@ use shoal_types::{
     ServiceId, TaskState,
     metrics::Histogram,
     object::{NodeState, Service, kind},
-    spec::stack_of,
 };
 
 use super::{deployments::check_stack, services};
@@ -79,11 +78,8 @@ pub(crate) async fn responses(
 }
 
 pub(super) fn services_of<'a>(state: &'a State, stack: &str) -> Vec<&'a Service> {
-    let all = state.services().map(|service| &**service);
-    all.filter(|service| {
-        stack_of(&service.spec.labels) == Some(stack) && !service.spec.is_one_off()
-    })
-    .collect()
+    let all = state.services_in_stack(stack).map(|service| &**service);
+    all.filter(|service| !service.spec.is_one_off()).collect()
 }
 
 /// A replaced task runs until the routers have finished their requests to it.

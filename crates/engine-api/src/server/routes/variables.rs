@@ -9,7 +9,6 @@ use shoal_types::{
     Allow, SecretId,
     format::FeatureLevel,
     object::{Secret, kind},
-    spec::stack_of,
     variable::{self, Variable},
 };
 
@@ -79,13 +78,12 @@ pub(super) fn mask(state: &State, stack: &str, release: &mut wire::LeaseRelease)
     // Shorter values also occur in unrelated text.
     const MASK: &str = "******";
 
-    let own = state.list::<kind::Secret>().filter(|secret| {
-        stack_of(&secret.labels) == Some(stack)
-            && secret
-                .extensions
-                .variable
-                .as_ref()
-                .is_some_and(|settings| !settings.is_plain)
+    let own = state.list_in_stack::<kind::Secret>(stack).filter(|secret| {
+        secret
+            .extensions
+            .variable
+            .as_ref()
+            .is_some_and(|settings| !settings.is_plain)
     });
     let mut values: Vec<_> = own
         .filter_map(|secret| variable::value(&secret.body))
@@ -151,11 +149,9 @@ fn decide(
 }
 
 fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Variables {
-    let ordinary = state.list::<kind::Secret>().filter(|other| {
-        other.extensions.variable.is_none()
-            && !other.extensions.replaced
-            && stack_of(&other.labels) == Some(stack)
-    });
+    let ordinary = state
+        .list_in_stack::<kind::Secret>(stack)
+        .filter(|other| other.extensions.variable.is_none() && !other.extensions.replaced);
     let ordinary: Vec<_> = ordinary.collect();
 
     let one = |secret: &Secret| {

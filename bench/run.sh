@@ -95,6 +95,7 @@ if wants router; then
     ln -s "$work/conda/bin/caddy" "$work/conda/bin/traefik" "$work/tools/bin"
 fi
 
+! wants distance || command -v btrfs >/dev/null || die "the distance case needs btrfs: run tests/run.sh --prepare"
 if wants storage; then
     for program in restic btrfs mmdebstrap; do
         command -v $program >/dev/null || die "the storage case needs $program: run tests/run.sh --prepare, or choose other cases with --case"

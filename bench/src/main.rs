@@ -53,7 +53,7 @@ struct Options {
     #[arg(long)]
     shoal: Option<PathBuf>,
     /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
-    /// Among the multi-node cases, only `--case router` has a baseline.
+    /// Among the multi-node cases, only `router`, `storage` and `creates` have a baseline.
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -183,11 +183,11 @@ fn main() -> Result<ExitCode> {
     let options = Options::parse();
     let compares_builds = matches!(
         options.case[..],
-        [cluster::Case::Router | cluster::Case::Storage]
+        [cluster::Case::Router | cluster::Case::Storage | cluster::Case::Creates]
     );
     ensure!(
         !options.cluster || options.baseline.is_none() || compares_builds,
-        "--cluster with --baseline needs --case router or --case storage"
+        "--cluster with --baseline needs --case router, storage or creates"
     );
     ensure!(
         nix::unistd::geteuid().is_root(),

@@ -9,8 +9,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use nix::sched::{CloneFlags, setns};
+
+use super::delay_line;
 
 /// The bridge for all nodes, and the bridge for nodes that are partitioned from the others.
 const WHOLE: &str = "whole";
@@ -110,6 +112,20 @@ impl Hub {
     /// Undoes [`Hub::cut_off`].
     pub(crate) fn heal(&self, nodes: &[usize]) -> Result<()> {
         self.lead_to(WHOLE, nodes)
+    }
+
+    /// Puts these nodes at a distance: their frames to and from all others take `one_way`.
+    pub(crate) fn move_away(&self, nodes: &[usize], one_way: Duration) -> Result<()> {
+        for (bridge, end) in [(WHOLE, "near"), (ISLAND, "far")] {
+            self.ip(&format!("link add to-{end} type veth peer name {end}"))?;
+            self.ip(&format!("link set to-{end} master {bridge} up"))?;
+            self.ip(&format!("link set {end} up"))?;
+        }
+
+        let start = move || delay_line::start(["near", "far"], one_way);
+        let started = within(self.pid(), start)?.join();
+        started.map_err(|_| anyhow!("the thread panicked"))???;
+        self.lead_to(ISLAND, nodes)
     }
 
     fn lead_to(&self, bridge: &str, nodes: &[usize]) -> Result<()> {

@@ -5,7 +5,9 @@
 mod agents;
 mod alert;
 mod creates;
+mod delay_line;
 mod deploy;
+mod distance;
 mod etcd;
 mod failover;
 mod forward;
@@ -20,6 +22,7 @@ mod machines;
 mod node;
 mod overview;
 mod router;
+mod scale;
 mod ssh;
 mod storage;
 mod tasks;
@@ -31,6 +34,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::Result;
 use clap::ValueEnum;
+use futures_util::FutureExt as _;
 
 use crate::{
     deadline::Deadline,
@@ -73,6 +77,10 @@ pub(crate) enum Case {
     Bodies,
     /// Deployments and daily commands through a link with a round trip of 100 ms.
     Deploy,
+    /// A volume move, an image transfer and a replica's full send at a round trip of 50 ms.
+    Distance,
+    /// Lists and changes with ten times the services, routes, volumes or deployments.
+    Scale,
     /// A forwarded port, compared with `ssh -L`.
     Forward,
     /// A search of 1 GiB of logs, compared with grep.
@@ -90,7 +98,7 @@ pub(crate) enum Case {
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) shoal: PathBuf,
-    /// Another `shoal` binary, which replaces the peers of the router and storage cases.
+    /// Another `shoal` binary, which replaces the peers of the router, storage and creates cases.
     pub(crate) baseline: Option<PathBuf>,
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,
@@ -128,9 +136,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     let ours = Side::Shoal {
         program: plan.shoal.clone(),
     };
-    let peer = Side::Dockerd {
-        tools: plan.tools.clone(),
-        cgroup: plan.cgroup.clone(),
+    let peer = match plan.baseline.clone() {
+        Some(program) => Side::Shoal { program },
+        None => Side::Dockerd {
+            tools: plan.tools.clone(),
+            cgroup: plan.cgroup.clone(),
+        },
     };
     let mut sides = Vec::new();
     for side in [&peer, &ours] {
@@ -157,40 +168,13 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
             }
         }
     }
-    if plan.wants(Case::Router) {
-        eprintln!("bench: {:?}", Case::Router);
-        if let Err(error) = router::measure(plan, &ours, report).await {
-            report.note(format!("{:?}: {error:#}", Case::Router));
-        }
-    }
-    if plan.wants(Case::Bodies) {
-        eprintln!("bench: {:?}", Case::Bodies);
-        if let Err(error) = router::measure_bodies(plan, &ours, report).await {
-            report.note(format!("{:?}: {error:#}", Case::Bodies));
-        }
-    }
-    if plan.wants(Case::Deploy) {
-        eprintln!("bench: {:?}", Case::Deploy);
-        if let Err(error) = deploy::measure(plan, &ours, report).await {
-            report.note(format!("{:?}: {error:#}", Case::Deploy));
-        }
-    }
-    if plan.wants(Case::Forward) {
-        eprintln!("bench: {:?}", Case::Forward);
-        if let Err(error) = forward::measure(plan, &ours, report).await {
-            report.note(format!("{:?}: {error:#}", Case::Forward));
-        }
-    }
-    if plan.wants(Case::Storage) {
-        eprintln!("bench: {:?}", Case::Storage);
-        if let Err(error) = storage::measure(plan, &ours, report).await {
-            report.note(format!("{:?}: {error:#}", Case::Storage));
-        }
-    }
-    if plan.wants(Case::Logs)
-        && let Err(error) = logs::measure(plan, &ours, report).await
+    for case in Case::value_variants()
+        .iter()
+        .filter(|case| plan.wants(**case))
     {
-        report.note(format!("{:?}: {error:#}", Case::Logs));
+        if let Err(error) = in_own_swarm(*case, plan, &ours, report).await {
+            report.note(format!("{case:?}: {error:#}"));
+        }
     }
     let mut many = Vec::new();
     if plan.wants(Case::Agents) {
@@ -223,7 +207,8 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     let [theirs, ours] = &mut sides[..] else {
         return;
     };
-    report.compare("dockerd", &ours.series, &theirs.series);
+    let peer_name = plan.baseline.as_ref().map_or("dockerd", |_| "baseline");
+    report.compare(peer_name, &ours.series, &theirs.series);
     let written = |series: &&Series| etcd.iter().any(|other| other.case == series.case);
     let ours_written: Vec<Series> = ours.series.iter().filter(written).cloned().collect();
     report.compare("etcd", &ours_written, &etcd);
@@ -260,6 +245,24 @@ impl Taken {
     }
 }
 
+/// Runs `case` if it forms its own swarm and adds its own rows to the report.
+async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+    let measurement = match case {
+        Case::Router => router::measure(plan, side, report).boxed_local(),
+        Case::Bodies => router::measure_bodies(plan, side, report).boxed_local(),
+        Case::Deploy => deploy::measure(plan, side, report).boxed_local(),
+        Case::Distance => distance::measure(plan, side, report).boxed_local(),
+        Case::Scale => scale::measure(plan, side, report).boxed_local(),
+        Case::Forward => forward::measure(plan, side, report).boxed_local(),
+        Case::Storage => storage::measure(plan, side, report).boxed_local(),
+        Case::Logs => logs::measure(plan, side, report).boxed_local(),
+        _ => return Ok(()),
+    };
+
+    eprintln!("bench: {case:?}");
+    measurement.await
+}
+
 /// Measures service creation with one swarm of each side running at the same time.
 async fn creates_in_turns(
     plan: &Plan,
@@ -268,11 +271,11 @@ async fn creates_in_turns(
     taken: &mut [Taken],
 ) -> Result<()> {
     eprintln!("bench: {managers} managers: {:?}", Case::Creates);
-    let form = async |side: &Side| {
-        let dir = plan.dir.join(format!("{}-{managers}-creates", side.name()));
+    let form = async |side: &Side, role: &str| {
+        let dir = plan.dir.join(format!("{role}-{managers}-creates"));
         Machines::form(side, &dir, managers, 0, &plan.image).await
     };
-    let (mut peers, mut own) = (form(theirs).await?, form(ours).await?);
+    let (mut peers, mut own) = (form(theirs, "peer").await?, form(ours, "shoal").await?);
     taken[0].learn_version(theirs, &mut peers).await?;
     let mut effort = plan.effort();
     if managers == 1 {
@@ -351,6 +354,8 @@ async fn one_swarm(
             Case::Agents
             | Case::Creates
             | Case::Deploy
+            | Case::Distance
+            | Case::Scale
             | Case::Forward
             | Case::Logs
             | Case::Migrate

@@ -136,7 +136,7 @@ async fn longest_pause(data: &Path, skipped: usize) -> Result<f64> {
 }
 
 /// Opens a socket in a node's network namespace.
-fn socket<T: Send + 'static>(
+pub(super) fn socket<T: Send + 'static>(
     machines: &mut Machines,
     node: usize,
     open: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -1,6 +1,7 @@
 //! Several machines on one switch, in one swarm.
 
 use std::{
+    collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr},
     sync::Arc,
     thread,
@@ -512,8 +513,8 @@ impl Cluster {
         for host in &self.hosts {
             wait_for(
                 "the container to be gone",
-                || host.inventory().processes,
-                |processes| processes.iter().all(|p| !p.ends_with("DNS client")),
+                || host.dns_clients(),
+                BTreeSet::is_empty,
             );
         }
         self.before = self.inventory();

@@ -19,6 +19,8 @@ const KEPT: [&str; 7] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     pub processes: BTreeSet<String>,
+    /// The network namespaces that the DNS resolver serves.
+    pub dns_clients: BTreeSet<String>,
     pub mounts: BTreeSet<String>,
     pub cgroups: BTreeSet<String>,
     pub links: BTreeSet<String>,
@@ -58,6 +60,12 @@ impl Inventory {
         if was != is {
             changes.push(format!("processes were {was:?} and are {is:?}"));
         }
+        // The resolver releases a namespace shortly after the container's removal, so `before` can
+        // include one that is no longer in use.
+        let (was, is) = (&before.dns_clients, &self.dns_clients);
+        if is.len() > was.len() {
+            changes.push(format!("DNS clients were {was:?} and are {is:?}"));
+        }
         changes
     }
 
@@ -81,13 +89,12 @@ impl Inventory {
         // The daemon keeps these files until a purge. An earlier release may not have created them.
         let is_kept = |path: &String| KEPT.iter().any(|name| path.ends_with(name));
         files.retain(|path| !waits(path) && !is_kept(path) && !path.contains("/run/dns"));
-        let served = host.dns_clients().into_iter();
-        processes.extend(served.map(|namespace| format!("{namespace} DNS client")));
         // The IPv6 proxy's directory and link stay for the next published port.
         files.retain(|path| !path.contains("/run/proxy"));
         let is_proxy_link = |name: &str| name.starts_with('s') && name.ends_with("up");
         Self {
             processes,
+            dns_clients: host.dns_clients(),
             mounts: lines("/proc/self/mountinfo", |line| line.contains(&dir))
                 .into_iter()
                 .filter_map(|line| line.split_whitespace().nth(4).map(str::to_owned))

@@ -9,16 +9,15 @@ mod tests;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    iter,
     sync::Arc,
 };
 
-use shoal_raft_store::State;
+use shoal_raft_store::{State, specs_of};
 use shoal_types::{
     NodeId,
     format::FeatureLevel,
     image::{CopyStatus, ImageRole, digest_of},
-    object::{Node, NodeState, Service, Task},
+    object::{Node, NodeState, Task},
     project_files,
     spec::TaskSpec,
 };
@@ -33,24 +32,22 @@ const MAX_TARGETS: usize = 2 * COPIES;
 /// Images by reference, with a node's obligation for each.
 type Roles = BTreeMap<String, ImageRole>;
 
-/// Returns the current and the previous task spec of a service.
-fn specs_of(service: &Service) -> impl Iterator<Item = &TaskSpec> {
-    let previous = service.previous.iter().map(|previous| &*previous.spec.task);
-    iter::once(&*service.spec.task).chain(previous)
+/// Returns the current and previous specs of the services that can have a cluster image or a files image.
+fn tracked_specs(state: &State) -> impl Iterator<Item = &TaskSpec> {
+    let services = state.services_with_tracked_images();
+    services.flat_map(|service| specs_of(service))
 }
 
 /// Returns a current or previous spec that uses the cluster image `id`.
 fn spec_with<'a>(state: &'a State, id: &str) -> Option<&'a TaskSpec> {
-    let mut specs = state.services().flat_map(|service| specs_of(service));
-    specs.find(|spec| spec.cluster_image() == Some(id))
+    tracked_specs(state).find(|spec| spec.cluster_image() == Some(id))
 }
 
 /// Returns the IDs of the files images of all specs and recorded deployments. They have no origin:
 /// every manager is asked to report them.
 fn file_images(state: &State) -> BTreeSet<&str> {
-    let specs = state.services().flat_map(|service| specs_of(service));
     let of_records = crate::deployments::images(state).filter_map(project_files::id_of);
-    specs
+    tracked_specs(state)
         .flat_map(TaskSpec::file_images)
         .chain(of_records)
         .collect()
@@ -171,7 +168,10 @@ struct ClusterImage {
 impl ImagePlan {
     pub(crate) fn new(state: &State) -> Self {
         let (mut all, mut cluster_images) = (Roles::new(), Vec::new());
-        for spec in state.services().flat_map(|service| specs_of(service)) {
+        for image in state.service_images() {
+            all.insert(image.to_owned(), ImageRole::Keep);
+        }
+        for spec in tracked_specs(state) {
             if add(&mut all, spec)
                 && let Some(id) = spec.cluster_image()
             {

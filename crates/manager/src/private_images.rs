@@ -86,7 +86,7 @@ impl PrivateImages {
             .collect();
 
         let mut entries = BTreeMap::new();
-        for service in state.services() {
+        for service in state.services_with_tracked_images() {
             let previous = service
                 .previous
                 .iter()

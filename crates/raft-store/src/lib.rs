@@ -44,7 +44,7 @@ pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, SnapshotBody};
 pub use router::Router;
 pub use shoal_state::{
     AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
-    VolumeChange,
+    VolumeChange, specs_of,
 };
 
 pub use store::{

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Confined,
-    image::KEEP_LABEL,
     object::{Deployment, DeploymentState, Kind, Sensitive, kind},
     project_files,
     spec::{MountKind, ServiceSpec},
@@ -69,12 +68,9 @@ pub(crate) fn images(state: &State) -> impl Iterator<Item = &str> {
     let stored = state
         .list::<kind::Deployment>()
         .flat_map(|record| &record.body.images);
-    let lists = state
-        .list::<kind::Config>()
-        .filter_map(|config| config.labels.get(KEEP_LABEL));
     stored
         .map(String::as_str)
-        .chain(lists.flat_map(|list| list.split_whitespace()))
+        .chain(state.images_kept_by_configs())
 }
 
 /// Returns the commands that remove the oldest records of `stack` and outdated copies of its

@@ -29,17 +29,7 @@ pub(super) fn ingress_ports(service: &Service) -> impl Iterator<Item = (&PortCon
 /// Returns the addresses of the ingress ports that are not published on all addresses.
 pub(super) fn port_addresses(state: &State) -> Vec<PortAddress> {
     let mut all = Vec::new();
-    for service in state.services() {
-        if service
-            .spec
-            .task
-            .extensions
-            .options
-            .port_addresses
-            .is_empty()
-        {
-            continue;
-        }
+    for service in state.services_with_port_addresses() {
         for (port, addresses) in ingress_ports(service) {
             all.extend(addresses.into_iter().map(|addr| PortAddress {
                 addr,

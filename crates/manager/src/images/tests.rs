@@ -188,3 +188,29 @@ fn managers_keep_the_images_that_a_config_lists() {
     assert_eq!(kept[APP], ImageRole::Copy);
     assert!(!roles(&state, node_id(1), &[]).contains_key("old:1@sha256:02"));
 }
+
+#[test]
+fn the_image_indexes_match_the_specs_after_any_updates_and_removals() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut state = cluster(1, 1);
+
+    for _ in 0..500 {
+        let number = random.random_range(1..5);
+        let id = service_id(number);
+        let image = [APP, "app:1", "app:2"][random.random_range(0..3)];
+        let mut spec = spec(image, random.random_bool(0.3).then(|| node_id(0)));
+        spec.name = format!("web{number}");
+        let change = match state.service(&id).map(|service| service.meta.version) {
+            None => Change::CreateService { id, spec },
+            Some(_) if random.random_bool(0.3) => Change::RemoveService { id },
+            Some(version) => Change::UpdateServiceSpec { id, version, spec },
+        };
+        apply(&mut state, vec![change]);
+
+        let mut expected = Roles::new();
+        for spec in state.services().flat_map(|service| specs_of(service)) {
+            add(&mut expected, spec);
+        }
+        assert_eq!(ImagePlan::new(&state).all, expected);
+    }
+}

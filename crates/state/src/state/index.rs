@@ -1,8 +1,12 @@
 //! Keeps the tables and their indexes consistent. Every change of the state passes through [`State::set`].
 
-use shoal_types::spec::{PortConfig, PublishMode, stack_of};
+use shoal_types::{
+    image::KEEP_LABEL,
+    object::Kind,
+    spec::{PortConfig, PublishMode, stack_of},
+};
 
-use super::{AddressOwner, State};
+use super::{AddressOwner, State, images::has_tracked_image};
 use crate::{ObjectChange, Table};
 
 impl State {
@@ -34,6 +38,10 @@ impl State {
                 });
                 reindex(&mut self.stack_objects, before, after, |o| {
                     stack_of(o.labels()).map(|stack| ((o.kind(), stack.to_owned(), o.id()), ()))
+                });
+                reindex(&mut self.image_lists, before, after, |o| {
+                    let is_list = o.kind() == Kind::Config && o.labels().contains_key(KEEP_LABEL);
+                    is_list.then(|| (o.id(), ()))
                 });
             }
             ObjectChange::Service { before, after } => {
@@ -72,6 +80,14 @@ impl State {
                     let named = s.spec.task.networks.iter();
                     named.map(|attachment| ((attachment.network, s.id), ()))
                 });
+                reindex(&mut self.address_binders, before, after, |s| {
+                    let addresses = &s.spec.task.extensions.options.port_addresses;
+                    (!addresses.is_empty()).then_some((s.id, ()))
+                });
+                reindex(&mut self.image_trackers, before, after, |s| {
+                    has_tracked_image(s).then_some((s.id, ()))
+                });
+                self.count_image_uses(before.as_deref(), after.as_deref());
             }
             ObjectChange::Task { before, after } => {
                 replace(&mut self.tasks, before, after, |t| (t.service, t.id));

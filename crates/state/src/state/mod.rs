@@ -2,6 +2,7 @@
 
 mod apply;
 mod feature_level;
+mod images;
 mod index;
 mod preconditions;
 mod recovery;
@@ -20,6 +21,7 @@ use shoal_types::{
     spec::Protocol,
 };
 
+pub use self::images::specs_of;
 use crate::Table;
 
 /// The replicated state as of one commit. Copies are cheap and independent.
@@ -51,6 +53,13 @@ pub struct State {
     /// The names of stacks keep their case.
     stack_services: Table<(String, ServiceId), ()>,
     stack_objects: Table<(Kind, String, ObjectId), ()>,
+    /// The number of current and previous specs that name each image.
+    image_uses: Table<String, usize>,
+    image_trackers: Table<ServiceId, ()>,
+    /// The configs that list images to keep.
+    image_lists: Table<ObjectId, ()>,
+    /// The services that publish a port on certain host addresses only.
+    address_binders: Table<ServiceId, ()>,
 }
 
 /// The holder of an address in a network.
@@ -215,6 +224,12 @@ impl State {
         self.network_services
             .range((network, ServiceId::MIN)..=(network, ServiceId::MAX))
             .filter_map(|((_, service), ())| self.services.get(service))
+    }
+
+    /// Returns the services that publish a port on certain host addresses only, by id.
+    pub fn services_with_port_addresses(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let ids = self.address_binders.iter();
+        ids.filter_map(|(id, ())| self.services.get(id))
     }
 
     /// Returns whether every network is encrypted between nodes.

@@ -46,9 +46,8 @@ pub(crate) async fn routes(
             })
             && filters.exact("stack", stack.map_or("", String::as_str))
     });
-    let (certificates, now) = (route_status::OwnCertificates::of(&state), now());
-    let routes = wanted
-        .map(|(service, route)| route_status::route(&state, &certificates, service, route, now));
+    let now = now();
+    let routes = wanted.map(|(service, route)| route_status::route(&state, service, route, now));
     Ok(Json(routes.collect()))
 }
 

@@ -29,7 +29,7 @@ const ALWAYS_SHOWN: &[&str] = &[
 ];
 
 /// Computes the patch from `shown`, the API's form of a spec, to `sent`, the form that the client sent.
-pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> Option<String> {
+pub(super) fn compute(mut shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> Option<String> {
     sent.labels.remove(ServiceSpec::RESERVED_LABEL);
     // Networks are shown by id, and only in the task template. Older clients send them at the top level.
     let task = &mut sent.task_template;
@@ -45,6 +45,12 @@ pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> 
     for (sent, shown) in networks.zip(&shown.task_template.networks) {
         sent.target.clone_from(&shown.target);
     }
+    // The container's spec is the largest part, and serializing it is unnecessary if both forms agree.
+    if shown.task_template.container_spec == sent.task_template.container_spec {
+        shown.task_template.container_spec = None;
+        sent.task_template.container_spec = None;
+    }
+
     let difference = match (serde_json::to_value(shown), serde_json::to_value(sent)) {
         (Ok(shown), Ok(sent)) => difference(&shown, &sent),
         _ => None,

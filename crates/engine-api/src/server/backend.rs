@@ -1,6 +1,6 @@
 //! The state that all request handlers share.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{ops::Deref, path::PathBuf, sync::Arc};
 
 use axum::extract::FromRequestParts;
 use http::{StatusCode, request::Parts};
@@ -25,6 +25,15 @@ use crate::{
 /// The parts of a node that serve the API. Cheap to clone.
 #[derive(Clone)]
 pub struct Backend {
+    /// Shared, because the backend is cloned several times for each request.
+    parts: Arc<NodeParts>,
+    /// The lease that the current request names. It applies to all writes of [`Self::manager`].
+    pub(crate) lease: Option<LeaseId>,
+}
+
+/// The fields of a [`Backend`] that are the same for all requests.
+#[derive(Clone)]
+pub struct NodeParts {
     pub(crate) engine: Engine,
     pub(crate) membership: Arc<dyn Membership>,
     pub(crate) info: watch::Receiver<NodeInfo>,
@@ -32,8 +41,14 @@ pub struct Backend {
     pub(crate) buildkit: Server,
     pub(crate) request_counts: Arc<RequestCounts>,
     pub(crate) audit_log: Option<Arc<AuditLog>>,
-    /// The lease that the current request names. It applies to all writes of [`Self::manager`].
-    pub(crate) lease: Option<LeaseId>,
+}
+
+impl Deref for Backend {
+    type Target = NodeParts;
+
+    fn deref(&self) -> &NodeParts {
+        &self.parts
+    }
 }
 
 impl Backend {
@@ -47,7 +62,7 @@ impl Backend {
             &membership,
             super::events::container_events::stream(&engine, info.clone()),
         );
-        Self {
+        let parts = NodeParts {
             buildkit: Server::new(engine.clone(), journal.clone(), check_build_limits),
             engine,
             membership,
@@ -55,6 +70,9 @@ impl Backend {
             journal,
             request_counts: Arc::default(),
             audit_log: None,
+        };
+        Self {
+            parts: Arc::new(parts),
             lease: None,
         }
     }
@@ -62,7 +80,7 @@ impl Backend {
     /// Keeps an audit log in `directory` while the node is a manager. The first entry creates the directory.
     #[must_use]
     pub fn with_audit_log(mut self, directory: PathBuf) -> Self {
-        self.audit_log = Some(Arc::new(AuditLog::new(directory)));
+        Arc::make_mut(&mut self.parts).audit_log = Some(Arc::new(AuditLog::new(directory)));
         self
     }
 

@@ -135,7 +135,7 @@ where
             let answer = match &api.site {
                 Some(site) if is_page_path(request.uri().path()) => {
                     let endpoint = Endpoint::Custom(Arc::new(PageDialer(api.clone())));
-                    site.respond(request, Client::new(endpoint))
+                    Box::pin(site.respond(request, Client::new(endpoint)))
                         .await
                         .map(Body::new)
                 }

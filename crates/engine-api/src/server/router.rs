@@ -10,6 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
+use futures_util::future::BoxFuture;
 use http::{Method, StatusCode, Uri};
 use shoal_api_types::percent;
 use shoal_types::NodeId;
@@ -149,7 +150,7 @@ async fn dispatch(
             }
             serve_client(backend, route, request).await
         }
-        Origin::Manager => serve_manager(backend, route, &caller, request).await,
+        Origin::Manager => Box::pin(serve_manager(backend, route, &caller, request)).await,
     }
 }
 
@@ -184,7 +185,7 @@ async fn serve_client(
         Scope::Node => {}
         Scope::Container | Scope::ExecProcess => {
             if let Some(node) = locate(backend, route, &mut request).await {
-                return node_proxy::forward(backend, node, request).await;
+                return forward(backend, node, request).await;
             }
         }
         Scope::Volume => {
@@ -198,13 +199,13 @@ async fn serve_client(
                 node_proxy::require_current_copy(backend, &name, request.headers_mut());
             }
             if let Some(node) = node {
-                return node_proxy::forward(backend, node, request).await;
+                return forward(backend, node, request).await;
             }
         }
         Scope::SelectedNode => {
             let query = Query::parse(request.uri().query().unwrap_or_default());
             if let Some(node) = node_proxy::locate_node(backend, query.text("node"))? {
-                return node_proxy::forward(backend, node, request).await;
+                return forward(backend, node, request).await;
             }
         }
         Scope::Cluster | Scope::Leader => {
@@ -221,6 +222,15 @@ async fn serve_client(
         }
     }
     Ok(route.handler.call(backend, request).await)
+}
+
+/// Forwards a request to another node. The future is boxed, because every request would otherwise have to move its state.
+fn forward(
+    backend: &Backend,
+    node: NodeId,
+    request: Request,
+) -> BoxFuture<'_, ApiResult<Response>> {
+    Box::pin(node_proxy::forward(backend, node, request))
 }
 
 /// Serves a request that a manager has forwarded. It is never forwarded to the leader again, so it cannot loop.

@@ -141,7 +141,7 @@ impl LeaderRequest {
         }
         match self.backend.membership.forward().await {
             Ok(Forward::Here) => self.serve_locally().await,
-            Ok(Forward::To(leader)) => self.forward(leader).await,
+            Ok(Forward::To(leader)) => Box::pin(self.forward(leader)).await,
             Ok(Forward::Nobody(reason)) if self.allows_stale_read => {
                 let mut attempt = self.serve_locally().await;
                 if let Attempt::Done(Ok(response)) = &mut attempt {

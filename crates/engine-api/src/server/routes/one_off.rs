@@ -106,7 +106,7 @@ pub(crate) async fn start(
     Path(id): Path<String>,
     mut request: Request,
 ) -> ApiResult<Response> {
-    let engine = backend.engine;
+    let engine = backend.engine.clone();
     let container = engine.inspect(&id).await?;
     let (id, is_new) = (container.id(), container.status() == Status::Created);
     let Some(foreground) = is_new.then(|| engine.foreground(id)).flatten() else {

@@ -39,7 +39,7 @@ pub(crate) async fn forward(
     let ports = ports
         .map_err(|_| ApiError::bad_request("invalid ports: expected a list such as 80,5432"))?;
 
-    let engine = backend.engine;
+    let engine = backend.engine.clone();
     let container = engine.inspect(&id).await?;
     let (id, pid) = (container.id(), container.observed.pid);
     if pid == 0 {

@@ -230,7 +230,7 @@ pub(crate) async fn start_exec(
 ) -> ApiResult<Response> {
     let body = read(std::mem::take(request.body_mut())).await?;
     let asked: wire::ExecStart = json::from_slice(&body)?;
-    let engine = backend.engine;
+    let engine = backend.engine.clone();
     let exec = engine.exec(&id)?;
     if exec.start.privileged {
         caller.authorize(Permission::Admin, Target::Cluster)?;

@@ -172,7 +172,13 @@ pub(crate) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkI
 
 /// Whether an update from the stored spec `old` to `new` would have no effect.
 pub(crate) fn is_same(old: &ServiceSpec, new: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
-    let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
+    let [old, mut new] =
+        [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
+
+    // The daemon hides this label from administrators while the service runs an image that a deploy token has built.
+    if !old.labels.contains_key(IMAGE) {
+        new.labels.remove(IMAGE);
+    }
     old == new
 }
 
@@ -278,6 +284,16 @@ mod tests {
             "Mode": {"Replicated": {"Replicas": replicas}},
             "TaskTemplate": {"ContainerSpec": {"Image": "web:1", "Env": [env, "B=1"], "Args": []}},
         }))
+    }
+
+    #[test]
+    fn a_hidden_image_label_is_no_reason_for_an_update() {
+        let (mut old, mut new) = (service("A=1", 1), service("A=1", 1));
+        old.labels.remove(IMAGE);
+        assert!(is_same(&old, &new, &[]));
+
+        new.container_mut().image = "web:2".to_owned();
+        assert!(!is_same(&old, &new, &[]));
     }
 
     #[test]

@@ -45,6 +45,8 @@ static_cargo() (
     SHOAL_CC=$(c_compiler "$machine")
     export SHOAL_CC RUSTFLAGS="${RUSTFLAGS:-} -Ctarget-feature=+crt-static"
     unset CARGO_ENCODED_RUSTFLAGS
+    # RUSTFLAGS replaces the flags in .cargo/config.toml, so repeat them.
+    [ "$machine" != x86_64 ] || RUSTFLAGS="$RUSTFLAGS -Crelro-level=partial -Clink-arg=-Wl,-z,now"
 
     if [ "$machine" = aarch64 ]; then
         # jemalloc aborts if the kernel's pages are larger than its own. ARM kernels use up to 64 KiB.

@@ -6,5 +6,6 @@ mod completion;
 mod docker_bodies;
 mod docker_containers;
 mod files;
+mod linking;
 mod recorder;
 mod reference;

@@ -3,6 +3,7 @@
 //! Every proxy runs on one CPU. It receives requests over loopback, and reaches the same backend through the same overlay network.
 
 mod compression;
+mod latency;
 mod peers;
 mod updates;
 mod uploads;
@@ -31,6 +32,8 @@ use peers::{Launcher, Server, complete};
 const HTTP_HOST: &str = "plain.bench.test";
 const HTTPS_HOST: &str = "secure.bench.test";
 const BACKEND_PORT: u16 = 9000;
+/// The path at which the backend answers with 1 MiB.
+const LARGE_PATH: &str = "/large";
 /// The CPU of the proxy that is measured.
 const PROXY_CPU: usize = 0;
 /// The CPU of the client and the backend.
@@ -40,35 +43,54 @@ const LOAD_CPU: usize = 1;
 struct Load {
     case: &'static str,
     tls: bool,
+    path: &'static str,
     requests: u32,
     /// The arguments of h2load.
     arguments: &'static [&'static str],
 }
 
-const LOADS: [Load; 4] = [
+const LOADS: [Load; 6] = [
     Load {
         case: "router: CPU time per HTTP/1.1 request",
         tls: false,
+        path: "/",
         requests: 16_000,
         arguments: &["--h1", "-c32"],
     },
     Load {
         case: "router: CPU time per HTTP/1.1 request with TLS",
         tls: true,
+        path: "/",
         requests: 16_000,
         arguments: &["--h1", "-c32"],
     },
     Load {
         case: "router: CPU time per HTTP/2 request",
         tls: true,
+        path: "/",
         requests: 16_000,
         arguments: &["-c8", "-m4"],
     },
     Load {
         case: "router: CPU time per new TLS connection",
         tls: true,
+        path: "/",
         requests: 128,
         arguments: &["--h1", "-c128"],
+    },
+    Load {
+        case: "router: CPU time per response of 1 MiB",
+        tls: false,
+        path: LARGE_PATH,
+        requests: 320,
+        arguments: &["--h1", "-c8"],
+    },
+    Load {
+        case: "router: CPU time per response of 1 MiB with TLS",
+        tls: true,
+        path: LARGE_PATH,
+        requests: 320,
+        arguments: &["--h1", "-c8"],
     },
 ];
 
@@ -109,9 +131,9 @@ impl Proxy {
     fn sample(&self, launcher: &Launcher<'_>, load: &Load) -> Result<f64> {
         let port = self.ports[usize::from(load.tls)];
         let url = if load.tls {
-            format!("https://{HTTPS_HOST}:{port}/")
+            format!("https://{HTTPS_HOST}:{port}{}", load.path)
         } else {
-            format!("http://{HTTP_HOST}:{port}/")
+            format!("http://{HTTP_HOST}:{port}{}", load.path)
         };
         let before = process::thread_time(&self.pids);
         let mut command = launcher.h2load(self.namespace, port, &url, load.requests)?;
@@ -133,6 +155,8 @@ struct Site<'a> {
     backend_address: SocketAddr,
     /// A process in the network namespace of the other proxies.
     peer_namespace: u32,
+    /// The CPUs of the router, as a list for taskset.
+    router_cpus: String,
 }
 
 impl<'a> Site<'a> {
@@ -157,6 +181,7 @@ impl<'a> Site<'a> {
             backend_namespace,
             backend_address,
             peer_namespace,
+            router_cpus: PROXY_CPU.to_string(),
         })
     }
 
@@ -165,7 +190,7 @@ impl<'a> Site<'a> {
         // The router inherits the daemon's CPUs, and starts one thread for each.
         let sandbox = self.machines.nodes[0].sandbox()?;
         let (daemon, host) = (sandbox.daemon()?.to_string(), sandbox.init());
-        set_cpus(&daemon, &PROXY_CPU.to_string())?;
+        set_cpus(&daemon, &self.router_cpus)?;
 
         let mut engine = self.machines.engine(0);
         let routes = [
@@ -211,9 +236,9 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
         ));
     }
 
-    take_turns(&site.launcher, &mut proxies, if plan.quick { 3 } else { 9 })?;
+    take_turns(&site.launcher, &mut proxies, if plan.quick { 5 } else { 9 })?;
     for peer in &proxies[1..] {
-        report.compare(peer.name, &proxies[0].series, &peer.series);
+        report.compare_paired(peer.name, &proxies[0].series, &peer.series);
     }
     drop(servers);
 
@@ -223,7 +248,9 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
         &updates::measure(&mut site.machines, trials).await?,
         &[],
     );
-    Ok(())
+    drop(site);
+
+    latency::measure(plan, side, report).await
 }
 
 /// Compares the routers of two builds, which run at the same time on one node each.

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{BACKEND_PORT, HTTP_HOST, HTTPS_HOST, LOAD_CPU};
+use super::{BACKEND_PORT, HTTP_HOST, HTTPS_HOST, LARGE_PATH, LOAD_CPU};
 use crate::{cluster::hub::within, deadline::Deadline, swarm::daemon::Tools};
 
 pub(super) const NAMES: [&str; 4] = ["nginx", "haproxy", "caddy", "traefik"];
@@ -94,10 +94,20 @@ impl Launcher<'_> {
         Ok(both)
     }
 
-    /// Starts the backend of all proxies, an nginx that answers every request with 1 KiB.
+    /// Starts the backend of all proxies, an nginx that answers with 1 KiB, or with 1 MiB at [`LARGE_PATH`].
     pub(super) fn backend(&self, namespace: u32, cpu: usize) -> Result<Server> {
         let body = "x".repeat(1024);
-        let server = format!("server {{ listen {BACKEND_PORT}; return 200 {body}; }}");
+        let large = self.dir.join("large");
+        fs::write(&large, body.repeat(1024))?;
+
+        let server = format!(
+            "server {{
+                 listen {BACKEND_PORT}; sendfile on;
+                 location / {{ return 200 {body}; }}
+                 location = {LARGE_PATH} {{ alias {}; }}
+             }}",
+            large.display()
+        );
         self.nginx("backend", (namespace, cpu), BACKEND_PORT, &server)
     }
 
@@ -131,10 +141,11 @@ impl Launcher<'_> {
                 let http = format!(
                     "upstream app {{ server {backend}; keepalive 128; keepalive_requests 100000000; }}
                      server {{
-                         listen {port}; listen {tls} ssl http2;
+                         listen {port} reuseport; listen {tls} reuseport ssl http2;
                          ssl_protocols TLSv1.3; ssl_certificate {dir}/chain.pem; ssl_certificate_key {dir}/key.pem;
                          location / {{
                              proxy_pass http://app; proxy_http_version 1.1;
+                             proxy_buffers 8 64k; proxy_max_temp_file_size 0;
                              proxy_set_header Connection \"\"; proxy_set_header Host $host;
                              proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
                          }}

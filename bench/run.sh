@@ -6,14 +6,16 @@
 # --shoal PATH  measures that binary instead of the one built here.
 # --baseline PATH  compares with that shoal binary instead of the other engines. The paired cases compare with both.
 # Other arguments are passed to shoal-bench. A single-node run takes about thirteen minutes (six with --quick) plus the build.
-# Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards.
+# Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards. They come from
+# Debian's stable release, or from the one in $DEBIAN_SUITE.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
+. "$here/peers.sh"
 
 die() { echo "bench/run.sh: $*" >&2; exit 1; }
 [ "$(id -u)" = 0 ] || die "the benchmark creates containers, so it needs root: sudo -E bench/run.sh"
-for program in cargo cc make apt-get dpkg unshare nsenter setpriv ip; do
-    command -v "$program" >/dev/null || die "$program is missing: apt-get install build-essential util-linux iproute2, and https://rustup.rs"
+for program in cargo cc make mmdebstrap dpkg unshare nsenter setpriv ip; do
+    command -v "$program" >/dev/null || die "$program is missing: apt-get install build-essential mmdebstrap util-linux iproute2, and https://rustup.rs"
 done
 
 shoal=
@@ -57,47 +59,24 @@ trap 'exit 143' TERM
 
 wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) false ;; esac; }
 
-# Unpack missing packages instead of installing them, so that no service is configured or started.
 echo "bench/run.sh: downloading the peers" >&2
-peers=(docker.io docker-registry crun runc iptables busybox-static)
+peers=(docker.io docker-cli docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
 ! wants router || peers+=(nginx haproxy nghttp2-client)
 ! { wants forward || wants deploy; } || peers+=(openssh-server openssh-client)
 ! wants bodies || peers+=(nginx nghttp2-client)
-missing() {
-    apt-get --simulate --yes --no-install-recommends install "${peers[@]}" | awk '$1 == "Inst" { print $2 }'
-}
-mkdir "$work/tools" "$work/debs"
-packages=$(missing) || { apt-get update -qq && packages=$(missing); } || die "apt-get failed to resolve ${peers[*]}"
-if [ -n "$packages" ]; then
-    (
-        cd "$work/debs"
-        # shellcheck disable=SC2086 # one argument per package
-        { apt-get download -qq $packages || { apt-get update -qq && apt-get download -qq $packages; }; } 2>&1 \
-            | grep -v 'Download is performed unsandboxed' >&2 || true
-        for package in ./*.deb; do dpkg -x "$package" "$work/tools"; done
-    )
-fi
-rm -r "$work/debs"
-# Create the links that installing the package would have created.
-if [ -x "$work/tools/usr/sbin/xtables-nft-multi" ]; then
-    mkdir -p "$work/tools/bin"
-    for name in iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore; do
-        ln -sf ../usr/sbin/xtables-nft-multi "$work/tools/bin/$name"
-    done
-fi
+unpack_peers "$work/tools" "${peers[@]}"
 
 # Debian has no Traefik, and an old Caddy.
 if wants router; then
     command -v micromamba >/dev/null || die "the router case takes Caddy and Traefik from conda-forge: install micromamba, or choose other cases with --case"
     micromamba create --quiet --yes --prefix "$work/conda" --channel conda-forge caddy traefik >&2
-    mkdir -p "$work/tools/bin"
     ln -s "$work/conda/bin/caddy" "$work/conda/bin/traefik" "$work/tools/bin"
 fi
 
 ! wants distance || command -v btrfs >/dev/null || die "the distance case needs btrfs: run tests/run.sh --prepare"
 if wants storage; then
-    for program in restic btrfs mmdebstrap; do
+    for program in restic btrfs; do
         command -v $program >/dev/null || die "the storage case needs $program: run tests/run.sh --prepare, or choose other cases with --case"
     done
     "$here/../tests/images.sh" postgres >&2
@@ -105,10 +84,7 @@ if wants storage; then
 fi
 
 compose=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python/bin/docker-compose
-if [ -x "$compose" ]; then
-    mkdir -p "$work/tools/bin"
-    ln -s "$compose" "$work/tools/bin/docker-compose"
-fi
+[ ! -x "$compose" ] || ln -s "$compose" "$work/tools/bin/docker-compose"
 
 echo "bench/run.sh: building" >&2
 cd "$here/.."
@@ -153,7 +129,7 @@ if wants migrate; then
     append 'shoal migrate: PostgreSQL under write load, from dockerd on another server' migrate pause
 fi
 
-"$target/release/shoal-bench" --tools "$work/tools" --work "$work" --stamp "$work/stamp" --shoal "$shoal" \
+with_peers "$work/tools" "$target/release/shoal-bench" --tools "$work/tools" --work "$work" --stamp "$work/stamp" --shoal "$shoal" \
     "${arguments[@]}" &
 bench=$!
 wait "$bench"

@@ -1,7 +1,7 @@
 //! Starts dockerd or Shoal as a single-node cluster in a sandbox.
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -45,25 +45,12 @@ impl Tools {
             .with_context(|| format!("{program} is missing: run bench/run.sh, which downloads it"))
     }
 
-    /// Returns the environment that an unpacked program needs to find its libraries and helpers.
+    /// Returns the environment that an unpacked program needs to find its helpers. `run.sh` provides the libraries.
     pub(crate) fn environment(&self) -> Vec<(OsString, OsString)> {
-        let join = |parts: Vec<PathBuf>| {
-            let parts: Vec<_> = parts.iter().map(|part| part.as_os_str()).collect();
-            parts.join(OsString::from(":").as_os_str())
-        };
-        let programs = Self::BIN.iter().map(|bin| self.directory.join(bin));
+        let unpacked = Self::BIN.iter().map(|bin| self.directory.join(bin));
         let installed = Self::BIN.iter().map(|bin| Path::new("/").join(bin));
-        let triplet = format!("{}-linux-gnu", std::env::consts::ARCH);
-        let libraries = ["usr/lib", "lib"].map(|lib| self.directory.join(lib).join(&triplet));
-        let mut environment = vec![
-            ("PATH".into(), join(programs.chain(installed).collect())),
-            ("LD_LIBRARY_PATH".into(), join(libraries.to_vec())),
-        ];
-        let xtables = libraries[0].join("xtables");
-        if xtables.is_dir() {
-            environment.push(("XTABLES_LIBDIR".into(), xtables.into()));
-        }
-        environment
+        let path: Vec<OsString> = unpacked.chain(installed).map(OsString::from).collect();
+        vec![("PATH".into(), path.join(OsStr::new(":")))]
     }
 }
 

@@ -13,6 +13,9 @@ unpack_peers() {
     for name in iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore; do
         ln -sf "$directory/usr/sbin/xtables-nft-multi" "$directory/bin/$name"
     done
+    # The Docker CLI also looks for buildx in /usr/lib.
+    mkdir -p "$directory/usr/lib/docker"
+    ln -s "$directory/usr/libexec/docker/cli-plugins" "$directory/usr/lib/docker/"
 }
 
 # with_peers DIRECTORY COMMAND...: replaces the shell with a command whose /usr/lib also has the peers' libraries.

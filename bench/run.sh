@@ -60,7 +60,7 @@ trap 'exit 143' TERM
 wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) false ;; esac; }
 
 echo "bench/run.sh: downloading the peers" >&2
-peers=(docker.io docker-cli docker-registry crun runc iptables busybox-static)
+peers=(docker.io docker-cli docker-buildx docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
 ! wants router || peers+=(nginx haproxy nghttp2-client)
 ! { wants forward || wants deploy; } || peers+=(openssh-server openssh-client)

@@ -1,6 +1,6 @@
 //! Derives the state of routes from the cluster state, with the reasons why they do not answer.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_manager::{State, default_certificate, issued_certificate, own_certificate_expiry};
 use shoal_types::{
@@ -20,11 +20,12 @@ const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
 pub(super) fn route(
     state: &State,
+    certificates: &OwnCertificates<'_>,
     service: &Service,
     route: &Route,
     now: Timestamp,
 ) -> wire::Route {
-    let route = &with_host_certificate(state, route);
+    let route = &certificates.add_to(route);
     let mut reasons = Vec::new();
     let counts = services::status(state, service);
     let forwards = route.redirect.is_none();
@@ -146,17 +147,32 @@ fn task_problem(state: &State, service: &Service, route: &Route) -> String {
     }
 }
 
-/// Returns `route` with the `cert=` of its host, which any route of that host can set.
-fn with_host_certificate(state: &State, route: &Route) -> Route {
-    let own = state
-        .routes_of_host(&route.host)
-        .filter(|(_, other)| other.https)
-        .find_map(|(_, other)| other.cert.clone());
-    let default = default_certificate(state).filter(|_| route.host == "*");
+/// The `cert=` of each host, which any route of that host can set.
+pub(super) struct OwnCertificates<'a>(BTreeMap<&'a str, &'a str>);
 
-    Route {
-        cert: own.or_else(|| default.map(|secret| secret.name.clone())),
-        ..route.clone()
+impl<'a> OwnCertificates<'a> {
+    pub(super) fn of(state: &'a State) -> Self {
+        let mut by_host = BTreeMap::new();
+        for (_, route) in state.routes().filter(|(_, route)| route.https) {
+            if let Some(secret) = &route.cert {
+                by_host
+                    .entry(route.host.as_str())
+                    .or_insert(secret.as_str());
+            }
+        }
+
+        if let Some(secret) = default_certificate(state) {
+            by_host.entry("*").or_insert(&secret.name);
+        }
+        Self(by_host)
+    }
+
+    /// Returns `route` with the `cert=` of its host.
+    fn add_to(&self, route: &Route) -> Route {
+        Route {
+            cert: self.0.get(route.host.as_str()).map(|&name| name.to_owned()),
+            ..route.clone()
+        }
     }
 }
 
@@ -241,9 +257,9 @@ fn certificate_problem(
 
 /// Returns a warning for each certificate that is missing after an error, has not been renewed, or is about to expire.
 pub(super) fn certificate_warnings(state: &State, now: Timestamp) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let (certificates, mut warnings) = (OwnCertificates::of(state), Vec::new());
     for (_, route) in state.routes().filter(|(_, route)| route.https) {
-        let route = &with_host_certificate(state, route);
+        let route = &certificates.add_to(route);
         let certificate = certificate(state, route, now);
         if certificate.state != CertificateState::Pending {
             warnings.extend(certificate_problem(route, &certificate, now));

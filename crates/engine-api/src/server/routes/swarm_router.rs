@@ -46,8 +46,9 @@ pub(crate) async fn routes(
             })
             && filters.exact("stack", stack.map_or("", String::as_str))
     });
-    let now = now();
-    let routes = wanted.map(|(service, route)| route_status::route(&state, service, route, now));
+    let (certificates, now) = (route_status::OwnCertificates::of(&state), now());
+    let routes = wanted
+        .map(|(service, route)| route_status::route(&state, &certificates, service, route, now));
     Ok(Json(routes.collect()))
 }
 

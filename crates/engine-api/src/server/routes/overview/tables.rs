@@ -287,7 +287,16 @@ fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
     }
     let text = |index: usize| format!("{} {}", all[index].1.url(), all[index].0.spec.name);
     let (page, total) = paging.select(&keys, &text);
-    let row = |index: usize| route_status::route(scope.state, all[index].0, all[index].1, now());
+    let certificates = route_status::OwnCertificates::of(scope.state);
+    let row = |index: usize| {
+        route_status::route(
+            scope.state,
+            &certificates,
+            all[index].0,
+            all[index].1,
+            now(),
+        )
+    };
     (page.into_iter().map(row).collect(), total)
 }
 

@@ -13,7 +13,6 @@ use shoal_engine_api::swarm::{
     Membership, Result, SwarmError, SwarmState, Tokens,
 };
 use shoal_manager::{InitOptions, Leader, new_unlock_key};
-use shoal_node_agent::container_id;
 use shoal_transport::token::JoinToken;
 use shoal_types::{
     NodeId, TaskId,
@@ -189,7 +188,7 @@ impl Membership for SwarmMembership {
 
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {
         Box::pin(async move {
-            let (engine, container) = (self.node.agent().engine(), container_id(&task));
+            let (engine, container) = (self.node.agent().engine(), task.container());
             let has_logs = engine.has_logs(container).await;
             if has_logs.map_err(failed("look for the task's container"))? {
                 return Ok(engine.logs(container, options).err_into().boxed());

@@ -93,7 +93,7 @@ struct Guard {
 
 impl Guard {
     fn new(engine: Engine) -> Self {
-        let id = ContainerId::from_random(rand::random());
+        let id = ContainerId::generate(rand::random);
         engine.inner.creating.lock().insert(id);
         Self {
             engine,

@@ -50,7 +50,7 @@ impl Draft {
     }
 
     pub(crate) fn new_task_id(&self, rng: &mut impl Rng) -> TaskId {
-        TaskId::new(self.state.version(), rng.random())
+        TaskId::generate(self.state.version(), || rng.random())
     }
 
     pub(crate) fn len(&self) -> usize {

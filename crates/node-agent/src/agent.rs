@@ -51,10 +51,7 @@ use crate::{
     router::{self, Router, Target},
     saved::Saved,
     session::{Applied, Session},
-    task::{
-        container_id,
-        worker::{Assignment, LocalStatus, WorkerContext},
-    },
+    task::worker::{Assignment, LocalStatus, WorkerContext},
     usage::Reporter,
     volumes,
 };
@@ -387,7 +384,7 @@ impl Agent {
         let of_tasks = running.map(|local| {
             let spec = &local.task.spec.container;
             Ending {
-                id: container_id(&local.task.id),
+                id: local.task.id.container(),
                 signal: stop_signal(&spec.stop_signal, local.image.as_deref()),
                 grace: spec.stop_grace,
             }

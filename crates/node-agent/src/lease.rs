@@ -32,10 +32,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use self::holders::{Grants, Needs, closing_time, holders, leased, may_have_replicas, unleased};
-use crate::{
-    task::{container_id, worker::WorkerContext},
-    volumes::mounted_by_task,
-};
+use crate::{task::worker::WorkerContext, volumes::mounted_by_task};
 
 /// How long a stopping daemon waits for the leader to suspend failover. It covers an election.
 const SUSPEND_TIMEOUT: Duration = Duration::from_secs(8);
@@ -406,7 +403,7 @@ async fn with_fence<T: Send + 'static>(
     task: TaskId,
     work: impl FnOnce(&mut Fence) -> io::Result<T> + Send + 'static,
 ) -> io::Result<Option<T>> {
-    let id = container_id(&task);
+    let id = task.container();
     let namespace = match context.engine.runtime().netns(id.as_str()).await {
         Ok(namespace) => namespace,
         Err(OperationError::NotFound(_) | OperationError::State(_)) => return Ok(None),
@@ -419,7 +416,7 @@ async fn with_fence<T: Send + 'static>(
 
 /// Returns `true` also if the supervisor does not answer.
 async fn is_running(context: &WorkerContext, task: TaskId) -> bool {
-    let id = container_id(&task);
+    let id = task.container();
     match context.engine.runtime().state(id.as_str()).await {
         Ok(state) => state.is_some_and(|state| matches!(state.phase, Phase::Running(_))),
         Err(_) => true,

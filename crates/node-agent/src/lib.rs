@@ -35,4 +35,3 @@ pub use agent::{Agent, AgentConfig, Diagnosis};
 pub use description::describe;
 pub use reply::Serve;
 pub use router::stop_router;
-pub use task::container_id;

@@ -24,11 +24,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{
-    images::ClusterImages,
-    router::Traffic,
-    task::{container_id, worker::WorkerContext},
-};
+use crate::{images::ClusterImages, router::Traffic, task::worker::WorkerContext};
 
 /// How long the manager waits for the connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -281,7 +277,7 @@ async fn send_logs(
 ) -> Result<(), ReplyError> {
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
-    let container = container_id(&task);
+    let container = task.container();
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {
         reason: error_chain(error),
     };

@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{router::RequestMeter, task::container_id};
+use crate::router::RequestMeter;
 
 /// The sources of a node's usage reports.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl Reporter {
         let engine = &self.engine;
         let assignments = self.assignments.borrow().clone().unwrap_or_default();
         let tasks = assignments.tasks.iter();
-        let tasks = tasks.filter_map(|t| Some((t.id, engine.sampled_usage(container_id(&t.id))?)));
+        let tasks = tasks.filter_map(|t| Some((t.id, engine.sampled_usage(t.id.container())?)));
         let disk = engine.images().disk_space().ok();
         let cpus = previous.map_or(0.0, |(at, busy_time)| {
             let busy = Duration::from_nanos(machine.busy_time.saturating_sub(busy_time));

@@ -3,6 +3,7 @@
 use std::{cmp::Ordering, fmt, marker::PhantomData, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use sha2::{Digest, Sha256};
 
 /// Length of an object id: 17 random bytes in base 36, as SwarmKit writes them.
 const OBJECT_ID_LEN: usize = 25;
@@ -222,6 +223,23 @@ impl TaskId {
         }
         id
     }
+
+    /// Returns the id of the task's container. It is derived from the task's id, so that an agent without saved state finds
+    /// the container again and cannot create a second one. An upgraded agent does the same, so the derivation must not change.
+    pub fn container(&self) -> ContainerId {
+        let digest = Sha256::new_with_prefix("shoal task ").chain_update(self.as_str());
+        ContainerId::from_random(digest.finalize().into())
+    }
+
+    /// Calls [`Self::new`] until the task's container has an id that works as a hostname.
+    pub fn generate(version: Version, mut random: impl FnMut() -> [u8; 17]) -> Self {
+        loop {
+            let id = Self::new(version, random());
+            if !id.container().is_numeric() {
+                return id;
+            }
+        }
+    }
 }
 
 impl NetworkId {
@@ -239,6 +257,22 @@ impl ContainerId {
         let mut bytes = [0; 17];
         bytes.copy_from_slice(&self.as_str().as_bytes()[..17]);
         TaskId::from_random(bytes)
+    }
+
+    /// Returns a random id that works as a hostname.
+    pub fn generate(mut random: impl FnMut() -> [u8; 32]) -> Self {
+        loop {
+            let id = Self::from_random(random());
+            if !id.is_numeric() {
+                return id;
+            }
+        }
+    }
+
+    /// Whether the short id has only decimal digits, as one in 280 does. Resolvers parse such a hostname as an IP address
+    /// instead of looking it up.
+    fn is_numeric(&self) -> bool {
+        self.short().bytes().all(|byte| byte.is_ascii_digit())
     }
 
     /// Encodes 32 random bytes in Docker's id format.
@@ -400,6 +434,36 @@ mod tests {
             first_digits(&ids[0]),
             first_digits(&TaskId::from_random(random(1)))
         );
+    }
+
+    #[test]
+    fn a_task_has_the_same_container_id_as_in_released_versions() {
+        let task: TaskId = "nstuxgdlywhok7j8000000bg4".parse().unwrap();
+        assert_eq!(
+            task.container().as_str(),
+            "781870812376dae73043eabaac15f0a9c7c020e3b9533db0bc930811fa78fc29"
+        );
+    }
+
+    #[test]
+    fn a_generated_id_never_gives_a_container_a_numeric_hostname() {
+        let has_letter = |id: ContainerId| id.short().contains(char::is_alphabetic);
+
+        let mut inputs = [[0x12; 32], [0xab; 32]].into_iter();
+        assert!(has_letter(ContainerId::generate(|| inputs.next().unwrap())));
+
+        let mut inputs = (0u128..).map(|number| {
+            let mut bytes = [0; 17];
+            bytes[..16].copy_from_slice(&number.to_be_bytes());
+            bytes.rotate_left(8);
+            bytes
+        });
+        let mut unchecked = inputs.clone().take(2000);
+        assert!(unchecked.any(|bytes| !has_letter(TaskId::new(Version(7), bytes).container())));
+        for _ in 0..2000 {
+            let task = TaskId::generate(Version(7), || inputs.next().unwrap());
+            assert!(has_letter(task.container()), "{task}");
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ impl Engine {
                 return Err(EngineError::Invalid(text));
             }
         }
-        let id = ContainerId::from_random(rand::random());
+        let id = ContainerId::generate(rand::random);
         let directory = self.inner.plugins.directory_of(&id);
         // Only root may enter the directory, because layers contain set-user-ID programs.
         let created = DirBuilder::new()

@@ -82,7 +82,7 @@ impl Engine {
                 "cannot create containers: this daemon runs tasks in memory only (--null-runtime)";
             return Err(EngineError::Invalid(text.to_owned()));
         }
-        let id = ContainerId::from_random(rand::random());
+        let id = ContainerId::generate(rand::random);
         let images = &self.inner.tools.images;
         let lease = images.lease(&new.spec.image, id.as_str()).await;
         let lease = lease.map_err(|_| EngineError::NoImage(new.spec.image.clone()))?;

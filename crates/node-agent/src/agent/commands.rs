@@ -24,7 +24,7 @@ use tokio::time;
 
 use super::{Inner, describe};
 use crate::task::{
-    blueprint, container_id, mounts,
+    blueprint, mounts,
     one_off::{self, Client},
     requests::{Removal, Requests},
     worker::LocalStatus,
@@ -144,7 +144,7 @@ impl TaskContainer {
         local: Arc<Mutex<LocalStatus>>,
         requests: Arc<Requests>,
     ) -> Registration {
-        let id = container_id(&task.id);
+        let id = task.id.container();
         let container = Self {
             agent: agent.clone(),
             id,

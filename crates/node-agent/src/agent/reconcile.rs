@@ -20,7 +20,7 @@ use crate::{
     pass::{Effect, Progress, View, pass},
     restart,
     router::Target,
-    task::{container_id, mounts, ports},
+    task::{mounts, ports},
 };
 
 /// The interval at which the kernel's network state is compared with the desired state, even if nothing has changed.
@@ -115,12 +115,8 @@ impl Inner {
     /// Tells the engine whose logs the containers have.
     pub(super) fn assign_logs(&self, set: &Assignments) {
         if !self.engine.is_in_memory() {
-            let path_of = |task: &TaskId| {
-                self.engine
-                    .runtime()
-                    .places(container_id(task).as_str())
-                    .log
-            };
+            let path_of =
+                |task: &TaskId| self.engine.runtime().places(task.container().as_str()).log;
             self.engine.task_logs().assign(&set.tasks, &path_of);
         }
     }
@@ -329,7 +325,7 @@ impl Inner {
     async fn sweep(&self, set: &Assignments) -> bool {
         self.saved
             .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
-        let assigned = set.tasks.iter().map(|task| container_id(&task.id));
+        let assigned = set.tasks.iter().map(|task| task.id.container());
         let assigned: BTreeSet<ContainerId> = assigned.collect();
         let is_forgotten = |owner: &ContainerId| {
             !assigned.contains(owner) && self.engine.find_standalone(owner.as_str()).is_err()

@@ -12,7 +12,7 @@ use shoal_types::{
 use tokio::time;
 
 use super::{actions::Worker, blocking, delete, failed};
-use crate::task::{blueprint::blueprint, container_id, files, variables};
+use crate::task::{blueprint::blueprint, files, variables};
 
 const SPACE_CHECK: Duration = Duration::from_millis(100);
 
@@ -116,7 +116,7 @@ impl Worker {
         let node = self.context.description.borrow().clone();
 
         // The image of the task's own container has passed the checks for deploy tokens.
-        let original = container_id(&id);
+        let original = id.container();
         let container = engine.inspect(original.as_str()).await.map_err(failed)?;
         let image = engine
             .images()

@@ -21,7 +21,6 @@ use shoal_types::{
 };
 
 use super::nodes::Serving;
-use crate::task::container_id;
 
 /// The names of one network.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -61,7 +60,7 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
             continue;
         }
         // Programs advertise their hostname, which is the container's short id unless the service sets one.
-        let id = container_id(&endpoint.task);
+        let id = endpoint.task.container();
         for name in [&endpoint.name, id.short()] {
             let addrs = names.plain.entry(name.to_owned()).or_default();
             addrs.push(endpoint.addr);

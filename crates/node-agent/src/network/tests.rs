@@ -12,7 +12,6 @@ use shoal_types::{
 use shoal_types::spec::Protocol;
 
 use super::*;
-use crate::task::container_id;
 
 const A: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 5);
 const B: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 6);
@@ -314,7 +313,7 @@ fn names_lead_to_the_vip_and_to_the_tasks() {
     assert_eq!(lead(state, "web"), [VIP]);
     assert_eq!(lead(state, "www"), [VIP]);
     assert_eq!(lead(state, "tasks.web"), [A, B]);
-    let id = container_id(&TaskId::from_random([2; 17]));
+    let id = TaskId::from_random([2; 17]).container();
     for name in ["web.1.x", "db-1", id.short()] {
         assert_eq!(lead(state, name), [A], "{name}");
     }

@@ -17,7 +17,7 @@ use shoal_types::{
     wire::Assignments,
 };
 
-use super::{container_id, mounts, resources::resource_variables};
+use super::{mounts, resources::resource_variables};
 
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
@@ -37,7 +37,7 @@ pub(crate) fn blueprint(
     let resources = resource_variables(&task.generic).into_iter();
     env.extend(resources.map(|(name, value)| format!("{name}={value}")));
     Ok(Blueprint {
-        id: container_id(&task.id),
+        id: task.id.container(),
         name: task.name(),
         spec: ContainerSpec {
             hostname: expand(&spec.hostname)?,
@@ -164,7 +164,7 @@ pub(crate) fn subject(
         MountSource::Bind(_) | MountSource::Tmpfs(_) | MountSource::Image(_) => None,
     };
     Subject {
-        id: container_id(&task.id),
+        id: task.id.container(),
         name: task.name(),
         image: task.spec.container.image.clone(),
         labels: labels(task, image),

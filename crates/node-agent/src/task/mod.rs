@@ -19,27 +19,13 @@ pub(crate) mod shared_network;
 pub(crate) mod variables;
 pub(crate) mod worker;
 
-use sha2::{Digest, Sha256};
-use shoal_types::{ContainerId, TaskId};
-
-/// Returns the id of a task's container. It is derived from the task's id, so that an agent without saved state finds the
-/// container again and cannot create a second one.
-pub fn container_id(task: &TaskId) -> ContainerId {
-    let mut digest = Sha256::new();
-    digest.update(b"shoal task ");
-    digest.update(task.as_str());
-    ContainerId::from_random(digest.finalize().into())
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use shoal_types::{
-        NodeId, ServiceId, Slot,
+        NodeId, ServiceId, Slot, TaskId,
         object::{NodeDescription, Task, TaskSlot},
         spec::{ContainerSpec, TaskSpec},
     };
-
-    use super::*;
 
     pub(crate) fn node() -> NodeDescription {
         NodeDescription {
@@ -60,15 +46,5 @@ pub(crate) mod tests {
                 TaskSpec::new(ContainerSpec::new("busybox")),
             )
         }
-    }
-
-    #[test]
-    fn a_task_always_has_the_same_container() {
-        let id = TaskId::from_random([1; 17]);
-        assert_eq!(container_id(&id), container_id(&id));
-        assert_ne!(
-            container_id(&id),
-            container_id(&TaskId::from_random([2; 17]))
-        );
     }
 }

@@ -12,7 +12,7 @@ use shoal_types::{TaskState, object::Task};
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::Worker;
-use crate::task::{container_id, mounts};
+use crate::task::mounts;
 
 /// The node's description has a limit, so it may never list the volume.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,7 +104,7 @@ impl Worker {
     }
 
     async fn phase_of(&self, task: &Task) -> Result<Option<Phase>, StepError> {
-        let id = container_id(&task.id);
+        let id = task.id.container();
         let state = self.context.engine.runtime().state(id.as_str()).await;
         Ok(state
             .map_err(StepError::transient)?

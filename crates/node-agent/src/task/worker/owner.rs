@@ -12,7 +12,7 @@ use tokio::time;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::Worker;
-use crate::task::{container_id, shared_network};
+use crate::task::shared_network;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -43,7 +43,7 @@ impl Worker {
         };
         loop {
             let (set, _) = self.context.newest();
-            let owner = shared_network::next_owner(task, &set).map(|owner| container_id(&owner.id));
+            let owner = shared_network::next_owner(task, &set).map(|owner| owner.id.container());
             if let Some(id) = owner
                 && let Ok((joins, hostname)) = self.context.engine.network_of(id).await
             {
@@ -75,7 +75,7 @@ impl Worker {
 
         let (set, _) = self.context.newest();
         let candidates: Vec<_> = shared_network::owners(task, &set)
-            .map(|other| container_id(&other.id))
+            .map(|other| other.id.container())
             .collect();
         let mut owner = None;
         for id in candidates {

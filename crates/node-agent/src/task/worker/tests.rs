@@ -1,7 +1,7 @@
 use shoal_engine::{driver, events::EventKind, for_tests::fake_engine};
 
 use super::*;
-use crate::task::{container_id, tests};
+use crate::task::tests;
 
 /// Returns the first status in `state` that the worker reports.
 async fn until(outbox: &Outbox, state: TaskState) -> TaskStatus {
@@ -21,7 +21,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
     let engine = fake_engine(dir.path()).await;
     let mut task = tests::task();
     task.status.state = TaskState::Assigned;
-    let id = container_id(&task.id);
+    let id = task.id.container();
     let outbox = Arc::new(Outbox::default());
     let context = WorkerContext {
         leases: Arc::default(),

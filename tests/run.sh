@@ -163,6 +163,13 @@ manual_site() {
     "$prefix/bin/mdbook" build
 }
 
+virtual_machines() {
+    local status=0
+    phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
+    phase "reboot of a virtual machine" tests/vm.sh --node-reboot || status=1
+    return "$status"
+}
+
 tests/images.sh programs
 tests/images.sh postgres
 case ${1:-} in
@@ -183,10 +190,16 @@ case ${1:-} in
     export SHOAL_RELEASES
     phase "tests of both tiers" cargo xtask test "$@" || status=1
     phase "site of the manual" manual_site || status=1
-    phase "release for x86_64 and aarch64" tests/release.sh || status=1
-    phase "clients for macOS and Windows" tests/clients.sh || status=1
-    phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
-    phase "reboot of a virtual machine" tests/vm.sh --node-reboot || status=1
+
+    # The emulator uses one CPU, so the builds run beside it. Their lower priority keeps its tests from timing out.
+    phase "image of the virtual machine" tests/vm.sh --prepare || status=1
+    log=${CARGO_TARGET_DIR:-target}/virtual-machines.log
+    virtual_machines >"$log" 2>&1 &
+    phase "release for x86_64 and aarch64" nice tests/release.sh || status=1
+    phase "clients for macOS and Windows" nice tests/clients.sh || status=1
+    echo "waiting for the virtual machines, which write to $log"
+    wait $! || status=1
+    cat "$log"
     exit "$status"
     ;;
 *) phase tests cargo xtask test "$@" ;;

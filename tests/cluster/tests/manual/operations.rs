@@ -208,6 +208,20 @@ fn a_rolling_upgrade_does_not_restart_tasks_or_lose_requests() {
     cluster.wait_running(1, "hello", 8);
 }
 
+/// This module runs the blocks of these pages, together with `access` and `storage::backups_slow`.
+/// Add a new block to one of those tests before you count it here.
+#[test]
+fn every_block_of_the_operations_guides_has_a_test() {
+    for (name, blocks) in [("operations", 14), ("keys", 4), ("backup", 7)] {
+        let page = Runbook::read(&format!("docs/{name}.md")).unwrap();
+        assert_eq!(
+            page.len(),
+            blocks,
+            "{name}.md has a block that no test runs"
+        );
+    }
+}
+
 mod repairs_slow {
     use super::*;
 
@@ -368,15 +382,5 @@ mod repairs_slow {
             restored.iter().all(|task| task.node == "node4"),
             "{restored:#?}"
         );
-
-        // The tests in `access` and `volumes::databases` run the other blocks of these pages.
-        for (name, blocks) in [("operations", 14), ("keys", 4), ("backup", 6)] {
-            let page = Runbook::read(&format!("docs/{name}.md")).unwrap();
-            assert_eq!(
-                page.len(),
-                blocks,
-                "{name}.md has a block that no test runs"
-            );
-        }
     }
 }

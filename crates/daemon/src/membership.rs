@@ -43,8 +43,10 @@ impl Membership for SwarmMembership {
         if self.node.is_locked() {
             return SwarmState::Locked;
         }
+        // Read first, so that a join which completes meanwhile is not reported as inactive.
+        let pending_join = self.node.pending_join();
         let Some(member) = self.node.member() else {
-            return match self.node.pending_join() {
+            return match pending_join {
                 None => SwarmState::Inactive,
                 Some(PendingJoin::Retrying(why)) => SwarmState::Pending(why),
                 Some(PendingJoin::Failed(why)) => SwarmState::Error(why),

@@ -1,6 +1,9 @@
 //! `swarm join`, which continues in the background while no manager answers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use shoal_backoff::Backoff;
 use shoal_membership::role::ManagerState;
@@ -44,6 +47,15 @@ impl Node {
                 Err(error) => Err(JoinError::Unreachable(error_chain(&error))),
             };
         }
+
+        self.is_joining.store(true, Ordering::Release);
+        let joined = self.attempt_join(params).await;
+        self.is_joining.store(false, Ordering::Release);
+        joined
+    }
+
+    /// Makes the first attempt of a join. The caller holds the `operation` lock.
+    async fn attempt_join(self: &Arc<Self>, params: JoinParams) -> Result<(), JoinError> {
         let request = params.request_admission(self.parts.agent.description());
         let admission = match self.stopping.run_until_cancelled(request).await {
             None => return Err(JoinError::Pending("the daemon is stopping".to_owned())),

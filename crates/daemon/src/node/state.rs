@@ -22,6 +22,8 @@ pub(crate) struct Node {
     member: RwLock<Option<Arc<Member>>>,
     /// The node is a manager of a locked swarm, and waits for the unlock key.
     pub(super) is_locked: AtomicBool,
+    /// The first attempt of a join is in progress.
+    pub(super) is_joining: AtomicBool,
     /// The join that continues in the background, and the token that cancels it.
     pub(super) pending: RwLock<Option<(PendingJoin, CancellationToken)>>,
     /// Held for the whole of an init, join, unlock or leave.
@@ -30,7 +32,7 @@ pub(crate) struct Node {
     pub(super) stopping: CancellationToken,
 }
 
-/// The state of a join whose managers did not answer at once, with the last error.
+/// The state of a join that has not completed, with the reason.
 #[derive(Debug, Clone)]
 pub(crate) enum PendingJoin {
     Retrying(String),
@@ -43,6 +45,7 @@ impl Node {
             parts,
             member: RwLock::default(),
             is_locked: AtomicBool::new(false),
+            is_joining: AtomicBool::new(false),
             pending: RwLock::default(),
             operation: Mutex::default(),
             stopping: CancellationToken::new(),
@@ -67,6 +70,10 @@ impl Node {
     }
 
     pub(crate) fn pending_join(&self) -> Option<PendingJoin> {
+        if self.is_joining.load(Ordering::Acquire) {
+            let reason = "waiting for the managers to complete the join";
+            return Some(PendingJoin::Retrying(reason.to_owned()));
+        }
         self.pending.read().as_ref().map(|(join, _)| join.clone())
     }
 

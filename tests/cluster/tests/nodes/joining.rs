@@ -30,6 +30,29 @@ fn wait_manager_status(cluster: &Cluster, via: usize, i: usize, statuses: &[&str
     );
 }
 
+/// `node add` relies on this state to recognise a join that an interrupted run has started.
+#[test]
+fn a_node_is_pending_while_its_join_request_waits_for_a_manager() {
+    let cluster = Cluster::new(2);
+    cluster.init(0, &[]);
+    let (token, remote) = (cluster.token(0, Role::Worker), cluster.cluster_addr(0));
+    let info = ["info", "--format", "{{json .Swarm}}"];
+
+    cluster.host(0).freeze();
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.try_join(1, &token, &remote));
+        let state = wait_for(
+            "the start of the join",
+            || cluster.host(1).shoal(&info),
+            |state| state.contains("\"pending\""),
+        );
+        cluster.host(0).resume();
+        assert!(state.contains("to complete the join"), "{state}");
+    });
+
+    cluster.wait_ready(0, 2);
+}
+
 #[test]
 fn several_managers_can_join_a_swarm_concurrently() {
     let cluster = Cluster::new(4);

@@ -26,8 +26,10 @@ use tracing::warn;
 const REPORT_LIMIT: usize = 2000;
 /// The volumes are listed this often even without a notification, because other programs may change their directory.
 const RESCAN: Duration = Duration::from_mins(1);
-/// The interval at which the empty volumes of tasks are checked for their first file.
+/// The interval at which empty volumes are checked for their first file.
 const FILL_CHECK: Duration = Duration::from_secs(1);
+/// Each check covers the volumes of tasks, and this many of the others in turn, which standalone containers may fill.
+const FILL_BATCH: usize = 16;
 /// The interval at which the node looks for plugins that run outside of the daemon.
 const PLUGIN_RESCAN: Duration = Duration::from_secs(10);
 /// The minimum interval between reports, so that a burst of changes causes few writes on the managers.
@@ -121,9 +123,10 @@ pub(crate) async fn watch(
             list(&volumes)
         });
 
-        let mut empty = mounted.clone();
+        let mut empty = Vec::new();
         if let Ok(Some(copies)) = listed.await {
-            empty.retain(|name| copies.get(name).is_some_and(|copy| copy.is_empty));
+            let empty_copies = copies.iter().filter(|(_, copy)| copy.is_empty);
+            empty.extend(empty_copies.map(|(name, _)| name.clone()));
             report(copies);
         }
 
@@ -132,7 +135,7 @@ pub(crate) async fn watch(
         tokio::select! {
             _ = changed.changed() => {}
             Ok(()) = async { assignments.wait_for(|set| mounted_in(set) != mounted).await.map(drop) } => {}
-            () = first_file(engine.volumes(), &empty), if !empty.is_empty() => {}
+            () = first_file(engine.volumes(), &empty, &mounted), if !empty.is_empty() => {}
             () = time::sleep(RESCAN) => {}
         }
     }
@@ -152,12 +155,19 @@ pub(crate) async fn watch_replicas(engine: Engine, report: impl Fn(BTreeMap<Stri
     }
 }
 
-/// Waits until one of the volumes is not empty.
-async fn first_file(volumes: &Arc<Volumes>, names: &BTreeSet<String>) {
+/// Waits until one of the `empty` volumes has a file. `mounted` has the volumes of tasks.
+async fn first_file(volumes: &Arc<Volumes>, empty: &[String], mounted: &BTreeSet<String>) {
+    let (of_tasks, others): (Vec<_>, Vec<_>) = empty
+        .iter()
+        .cloned()
+        .partition(|name| mounted.contains(name));
+    let mut batches = others.chunks(FILL_BATCH).cycle();
+
     loop {
         time::sleep(FILL_CHECK).await;
 
-        let (volumes, names) = (volumes.clone(), names.clone());
+        let names = [&of_tasks, batches.next().unwrap_or_default()].concat();
+        let volumes = volumes.clone();
         let are_empty = move || {
             names
                 .iter()

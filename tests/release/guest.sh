@@ -73,8 +73,8 @@ for host in tasks.web in-dns.test; do
 done
 shoal swarm leave --force >/dev/null
 
-# many_layers needs overlayfs's lowerdir+ option, which Debian 12's kernel lacks.
+# The skipped test's long layer names need overlayfs's lowerdir+ option, which Debian 12's kernel lacks.
 for tests in /var/job/deps/*; do
-    [ ! -f "$tests" ] || "$tests" --quiet --color never --test-threads 1 --skip many_layers seccomp isolation:: sys::memory || status=1
+    [ ! -f "$tests" ] || "$tests" --quiet --color never --test-threads 1 --skip many_image_layers seccomp isolation:: sys::memory || status=1
 done
 exit $status

@@ -20,7 +20,8 @@ release=$TARGET/test-release
 
 step_build() (
     . tests/release/toolchain.sh
-    OUT=$release deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
+    # Compressing the unoptimised programs with xz takes minutes.
+    OUT=$release DPKG_DEB_COMPRESSOR_TYPE=none deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
     cd "$release"
     sha256sum --check --quiet SHA256SUMS
 )

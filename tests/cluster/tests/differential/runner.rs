@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::{
     cases::{self, Case},
     data, data_lines,
-    facts::Outcome,
+    facts::{Facts, Outcome},
     inspect,
     lan::Lan,
     machine::{FILES, Machine},
@@ -157,8 +157,18 @@ impl<'a> Runner<'a> {
         let normalize = |(key, value): (String, String)| {
             (normalizer.apply("", &key), normalizer.apply(&key, &value))
         };
+
+        // A linked peer's line in /etc/hosts gets the same key as the container's own line. Keep the
+        // container's line, whichever address is greater.
+        let (of_peer, own): (Vec<_>, Vec<_>) = facts
+            .into_iter()
+            .map(normalize)
+            .partition(|(_, value)| value.contains("<peer-short-id>"));
+        let mut facts = Facts::from_iter(of_peer);
+        facts.extend(own);
+
         Outcome {
-            facts: facts.into_iter().map(normalize).collect(),
+            facts,
             error: normalizer.apply("", &error).chars().take(240).collect(),
         }
     }

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -214,11 +214,12 @@ async fn the_cluster_keeps_working_when_a_follower_has_a_full_disk() {
     group.end().await;
 }
 
-/// Truncates the first snapshot transfer.
+/// Truncates one snapshot transfer to `receiver`, and delivers no others until `repaired` is set.
 struct BreaksOff {
     through: Arc<dyn Peers>,
     receiver: Mutex<Option<Store>>,
     broken: AtomicUsize,
+    repaired: AtomicBool,
 }
 
 impl Peers for BreaksOff {
@@ -250,11 +251,13 @@ impl Peers for BreaksOff {
         body: SnapshotBody,
         idle: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, PeerError>> {
-        let receiver = self.receiver.lock().take();
-        let Some(receiver) = receiver else {
+        if self.repaired.load(Ordering::Relaxed) {
             return self.through.send_snapshot(to, request, body, idle);
-        };
+        }
+
+        let receiver = self.receiver.lock().take();
         Box::pin(async move {
+            let receiver = receiver.ok_or(PeerError::Timeout { id: to.id })?;
             let half = body.len() / 2;
             let answer = receiver
                 .receive_snapshot(&request, Box::new(body.take(half)))
@@ -281,6 +284,7 @@ async fn an_interrupted_snapshot_transfer_is_retried() {
         through: group.router.peers(RaftId(1)),
         receiver: Mutex::new(None),
         broken: AtomicUsize::new(0),
+        repaired: AtomicBool::new(false),
     });
     let leader = Store::open_with_peers(group.config(RaftId(1)), peers.clone()).await;
     let leader = leader.expect("open the store");
@@ -318,6 +322,8 @@ async fn an_interrupted_snapshot_transfer_is_retried() {
         path.extension().is_some_and(|extension| extension == "tmp")
     });
     assert_eq!(unfinished.count(), 0, "a partial snapshot remains");
+
+    peers.repaired.store(true, Ordering::Relaxed);
     group.start(RaftId(3)).await;
     assert_eq!(group.settled().await.list::<kind::Config>().count(), 400);
     group.end().await;

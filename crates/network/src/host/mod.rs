@@ -77,7 +77,8 @@ impl Host {
         if can_write_packets {
             tables::host::hide_inner_hop(&mut table, &uplinks);
         }
-        tables::bridge::add_rules(&mut table, &uplinks, can_write_packets);
+        let pool = config.uplink_pool.into();
+        tables::bridge::add_rules(&mut table, &uplinks, pool, can_write_packets);
         if config.vxlan_nodes_only {
             tables::vxlan::add_filter(&mut table);
         }

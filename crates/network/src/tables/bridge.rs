@@ -37,7 +37,7 @@ pub(crate) struct BridgeSettings {
 
 /// Adds the sets and rules to the host's table, which must have the chains `raw`, `guard` and `post`. `can_write_packets`
 /// is false in a user namespace, where recent kernels refuse such rules.
-pub(crate) fn add_rules(table: &mut Table, uplinks: &str, can_write_packets: bool) {
+pub(crate) fn add_rules(table: &mut Table, uplinks: &str, pool: Net, can_write_packets: bool) {
     let names = [ALL, INTERNAL, MASQUERADED];
     let sets = names.map(|name| Set::new(name, &[Field::Interface], Data::None));
     table.sets.extend(sets);
@@ -57,7 +57,10 @@ pub(crate) fn add_rules(table: &mut Table, uplinks: &str, can_write_packets: boo
                     chain.rules.extend(original);
                 }
             }
-            "post" => chain.rules.extend(masquerading()),
+            "post" => {
+                chain.rules.insert(0, keep_link_local_source(pool));
+                chain.rules.extend(masquerading());
+            }
             _ => {}
         }
     }
@@ -122,6 +125,13 @@ fn write_port(write: &Expr, uplinks: &str) -> Vec<Vec<Expr>> {
         }
     }
     rules
+}
+
+/// A container's link-local address can be in the uplink pool. With `br_netfilter`, the pool's rule would then masquerade
+/// its traffic to other containers on the bridge.
+fn keep_link_local_source(pool: Net) -> Vec<Expr> {
+    let source = vec![Expr::IsV4, Expr::SourceIn(pool), Expr::NotTranslated];
+    [source, to(ALL), vec![Expr::Accept]].concat()
 }
 
 fn masquerading() -> [Vec<Expr>; 5] {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cluster_tests::{
     Cluster, Host, addresses, busybox_tar, inside,
-    line::{contains_all, refused, shoal, try_shoal},
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
 
@@ -147,7 +147,12 @@ fn macvlan_networks_work_without_a_parent_interface() {
 
 #[test]
 fn a_container_interface_gets_the_requested_sysctls_and_link_local_addresses() {
-    let host = host();
+    // One of the default pools contains the containers' addresses, and the host masquerades traffic from its pool.
+    let pool = ["--uplink-pool", "169.254.192.0/20"];
+    let mut host = Host::new().unwrap().with_args(&pool);
+    host.start();
+    load_busybox(&host);
+
     shoal(&host, "network create front");
     shoal(&host, "network create -d macvlan back");
     let local = "--link-local-ip 169.254.200.1 --link-local-ip fe80::7";

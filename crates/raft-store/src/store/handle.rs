@@ -132,8 +132,10 @@ impl Store {
         self.0.wal.needs_older_keys() || self.0.snapshots.need_older_keys()
     }
 
-    /// Writes a snapshot of the current state and purges the earlier log. This also happens automatically after
-    /// `snapshot_after` entries, or later if the previous snapshot was large.
+    /// Writes a snapshot of the current state. This also happens automatically after `snapshot_after` entries, or later
+    /// if the previous snapshot was large.
+    ///
+    /// The earlier log is purged in the background, once no replication stream reads it.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(), SnapshotRequestError>> {
         Box::pin(async move {
             let raft = &self.0.raft;

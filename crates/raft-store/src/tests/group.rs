@@ -15,7 +15,7 @@ use shoal_types::{RaftId, object::kind};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::world::{config_id, create, tuning};
+use super::world::{compact_beyond, config_id, create, tuning};
 use crate::{
     DataKey, Leadership, MembershipError, ProposeError, RaftTuning, Router, State, Store,
     StoreConfig,
@@ -264,8 +264,7 @@ async fn a_lagging_follower_catches_up_from_a_snapshot() {
             .await
             .expect("there is a majority");
     }
-    leader.snapshot().await.expect("the write succeeds");
-    assert!(leader.stats().purged_index > 300, "{:?}", leader.stats());
+    compact_beyond(&leader, 300).await;
     group.start(away).await;
     let back = group.members[&away].clone();
     assert!(back.state().list::<kind::Config>().count() < 500);

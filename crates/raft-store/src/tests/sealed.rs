@@ -13,7 +13,7 @@ use shoal_types::{
 
 use super::{
     group::Group,
-    world::{config, create, key, lone, secret_id, tuning},
+    world::{compact_beyond, config, create, key, lone, secret_id, tuning},
 };
 use crate::{Change, Command, DataKey, DiskError, OpenError, RaftTuning, Store, StoreConfig};
 
@@ -82,7 +82,7 @@ async fn raft_members_never_write_secrets_to_disk_in_plaintext() {
             .await
             .expect("the store is the leader");
     }
-    leader.snapshot().await.expect("the write succeeds");
+    compact_beyond(&leader, 0).await;
     // This member receives the state as a snapshot from a member with a different key.
     group.start(shoal_types::RaftId(3)).await;
     leader

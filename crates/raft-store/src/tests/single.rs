@@ -7,7 +7,7 @@ use shoal_types::{
 };
 
 use super::world::{
-    config, config_id, create, create_sized, label, lone, remove, secret_id, tuning,
+    compact_beyond, config, config_id, create, create_sized, label, lone, remove, secret_id, tuning,
 };
 use crate::{
     Change, Command, DiskError, Leadership, OpenError, ProposeError, RaftTuning, ReadError,
@@ -245,13 +245,12 @@ async fn a_snapshot_compacts_the_log_without_losing_state() {
             .await
             .expect("it is there");
     }
-    store.snapshot().await.expect("the write succeeds");
+    compact_beyond(&store, 500).await;
     store
         .propose(create(5000))
         .await
         .expect("the write is accepted");
     let stats = store.stats();
-    assert!(stats.purged_index > 500, "{stats:?}");
     assert!(stats.snapshot_index >= 1000, "{stats:?}");
     let before = store.state();
     store.shutdown().await;

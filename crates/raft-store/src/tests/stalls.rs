@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     full_disk::Tmpfs,
     group::{Group, TIMEOUT},
-    world::{create, create_sized, tuning},
+    world::{compact_beyond, create, create_sized, tuning},
 };
 use crate::{Leadership, Line, Peer, PeerError, Peers, RaftTuning, ReadError, SnapshotBody, Store};
 
@@ -303,8 +303,8 @@ async fn an_interrupted_snapshot_transfer_is_retried() {
             .await
             .expect("the store is the leader");
     }
-    leader.snapshot().await.expect("the write succeeds");
     // The member returns after the leader has purged the entries that it needs.
+    compact_beyond(&leader, 300).await;
     group.start(RaftId(3)).await;
     let third = group.members[&RaftId(3)].clone();
     *peers.receiver.lock() = Some(third);

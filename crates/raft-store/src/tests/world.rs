@@ -6,6 +6,7 @@ use shoal_types::{
     ConfigId, RaftId, SecretId, Timestamp, Version,
     object::{Config, File},
 };
+use tokio::time::{sleep, timeout};
 
 use crate::{Change, Command, DataKey, RaftTuning, Store, StoreConfig, key::KeyRing};
 
@@ -102,4 +103,19 @@ pub(crate) async fn lone(config: StoreConfig) -> Store {
     let store = Store::open(config).await.expect("the store opens");
     store.bootstrap().await.expect("it becomes the leader");
     store
+}
+
+/// Writes a snapshot, and waits until the log is purged beyond `index`.
+///
+/// The purge follows the snapshot. A leader also postpones it until its current attempt to reach a stopped member has
+/// failed, which takes longer than hundreds of writes on a fast disk.
+pub(crate) async fn compact_beyond(store: &Store, index: u64) {
+    store.snapshot().await.expect("write a snapshot");
+
+    let purged = timeout(Duration::from_secs(20), async {
+        while store.stats().purged_index <= index {
+            sleep(Duration::from_millis(5)).await;
+        }
+    });
+    assert!(purged.await.is_ok(), "{:?}", store.stats());
 }

@@ -447,7 +447,14 @@ fn the_raft_log_stops_accepting_entries_after_a_disk_error() {
         }
     }
     wal.close();
-    let told = std::mem::take(&mut *told.lock());
+
+    // Successes are reported in log order. Failures are not: a refused append reports its own failure immediately, while
+    // the writer may still be reporting those of the queued appends.
+    let mut told = std::mem::take(&mut *told.lock());
+    let successes = told.iter().filter(|(_, result)| result.is_ok());
+    assert!(successes.map(|(index, _)| index).is_sorted());
+
+    told.sort_by_key(|(index, _)| *index);
     let indices: Vec<u64> = told.iter().map(|(index, _)| *index).collect();
     assert_eq!(indices, (1..=indices.len() as u64).collect::<Vec<_>>());
     let written = told.iter().take_while(|(_, result)| result.is_ok()).count();

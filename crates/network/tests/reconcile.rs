@@ -705,7 +705,8 @@ fn stale_network_namespace_files_are_removed_after_a_crash() {
         let pins = world.config.exec_root.join("netns");
         // One pin file was created but never mounted, and another has lost its mount.
         std::fs::write(pins.join("ghost"), "").unwrap();
-        sh(&format!("umount {}", pins.join("c").display()));
+        // Unmount lazily, because the thread of the dropped datapath may still have the file open.
+        sh(&format!("umount --lazy {}", pins.join("c").display()));
         let again = world.open().await;
         apply(&again, &[rich("a", 1), rich("c", 3)]).await;
         let mut left: Vec<_> = std::fs::read_dir(&pins)

@@ -124,12 +124,6 @@ pub(crate) fn current_namespace() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
 
-/// Returns whether the process is in a user namespace, as in an unprivileged system container.
-pub(crate) fn is_in_user_namespace() -> bool {
-    let map = fs::read_to_string("/proc/self/uid_map");
-    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
-}
-
 /// Writes a sysctl of the calling thread's network namespace, unless it already has that value.
 pub(crate) fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
     if sysctl(name)? == value {

@@ -8,10 +8,12 @@ mod channel;
 mod confine;
 mod directory;
 mod spawn;
+mod user_namespace;
 
 pub use self::{
     channel::{Channel, Frame, receive_with_fds, send_with_fds, stream, unexpected},
     confine::{Hooks, Resources, confine},
     directory::{Directory, SocketWatch, empty_root},
     spawn::{Inherited, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn},
+    user_namespace::{is_in_user_namespace, mapped_groups},
 };

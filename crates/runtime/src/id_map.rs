@@ -74,7 +74,7 @@ impl IdRanges {
     }
 
     /// Returns the first container ID, the first host ID and the length of each range.
-    fn extents(&self) -> impl Iterator<Item = (u32, u32, u32)> {
+    pub fn extents(&self) -> impl Iterator<Item = (u32, u32, u32)> {
         self.0.iter().scan(0, |next: &mut u32, &(host, length)| {
             let container = *next;
             *next += length;

@@ -57,6 +57,7 @@ pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,
     section_of_profile,
 };
+pub use shoal_process::{is_in_user_namespace, mapped_groups};
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
 pub use sys::file::start_writeback;

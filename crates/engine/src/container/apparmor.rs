@@ -60,9 +60,11 @@ profile docker-default flags=(attach_disconnected, mediate_deleted) {
 /// Whether this process has loaded the default profile. One that was loaded earlier may be from an older release.
 static IS_CURRENT: AtomicBool = AtomicBool::new(false);
 
-/// Whether `AppArmor` is enabled in the kernel.
+/// Whether `AppArmor` is enabled in the kernel. A user namespace cannot load profiles, so its
+/// containers keep the daemon's profile.
 pub fn is_on() -> bool {
-    fs::read_to_string(MODULE).is_ok_and(|text| text.trim() == "Y")
+    !shoal_runtime::is_in_user_namespace()
+        && fs::read_to_string(MODULE).is_ok_and(|text| text.trim() == "Y")
 }
 
 /// Whether containers run unconfined because `apparmor_parser` is missing.
@@ -93,7 +95,7 @@ pub(crate) fn check(blueprint: &Blueprint) -> Result<(), EngineError> {
         return Ok(());
     }
     Err(EngineError::Invalid(format!(
-        "AppArmor profile {named:?}: AppArmor is not enabled on this host; omit the option, or use apparmor=unconfined"
+        "AppArmor profile {named:?}: AppArmor is not enabled on this host, or the daemon runs in a user namespace; omit the option, or use apparmor=unconfined"
     )))
 }
 

@@ -235,6 +235,12 @@ impl Unpacker<'_> {
                     .map_err(failed("set owner"))?;
                 fs::utimensat(&parent, name, &times(member), flags).map_err(failed("set time"))
             }
+            // As in image layers, devices are skipped where they cannot be created.
+            Kind::Char | Kind::Block
+                if !self.rules.is_restore && shoal_runtime::is_in_user_namespace() =>
+            {
+                Ok(())
+            }
             Kind::Char | Kind::Block | Kind::Fifo => {
                 let (kind, device) = match member.kind {
                     Kind::Char => (FileType::CharacterDevice, member.device),

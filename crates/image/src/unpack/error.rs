@@ -84,6 +84,10 @@ pub(crate) enum EntryProblem {
         "no space left: less than {keep_free} bytes would stay free; free disk space, for example by removing images"
     )]
     NoSpace { keep_free: u64 },
+    #[error(
+        "its owner {0}:{1} does not exist in the daemon's user namespace: enlarge the ranges in the host's /etc/subuid and /etc/subgid, or change the owner"
+    )]
+    UnmappedOwner(u32, u32),
     #[error("cannot {0}")]
     Kernel(&'static str, #[source] Errno),
     #[error("cannot {0}")]

@@ -261,6 +261,12 @@ impl<'a> Writer<'a> {
                     .map_err(|errno| EntryProblem::Kernel("create symbolic link", errno))?;
                 finish_special(&parent, name, &member, true)
             }
+            // A user namespace cannot create devices. As in Docker, the image runs without them.
+            (Kind::Char | Kind::Block, _)
+                if member.device != (0, 0) && shoal_process::is_in_user_namespace() =>
+            {
+                Ok(())
+            }
             (Kind::Char, _) => node(&parent, name, &member, FileType::CharacterDevice),
             (Kind::Block, _) => node(&parent, name, &member, FileType::BlockDevice),
             (Kind::Fifo, _) => node(&parent, name, &member, FileType::Fifo),

@@ -26,7 +26,7 @@ use super::{
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").
 const OPAQUE: &str = "trusted.overlay.opaque";
 /// A file system that is itself an overlay refuses that attribute and whiteout devices. These attributes replace them, and only
-/// the `vfs` storage driver uses such layers.
+/// the `vfs` storage driver uses such layers. In a user namespace, overlayfs itself reads the first one.
 const USER_OPAQUE: &str = "user.overlay.opaque";
 const USER_WHITEOUT: &str = "user.overlay.whiteout";
 /// The maximum path length: `PATH_MAX` without the terminating NUL.
@@ -288,7 +288,7 @@ fn is_set(file: &OwnedFd, attribute: &str) -> bool {
 
 /// Marks a directory as opaque, which hides its contents in lower layers.
 pub(crate) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryProblem> {
-    let name = if is_on_overlay(directory) {
+    let name = if is_on_overlay(directory) || shoal_process::is_in_user_namespace() {
         USER_OPAQUE
     } else {
         OPAQUE
@@ -297,11 +297,18 @@ pub(crate) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryProblem> {
         .map_err(|errno| EntryProblem::Kernel("mark directory opaque", errno))
 }
 
+fn owner_problem(member: &Member, errno: Errno) -> EntryProblem {
+    if errno == Errno::INVAL && shoal_process::is_in_user_namespace() {
+        EntryProblem::UnmappedOwner(member.uid, member.gid)
+    } else {
+        EntryProblem::Kernel("set owner", errno)
+    }
+}
+
 /// Sets owner, mode, attributes and time of an open file or directory.
 pub(crate) fn finish(file: &OwnedFd, member: &Member) -> Result<(), EntryProblem> {
     let (uid, gid) = (Uid::from_raw(member.uid), Gid::from_raw(member.gid));
-    fs::fchown(file, Some(uid), Some(gid))
-        .map_err(|errno| EntryProblem::Kernel("set owner", errno))?;
+    fs::fchown(file, Some(uid), Some(gid)).map_err(|errno| owner_problem(member, errno))?;
     // After the owner: chown(2) clears set-id bits and file capabilities.
     fs::fchmod(file, Mode::from_raw_mode(member.mode))
         .map_err(|errno| EntryProblem::Kernel("set mode", errno))?;
@@ -331,7 +338,7 @@ pub(crate) fn finish_special(
         Some(gid),
         AtFlags::SYMLINK_NOFOLLOW,
     )
-    .map_err(|errno| EntryProblem::Kernel("set owner", errno))?;
+    .map_err(|errno| owner_problem(member, errno))?;
     if !is_symlink {
         // This follows links, but the entry was just created and the directory is private.
         fs::chmodat(

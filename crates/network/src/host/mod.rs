@@ -73,7 +73,7 @@ impl Host {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let mut table = tables::host::table(config);
         let uplinks = config.uplink_prefix();
-        let can_write_packets = !sys::is_in_user_namespace();
+        let can_write_packets = !shoal_process::is_in_user_namespace();
         if can_write_packets {
             tables::host::hide_inner_hop(&mut table, &uplinks);
         }

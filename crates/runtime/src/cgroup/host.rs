@@ -67,7 +67,7 @@ impl CgroupHost {
     pub(crate) fn find(parent: &str) -> Result<Self, CgroupError> {
         let path = Path::new("/proc/self/mountinfo");
         let text = fs::read_to_string(path).map_err(failed("read", path))?;
-        let (v2, v1) = parse_mounts(&text);
+        let (v2, v1) = visible_mounts(&text);
         let v2 = match v2 {
             None => None,
             Some(root) => {
@@ -253,6 +253,14 @@ impl CgroupHost {
         mut needed: Vec<&str>,
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
+        // Device rules need the host's privileges. Without those, a container cannot create device
+        // nodes either, so it reaches only the devices that are mounted into it.
+        let devices = if crate::is_in_user_namespace() {
+            &[]
+        } else {
+            devices
+        };
+
         needed.extend(REQUIRED);
         let all = self.of(name);
         if let Some(parent) = self.relative_path(name).parent()
@@ -382,8 +390,19 @@ fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
     Ok(())
 }
 
+/// Like [`parse_mounts`], but omits the hierarchies that another mount hides. A user namespace
+/// cannot unmount the host's hierarchies, so it covers them.
+pub(super) fn visible_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
+    let (mut v2, mut v1) = parse_mounts(text);
+    if crate::is_in_user_namespace() {
+        v2 = v2.filter(|root| root.exists());
+        v1.retain(|_, root| root.exists());
+    }
+    (v2, v1)
+}
+
 /// Parses mountinfo text (proc(5)). Returns the v2 mount point and the mount point of each v1 controller.
-pub(super) fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
+fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
     let (mut v2, mut v1) = (None, HashMap::new());
     for line in text.lines() {
         let Some((mount, filesystem)) = line.split_once(" - ") else {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::host::parse_mounts;
+use super::host::visible_mounts;
 
 /// Which limits of containers have an effect on this machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,13 +20,15 @@ pub struct LimitSupport {
     pub oom_control: bool,
     /// The weight of a container's reads and writes.
     pub block_weight: bool,
+    /// The rate of a container's reads and writes.
+    pub block_throttle: bool,
 }
 
 impl LimitSupport {
     /// Inspects this machine's cgroup trees. If none is readable, no limit is supported.
     pub fn of_kernel() -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let (v2, v1) = parse_mounts(&mounts);
+        let (v2, v1) = visible_mounts(&mounts);
         Self::of_trees(v2.as_deref(), &v1)
     }
 
@@ -59,6 +61,7 @@ impl LimitSupport {
             block_weight: in_v2("io") && (is_below("io.bfq.weight") || is_below("io.weight"))
                 || is_below_root(blkio, "blkio.weight")
                 || is_below_root(blkio, "blkio.bfq.weight"),
+            block_throttle: in_v2("io") || in_v1("blkio", "blkio.throttle.read_bps_device"),
         }
     }
 }

@@ -22,8 +22,7 @@ use rustix::mount::{self as rmount, OpenTreeFlags};
 
 use super::failure::{ChildFailure, Context, READY, fail};
 use super::setup::{confine, enter_cwd, join_v1, names, open_fifo};
-use super::sources::{self, Source};
-use super::{devices, exec, in_root, rootfs, sysctl, terminal, user};
+use super::{devices, exec, in_root, rootfs, sources, sysctl, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
 use crate::plan::BundlePlan;
@@ -114,11 +113,11 @@ fn build(
         unshare(CloneFlags::CLONE_NEWCGROUP).context("create a cgroup namespace")?;
     }
     let sources = sources::sources(&container.mounts)?;
-    // Devices cannot be created in a user namespace, so the host's are bind mounted.
-    let devices = match &plan.mappings {
-        Some(_) => Some(devices::host_devices(&container.devices)?),
-        None => None,
-    };
+    let devices = devices::Devices::prepare(
+        devices::are_needed(&container.mounts),
+        &container.devices,
+        plan.mappings.is_some() || crate::is_in_user_namespace(),
+    )?;
     let groups = rootfs::clone_cgroups(&container.mounts, cgroup, &container.namespaces)?;
     rootfs::make_private()?;
     mount_root(&plan.root)?;
@@ -131,17 +130,7 @@ fn build(
         rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
             false
         })?;
-    let own_dev = devices::are_needed(&container.mounts);
-    if let Some(devices) = &devices {
-        bind_devices(root.as_fd(), own_dev, devices)?;
-    } else {
-        if own_dev {
-            devices::default_devices(root.as_fd())?;
-        }
-        for device in &container.devices {
-            devices::make_device(root.as_fd(), device)?;
-        }
-    }
+    devices.add_to(root.as_fd())?;
     if hooks::has_any_before_pivot(&plan.hooks) {
         ask(parent, HOOKS);
     }
@@ -166,22 +155,6 @@ fn mount_root(path: &Path) -> Result<(), ChildFailure> {
     set_attributes(tree.as_fd(), MountAttributes::PRIVATE, true).context(what)?;
     in_root::attach_to(tree.as_fd(), place.as_fd()).context(what)?;
     rustix::process::fchdir(tree).context(what)
-}
-
-fn bind_devices(
-    root: BorrowedFd<'_>,
-    own_dev: bool,
-    devices: &[(Source, String, bool)],
-) -> Result<(), ChildFailure> {
-    for (source, target, is_default) in devices {
-        if own_dev || !is_default {
-            sources::place(root, source, target)?;
-        }
-    }
-    if own_dev {
-        devices::link_devices(root)?;
-    }
-    Ok(())
 }
 
 fn run_hooks(

@@ -138,8 +138,15 @@ pub(super) fn complete(
             let given = users.chown(file.as_fd(), user.uid);
             given.context(format_args!("switch to user {}", user.uid))?;
         } else {
-            rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
-                .context("change the owner of the FIFOs")?;
+            match rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None) {
+                Err(rustix::io::Errno::INVAL) if crate::is_in_user_namespace() => {
+                    return Err(ChildFailure::new(format!(
+                        "user {} is outside the daemon's user namespace: use a lower ID, or enlarge the range in the host's /etc/subuid",
+                        user.uid
+                    )));
+                }
+                result => result.context("change the owner of the FIFOs")?,
+            }
         }
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))

@@ -1,14 +1,16 @@
 //! Devices in `/dev`.
 
+use std::fs;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Gid, Mode, Uid};
 use rustix::io::Errno;
 
 use super::failure::{ChildFailure, Context};
 use super::in_root::{ensure_directory, split};
-use super::sources::{Source, clone_source, own_mount};
+use super::sources::{Source, clone_source, own_mount, place};
 use crate::plan::{DeviceNode, MountPlan};
 
 /// Devices every container has (OCI runtime spec, "default devices"), as (name, major, minor).
@@ -30,6 +32,70 @@ const DEV_LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
+/// The devices to add to a container's root.
+pub(super) struct Devices<'a> {
+    has_defaults: bool,
+    requested: Vec<&'a DeviceNode>,
+    /// The host's nodes with their paths in the container, if nodes cannot be created.
+    mounts: Option<Vec<(Source, String)>>,
+}
+
+impl<'a> Devices<'a> {
+    /// Call this while the host's `/dev` is visible. A user namespace cannot create device nodes,
+    /// so it gets bind mounts of the host's.
+    pub(super) fn prepare(
+        has_defaults: bool,
+        requested: &'a [DeviceNode],
+        is_unprivileged: bool,
+    ) -> Result<Self, ChildFailure> {
+        // As in runc, this stays a link to the container's own devpts.
+        let requested = requested.iter().filter(|device| device.path != "/dev/ptmx");
+        let mut devices = Self {
+            has_defaults,
+            requested: requested.collect(),
+            mounts: None,
+        };
+        if is_unprivileged {
+            devices.mounts = Some(devices.clone_from_host()?);
+        }
+        Ok(devices)
+    }
+
+    fn clone_from_host(&self) -> Result<Vec<(Source, String)>, ChildFailure> {
+        let mut sources = std::collections::BTreeMap::new();
+        for (name, ..) in DEFAULT_DEVICES.iter().filter(|_| self.has_defaults) {
+            let path = format!("/dev/{name}");
+            sources.insert(path.clone(), PathBuf::from(path));
+        }
+        for device in &self.requested {
+            sources.insert(device.path.clone(), find_on_host(device)?);
+        }
+
+        let clone = |(target, source): (String, PathBuf)| {
+            Ok((clone_source(&source, false, &own_mount(&target))?, target))
+        };
+        sources.into_iter().map(clone).collect()
+    }
+
+    pub(super) fn add_to(&self, root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
+        let Some(mounts) = &self.mounts else {
+            if self.has_defaults {
+                default_devices(root)?;
+            }
+            let mut requested = self.requested.iter();
+            return requested.try_for_each(|device| make_device(root, device));
+        };
+
+        for (source, target) in mounts {
+            place(root, source, target)?;
+        }
+        if self.has_defaults {
+            link_devices(root)?;
+        }
+        Ok(())
+    }
+}
+
 /// Whether the default devices must be created: always, unless `/dev` is a bind mount.
 pub(super) fn are_needed(mounts: &[MountPlan]) -> bool {
     let dev = mounts
@@ -46,7 +112,7 @@ fn unless_existing(result: rustix::io::Result<()>) -> rustix::io::Result<()> {
     }
 }
 
-pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
+fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     let dev = ensure_directory(root, "/dev").context("open /dev")?;
     let umask = rustix::process::umask(Mode::empty());
     for (name, major, minor) in DEFAULT_DEVICES {
@@ -65,7 +131,7 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
 }
 
 /// Creates the standard links in `/dev`.
-pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
+fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     let dev = ensure_directory(root, "/dev").context("open /dev")?;
     for (name, to) in DEV_LINKS {
         unless_existing(rustix::fs::symlinkat(to, &dev, name))
@@ -74,32 +140,33 @@ pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     Ok(())
 }
 
-/// Returns the host's devices to mount instead of those that [`default_devices`] and [`make_device`] would create. Each
-/// has its path in the container, and whether it is a default device.
-pub(super) fn host_devices(
-    asked_for: &[DeviceNode],
-) -> Result<Vec<(Source, String, bool)>, ChildFailure> {
-    let usual = DEFAULT_DEVICES.map(|(name, ..)| (format!("/dev/{name}"), true));
-    let usual = usual.into_iter();
-    let is_other = |path: &String| usual.clone().all(|(known, _)| known != *path);
-    let others = asked_for.iter().map(|device| device.path.clone());
-    let others = others.filter(is_other).map(|path| (path, false));
-    let clone = |(target, is_usual): (String, bool)| {
-        let own = own_mount(&target);
-        Ok((
-            clone_source(Path::new(&target), false, &own)?,
-            target,
-            is_usual,
-        ))
+/// Returns the host's node for a device, which may have another path than in the container.
+fn find_on_host(device: &DeviceNode) -> Result<PathBuf, ChildFailure> {
+    let number = rustix::fs::makedev(device.major, device.minor);
+    let is_match = |found: &fs::Metadata| {
+        found.rdev() == number && found.mode() & libc::S_IFMT == device.mode & libc::S_IFMT
     };
-    usual.clone().chain(others).map(clone).collect()
+    if fs::metadata(&device.path).is_ok_and(|found| is_match(&found)) {
+        return Ok(PathBuf::from(&device.path));
+    }
+
+    let mut directories = vec![PathBuf::from("/dev")];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if is_match(&found) => return Ok(entry.path()),
+                Ok(found) if found.is_dir() => directories.push(entry.path()),
+                _ => {}
+            }
+        }
+    }
+    Err(ChildFailure::new(format!(
+        "failed to add device {}: a user namespace cannot create devices, and the host's /dev has no device {}:{}",
+        device.path, device.major, device.minor
+    )))
 }
 
-pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(), ChildFailure> {
-    // As in runc, this stays a link to the container's own devpts.
-    if device.path == "/dev/ptmx" {
-        return Ok(());
-    }
+fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(), ChildFailure> {
     let what = format_args!("create device {}", device.path);
     let (parent, name) = split(&device.path);
     let parent = ensure_directory(root, parent).context(what)?;

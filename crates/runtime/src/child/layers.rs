@@ -12,7 +12,7 @@ use rustix::mount::{
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{self, attach};
-use super::overlay::OPTION_PAGE;
+use super::overlay::{OPTION_PAGE, layer_format, set_layer_format};
 use super::vfs;
 use crate::plan::{MountPlan, StorageDriver};
 use crate::sys::mount::{CLONE, create_mount};
@@ -64,7 +64,7 @@ fn mount_over_root(lower: &[String], view: &RootDirectories) -> io::Result<()> {
     rustix::process::chdir(&view.layers)?;
 
     // `fsconfig(2)` limits an option to 255 bytes, and `lowerdir+` needs Linux 6.8.
-    let options = CString::new(format!("lowerdir={}", lower.join(":")))?;
+    let options = CString::new(format!("{},lowerdir={}", layer_format(), lower.join(":")))?;
     if options.count_bytes() < OPTION_PAGE {
         let flags = MountFlags::RDONLY;
         rmount::mount("overlay", &view.root, "overlay", flags, options.as_c_str())?;
@@ -72,6 +72,7 @@ fn mount_over_root(lower: &[String], view: &RootDirectories) -> io::Result<()> {
     }
 
     let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    set_layer_format(&context)?;
     for name in lower {
         rmount::fsconfig_set_string(&context, "lowerdir+", name)?;
     }

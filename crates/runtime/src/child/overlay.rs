@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::io::ErrorKind::AlreadyExists;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -103,10 +103,10 @@ pub(super) fn mount(
     // Without `volatile`, unmounting first flushes all dirty data of the upper directory's file system, whichever process
     // wrote it.
     let volatile = layer == Layer::Volatile;
-    // If the kernel recorded renames and mode changes without copying, the layer alone could not become an image.
     let options = format!(
-        "{}redirect_dir=off,metacopy=off,lowerdir={},upperdir={},workdir={}",
+        "{}{},lowerdir={},upperdir={},workdir={}",
         if volatile { "volatile," } else { "" },
+        layer_format(),
         escaped.join(":"),
         escape(&upper, "\\,"),
         escape(&work, "\\,")
@@ -126,8 +126,7 @@ pub(super) fn mount(
         }
         rmount::fsconfig_set_string(&context, "upperdir", upper.as_ref())?;
         rmount::fsconfig_set_string(&context, "workdir", work.as_ref())?;
-        rmount::fsconfig_set_string(&context, "redirect_dir", "off")?;
-        rmount::fsconfig_set_string(&context, "metacopy", "off")?;
+        set_layer_format(&context)?;
         if volatile {
             rmount::fsconfig_set_flag(&context, "volatile")?;
         }
@@ -135,6 +134,26 @@ pub(super) fn mount(
         attach(mount.as_fd(), CWD, &view.root)
     };
     by_parts().context(what)
+}
+
+/// Returns the mount options that select how a layer records changes. If the kernel recorded renames
+/// and mode changes without copying, the layer alone could not become an image.
+pub(super) fn layer_format() -> &'static str {
+    if crate::is_in_user_namespace() {
+        // Only the host's root can use `trusted.*` attributes. This option implies the two below.
+        "userxattr"
+    } else {
+        "redirect_dir=off,metacopy=off"
+    }
+}
+
+/// Adds the options of [`layer_format`] to a file system context.
+pub(super) fn set_layer_format(context: &OwnedFd) -> rustix::io::Result<()> {
+    let mut options = layer_format().split(',');
+    options.try_for_each(|option| match option.split_once('=') {
+        Some((key, value)) => rmount::fsconfig_set_string(context, key, value),
+        None => rmount::fsconfig_set_flag(context, option),
+    })
 }
 
 /// Waits until the writable layer is not mounted elsewhere. An earlier container's mount may still be flushing, and the kernel
@@ -161,11 +180,18 @@ fn is_mounted(upper: &Path, trial: &Path) -> io::Result<bool> {
     for directory in [&own, &work] {
         ignore(AlreadyExists, fs::create_dir(directory))?;
     }
+    // In a user namespace, the kernel disables `index` before it checks the lower layers, so the
+    // directory is tried as the upper one. If it is free, the invalid work directory fails the mount.
+    let [lowerdir, upperdir, workdir]: [&Path; 3] = if crate::is_in_user_namespace() {
+        [&own, upper, upper]
+    } else {
+        [upper, &own, &work]
+    };
     let mount = || -> rustix::io::Result<()> {
         let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        let lower = escape(&upper.to_string_lossy(), "\\:");
+        let lower = escape(&lowerdir.to_string_lossy(), "\\:");
         rmount::fsconfig_set_string(&context, "lowerdir", lower)?;
-        for (name, directory) in [("upperdir", &own), ("workdir", &work)] {
+        for (name, directory) in [("upperdir", upperdir), ("workdir", workdir)] {
             rmount::fsconfig_set_string(&context, name, directory)?;
         }
         rmount::fsconfig_set_string(&context, "index", "on")?;

@@ -17,7 +17,7 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
 
-use super::devices::{self, default_devices, make_device};
+use super::devices::{self, Devices};
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{attach, attach_to, open_directory, open_in_root, resolve};
@@ -74,6 +74,15 @@ pub(super) fn enter(
         Some(stage) if mounts.iter().any(is_bind) => stage.on_host(clone_sources)?,
         _ => clone_sources()?,
     };
+    let is_unprivileged = crate::is_in_user_namespace();
+    let has_defaults = stage.is_none() && devices::are_needed(mounts);
+    let prepare_devices = || Devices::prepare(has_defaults, &plan.devices, is_unprivileged);
+    let devices = match stage {
+        Some(stage) if is_unprivileged && !plan.devices.is_empty() => {
+            stage.on_host(prepare_devices)?
+        }
+        _ => prepare_devices()?,
+    };
     let groups = clone_cgroups(mounts, cgroup, &plan.namespaces)?;
     if stage.is_none() {
         make_private()?;
@@ -124,12 +133,7 @@ pub(super) fn enter(
             None => place(root.as_fd(), source, path)?,
         }
     }
-    if stage.is_none() && devices::are_needed(mounts) {
-        default_devices(root.as_fd())?;
-    }
-    for device in &plan.devices {
-        make_device(root.as_fd(), device)?;
-    }
+    devices.add_to(root.as_fd())?;
     super::hooks::run(plan, &view.root)?;
     unprotected.protect()?;
     pivot(&view.root)
@@ -263,7 +267,7 @@ pub(super) fn mount_staged(
 ) -> Result<(), ChildFailure> {
     let none: Vec<Option<Source>> = mounts.iter().map(|_| None).collect();
     let unprotected = mount_all(root, mounts, &none, groups, &|_| false)?;
-    default_devices(root)?;
+    Devices::prepare(true, &[], crate::is_in_user_namespace())?.add_to(root)?;
     unprotected.protect()
 }
 

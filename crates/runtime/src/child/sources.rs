@@ -170,7 +170,14 @@ fn cloning(recursive: bool) -> OpenTreeFlags {
 
 fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Source, ChildFailure> {
     let what = format_args!("bind mount {} on {}", source.display(), mount.target);
-    let tree = rmount::open_tree(CWD, source, cloning(recursive)).context(what)?;
+    let tree = match rmount::open_tree(CWD, source, cloning(recursive)) {
+        Err(rustix::io::Errno::INVAL) if !recursive && crate::is_in_user_namespace() => {
+            return Err(ChildFailure::new(format!(
+                "failed to {what}: a user namespace cannot leave out the host's submounts; use a recursive bind mount"
+            )));
+        }
+        result => result.context(what)?,
+    };
     let mut cloned = set_up(tree, mount)?;
     if mount.copy_up && mount.kind.is_bind() {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -189,7 +189,14 @@ fn mount(wanted: &HostMount) -> io::Result<()> {
         wanted.kind.as_str(),
         words.flags,
         data.as_c_str(),
-    )?;
+    )
+    .map_err(|errno| match errno {
+        rustix::io::Errno::PERM if crate::is_in_user_namespace() => io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the daemon runs in a user namespace, which cannot mount this file system: mount it on the host, and use a bind mount",
+        ),
+        errno => errno.into(),
+    })?;
     let rest = || -> rustix::io::Result<()> {
         if let Some(propagation) = words.propagation {
             mount::mount_change(&wanted.target, propagation)?;
@@ -197,7 +204,13 @@ fn mount(wanted: &HostMount) -> io::Result<()> {
         // The first call ignores all other flags of a bind mount (mount(2)).
         let is_bind = words.flags.contains(MountFlags::BIND);
         if is_bind && words.flags.intersects(OF_MOUNT) {
-            let flags = MountFlags::BIND | words.flags & OF_MOUNT;
+            let mut flags = MountFlags::BIND | words.flags & OF_MOUNT;
+            if crate::is_in_user_namespace() {
+                // A user namespace cannot clear the restrictions of the host's mount.
+                let current = rustix::fs::statvfs(&wanted.target)?.f_flag.bits();
+                let locked = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+                flags |= MountFlags::from_bits_retain(current.try_into().unwrap_or(0)) & locked;
+            }
             mount::mount_remount(&wanted.target, flags, "")?;
         }
         Ok(())

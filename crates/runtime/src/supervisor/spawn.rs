@@ -1,10 +1,11 @@
 //! Clones a process into a running container.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
+use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
 use super::log::note;
 use crate::child::ChildFailure;
@@ -34,6 +35,10 @@ pub(super) fn clone_inside(
     flags: u64,
     directory: Option<BorrowedFd<'_>>,
 ) -> Result<io::Result<Cloned>, Failure> {
+    if crate::is_in_user_namespace() {
+        return Ok(clone_through_helper(pids_of, flags, directory));
+    }
+
     // Joining a PID namespace affects only future children. The supervisor switches back to its own namespace right after the
     // clone.
     let join = |of: BorrowedFd<'_>| setns(of, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
@@ -53,6 +58,42 @@ pub(super) fn clone_inside(
         process::exit_now(1);
     }
     Ok(cloned)
+}
+
+/// Like [`clone_inside`], for a supervisor that may lack the privilege to return to its own PID
+/// namespace. A helper joins the namespace instead, and clones the process as its sibling.
+fn clone_through_helper(
+    pids_of: BorrowedFd<'_>,
+    flags: u64,
+    directory: Option<BorrowedFd<'_>>,
+) -> io::Result<Cloned> {
+    // The pipe carries the PID, or a negative error number.
+    let (mut reader, mut writer) = io::pipe()?;
+    let Cloned::Parent { pidfd: helper, .. } = clone_child(0, None)? else {
+        let joined = setns(pids_of, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
+        let flags = flags | libc::CLONE_PARENT as u64;
+        let result = match joined.and_then(|()| clone_child(flags, directory)) {
+            Ok(Cloned::Child) => return Ok(Cloned::Child),
+            Ok(Cloned::Parent { pid, .. }) => pid.cast_signed(),
+            Err(error) => -error.raw_os_error().unwrap_or(libc::EIO),
+        };
+        let _ = writer.write_all(&result.to_ne_bytes());
+        process::exit_now(0)
+    };
+
+    drop(writer);
+    rustix::io::retry_on_intr(|| waitid(WaitId::PidFd(helper.as_fd()), WaitIdOptions::EXITED))?;
+    let mut result = [0; 4];
+    reader.read_exact(&mut result)?;
+
+    let result = i32::from_ne_bytes(result);
+    let pid = Pid::from_raw(result.max(0)).ok_or_else(|| io::Error::from_raw_os_error(-result))?;
+    // The PID cannot be reused, because this process has not reaped it.
+    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+    Ok(Cloned::Parent {
+        pid: result.cast_unsigned(),
+        pidfd,
+    })
 }
 
 /// The messages that a process sends before it executes its command: a failure, or the master side of its terminal.

@@ -174,6 +174,8 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     process::reset_signals();
     process::ignore_sigpipe();
     protect::restore_name();
+    // This caches the result for the containers' processes, which may have no `/proc`.
+    crate::is_in_user_namespace();
     rustix::process::chdir("/").map_err(|errno| StartError::Daemonize(errno.into()))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     // The API socket may be in the exec root, so other users need permission to traverse the directory.

@@ -15,7 +15,11 @@ use std::{
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},
-    sys::{prctl, signal::Signal},
+    sys::{
+        prctl,
+        signal::Signal,
+        statvfs::{FsFlags, statvfs},
+    },
     unistd,
 };
 use rustix::thread::CapabilitySet;
@@ -205,7 +209,11 @@ fn bind(source: &Path, target: &Path, is_writable: bool) -> io::Result<()> {
 
     mount(Some(source), target, NONE, MsFlags::MS_BIND, NONE)?;
     if !is_writable {
-        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+        let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+        // A user namespace cannot clear the restrictions of the host's mount.
+        let current = statvfs(target)?.flags();
+        flags.set(MsFlags::MS_NODEV, current.contains(FsFlags::ST_NODEV));
+        flags.set(MsFlags::MS_NOEXEC, current.contains(FsFlags::ST_NOEXEC));
         mount(NONE, target, NONE, flags | MsFlags::MS_NOSUID, NONE)?;
     }
     Ok(())

@@ -13,11 +13,11 @@
 
 pub(crate) mod address;
 mod link;
-mod process;
+pub(crate) mod process;
 mod protocol;
 mod supervise;
-mod tcp;
-mod udp;
+pub(crate) mod tcp;
+pub(crate) mod udp;
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -1,6 +1,13 @@
 //! The proxy process: gives up its privileges, relays both sockets, and answers the daemon.
 
-use std::{io, path::Path, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
 
 use shoal_process::{
     Hooks, Resources, SocketWatch, confine, detach, empty_root, inherit, runtime, unexpected,
@@ -12,6 +19,7 @@ use tokio::{
 };
 
 use super::{
+    address,
     protocol::{Channel, Message, ROLE, Sockets},
     tcp, udp,
 };
@@ -41,8 +49,8 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
     let permits = Arc::new(Semaphore::new(connections as usize));
     tokio::spawn((hooks.release_idle_memory)());
     tokio::select! {
-        () = tcp::serve(listener, permits.clone()) => {}
-        () = udp::serve(datagrams, flows as usize) => {}
+        () = tcp::serve(listener, permits.clone(), target_of) => {}
+        () = udp::serve(datagrams, flows as usize, target_of) => {}
         () = answer_until_retired(&inherited.control, Some(&sockets)) => {}
         () = socket.removed() => return Ok(()),
     }
@@ -56,9 +64,16 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
     Ok(())
 }
 
+fn target_of(local: IpAddr) -> Option<SocketAddr> {
+    match local {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(local) => address::decode(local).map(SocketAddr::V4),
+    }
+}
+
 /// Returns the maximum numbers of TCP connections and of UDP flows. A connection needs two descriptors and a flow one. A
 /// quarter of the descriptors and half of the memory stay in reserve.
-fn limits(resources: Resources) -> (u32, u32) {
+pub(crate) fn limits(resources: Resources) -> (u32, u32) {
     let by_memory = resources.memory / 2 / (2 * tcp::BUFFER as u64);
     let by_files = u32::try_from(resources.files / 4).unwrap_or(u32::MAX);
     let connections = by_files.min(u32::try_from(by_memory).unwrap_or(u32::MAX));

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::{SocketAddr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -16,8 +16,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::address;
-
 /// The buffer size for each direction of a connection.
 pub(super) const BUFFER: usize = 16 << 10;
 /// The pause after `accept` has failed, for example for lack of descriptors.
@@ -28,12 +26,12 @@ const KEEPALIVE: u32 = 300;
 
 /// Counts the connections to each target, by the clones of a token.
 #[derive(Default)]
-struct Targets(BTreeMap<SocketAddrV4, Arc<()>>);
+struct Targets(BTreeMap<SocketAddr, Arc<()>>);
 
 impl Targets {
     /// Returns a token for a new connection, unless the target already has more connections than are `free`. One port can
     /// therefore take only half of the capacity that the others leave.
-    fn admit(&mut self, target: SocketAddrV4, free: usize) -> Option<Arc<()>> {
+    fn admit(&mut self, target: SocketAddr, free: usize) -> Option<Arc<()>> {
         if !self.0.contains_key(&target) {
             self.0.retain(|_, token| Arc::strong_count(token) > 1);
         }
@@ -42,18 +40,23 @@ impl Targets {
     }
 }
 
-/// Accepts connections forever. Each takes a permit.
-pub(super) async fn serve(listener: TcpListener, permits: Arc<Semaphore>) {
+/// Accepts connections forever. Each takes a permit, and is relayed to the target of the address that
+/// the client connected to.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    permits: Arc<Semaphore>,
+    target_of: impl Fn(IpAddr) -> Option<SocketAddr>,
+) {
     let mut targets = Targets::default();
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let Ok((mut client, _)) = listener.accept().await else {
             sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let target = match client.local_addr() {
-            Ok(SocketAddr::V6(local)) => address::decode(*local.ip()),
-            _ => None,
-        };
+        let target = client
+            .local_addr()
+            .ok()
+            .and_then(|local| target_of(local.ip()));
         let token = target.and_then(|target| targets.admit(target, permits.available_permits()));
         let (Some(target), Some(token)) = (target, token) else {
             reset(&client);
@@ -68,7 +71,7 @@ pub(super) async fn serve(listener: TcpListener, permits: Arc<Semaphore>) {
     }
 }
 
-async fn relay(client: &mut TcpStream, target: SocketAddrV4) -> io::Result<()> {
+async fn relay(client: &mut TcpStream, target: SocketAddr) -> io::Result<()> {
     let mut server = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await??;
     for stream in [&*client, &server] {
         stream.set_nodelay(true)?;
@@ -96,7 +99,7 @@ mod tests {
     fn one_port_can_use_only_half_of_the_free_proxy_connections() {
         let (mut targets, mut open) = (Targets::default(), Vec::new());
         let admitted = [80, 81, 82].map(|port| {
-            let (target, before) = (SocketAddrV4::new([10, 0, 0, 2].into(), port), open.len());
+            let (target, before) = (SocketAddr::new([10, 0, 0, 2].into(), port), open.len());
             // There are 16 permits, and the new connection has taken one.
             while let Some(token) = targets.admit(target, 15 - open.len()) {
                 open.push(token);

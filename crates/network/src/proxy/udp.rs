@@ -1,16 +1,16 @@
-//! Relays UDP datagrams. Each flow has its own IPv4 socket, so that replies can be matched to their client.
+//! Relays UDP datagrams. Each flow has its own socket, so that replies can be matched to their client.
 
 use std::{
     collections::HashMap,
     io::{self, IoSlice, IoSliceMut},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsRawFd,
     sync::Arc,
     time::Duration,
 };
 
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6, recv, recvmsg, send, sendmsg,
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recv, recvmsg, send, sendmsg,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -20,8 +20,6 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::address;
-
 /// Each flow takes one of the host's ephemeral ports, of which there are about 28,000.
 pub(super) const MAX_FLOWS: u32 = 4096;
 /// A flow ends after at least this time without a datagram. It is conntrack's default timeout for a UDP stream.
@@ -29,7 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_DATAGRAM: usize = 65_535;
 
 /// A client, and the proxy's address that it sends to.
-type Key = (SocketAddrV6, Ipv6Addr);
+type Key = (SocketAddr, IpAddr);
 
 struct Flow {
     server: Arc<UdpSocket>,
@@ -47,14 +45,24 @@ impl Drop for Flow {
 /// The state that all flows share.
 struct Relay {
     socket: UdpSocket,
+    target_of: Box<dyn Fn(IpAddr) -> Option<SocketAddr> + Send + Sync>,
     /// One buffer is enough, because each datagram is sent or dropped as soon as it is received.
     buffer: Mutex<Vec<u8>>,
 }
 
-/// Relays datagrams forever. With `max_flows` flows, a new one replaces an old one.
-pub(super) async fn serve(socket: UdpSocket, max_flows: usize) {
+/// Relays datagrams forever. With `max_flows` flows, a new one replaces an old one. The socket must
+/// report the destination of each datagram, which selects its target.
+pub(crate) async fn serve(
+    socket: UdpSocket,
+    max_flows: usize,
+    target_of: impl Fn(IpAddr) -> Option<SocketAddr> + Send + Sync + 'static,
+) {
     let buffer = Mutex::new(vec![0; MAX_DATAGRAM]);
-    let relay = Arc::new(Relay { socket, buffer });
+    let relay = Arc::new(Relay {
+        socket,
+        target_of: Box::new(target_of),
+        buffer,
+    });
     let mut flows: HashMap<Key, Flow> = HashMap::new();
     let mut next_sweep = Instant::now() + IDLE_TIMEOUT;
     loop {
@@ -99,7 +107,7 @@ fn forward(relay: &Arc<Relay>, flows: &mut HashMap<Key, Flow>, max_flows: usize)
 
 /// Returns the least recently used flows, to make room for a new flow to `local`. A port that has a quarter of all flows replaces its
 /// own, so that it cannot displace the flows of quiet ports. Evicting a batch keeps a flood from causing a scan per datagram.
-fn choose_evictions(mut flows: Vec<(Key, Instant)>, local: Ipv6Addr) -> Vec<Key> {
+fn choose_evictions(mut flows: Vec<(Key, Instant)>, local: IpAddr) -> Vec<Key> {
     let count = flows.len().div_ceil(64);
     let own = flows.iter().filter(|(key, _)| key.1 == local).count();
     if own * 4 >= flows.len() {
@@ -113,18 +121,28 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Key)> {
     let mut control = nix::cmsg_space!(libc::in6_pktinfo);
     let mut slices = [IoSliceMut::new(buffer)];
     let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
-    let received = recvmsg::<SockaddrIn6>(fd, &mut slices, Some(&mut control), flags)?;
+    let received = recvmsg::<SockaddrStorage>(fd, &mut slices, Some(&mut control), flags)?;
     let local = received.cmsgs()?.find_map(|message| match message {
-        ControlMessageOwned::Ipv6PacketInfo(info) => Some(Ipv6Addr::from(info.ipi6_addr.s6_addr)),
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
+        ControlMessageOwned::Ipv4PacketInfo(info) => {
+            Some(info.ipi_spec_dst.s_addr.to_ne_bytes().into())
+        }
         _ => None,
     });
-    let key = received.address.map(SocketAddrV6::from).zip(local);
+    let client = received.address.and_then(|client| {
+        let v4 = client.as_sockaddr_in().map(|addr| SocketAddr::from(*addr));
+        v4.or_else(|| client.as_sockaddr_in6().map(|addr| SocketAddr::from(*addr)))
+    });
+    let key = client.zip(local);
     Ok((received.bytes, key.ok_or(io::ErrorKind::InvalidData)?))
 }
 
 fn open(relay: &Arc<Relay>, key: Key) -> io::Result<Flow> {
-    let target = address::decode(key.1).ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let server = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let target = (relay.target_of)(key.1).ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let server = match target {
+        SocketAddr::V4(_) => std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?,
+        SocketAddr::V6(_) => std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?,
+    };
     server.connect(target)?;
     server.set_nonblocking(true)?;
     let server = Arc::new(UdpSocket::from_std(server)?);
@@ -140,28 +158,14 @@ fn open(relay: &Arc<Relay>, key: Key) -> io::Result<Flow> {
 async fn relay_replies(
     relay: Arc<Relay>,
     server: Arc<UdpSocket>,
-    (client, local): Key,
+    key: Key,
     last_used: Arc<Mutex<Instant>>,
 ) {
-    let client = SockaddrIn6::from(client);
-    // The reply must come from the address that the client sent to, or the host would not translate it back.
-    let source = libc::in6_pktinfo {
-        ipi6_addr: libc::in6_addr {
-            s6_addr: local.octets(),
-        },
-        ipi6_ifindex: 0,
-    };
     let reply = || -> io::Result<()> {
         let mut buffer = relay.buffer.lock();
         let length = recv(server.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
         *last_used.lock() = Instant::now();
-        let _ = sendmsg(
-            relay.socket.as_raw_fd(),
-            &[IoSlice::new(&buffer[..length])],
-            &[ControlMessage::Ipv6PacketInfo(&source)],
-            MsgFlags::empty(),
-            Some(&client),
-        );
+        let _ = send_reply(&relay.socket, key, &buffer[..length]);
         Ok(())
     };
     loop {
@@ -171,21 +175,52 @@ async fn relay_replies(
     }
 }
 
+/// Sends a reply from the address that the client sent to. Neither NAT nor the client would accept
+/// it from another one.
+fn send_reply(socket: &UdpSocket, (client, local): Key, data: &[u8]) -> nix::Result<usize> {
+    let (fd, client) = (socket.as_raw_fd(), SockaddrStorage::from(client));
+    let send = |source: ControlMessage<'_>| {
+        sendmsg(
+            fd,
+            &[IoSlice::new(data)],
+            &[source],
+            MsgFlags::empty(),
+            Some(&client),
+        )
+    };
+
+    match local {
+        IpAddr::V4(local) => send(ControlMessage::Ipv4PacketInfo(&libc::in_pktinfo {
+            ipi_ifindex: 0,
+            ipi_spec_dst: libc::in_addr {
+                s_addr: u32::from_ne_bytes(local.octets()),
+            },
+            ipi_addr: libc::in_addr { s_addr: 0 },
+        })),
+        IpAddr::V6(local) => send(ControlMessage::Ipv6PacketInfo(&libc::in6_pktinfo {
+            ipi6_addr: libc::in6_addr {
+                s6_addr: local.octets(),
+            },
+            ipi6_ifindex: 0,
+        })),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_overloaded_udp_port_evicts_only_its_own_flows() {
-        let (quiet, busy) = (Ipv6Addr::from_bits(1), Ipv6Addr::from_bits(2));
+        let (quiet, busy) = (IpAddr::from([1; 4]), IpAddr::from([2; 4]));
         let start = Instant::now();
         // The oldest flow is the only one of the quiet port.
         let flows = (0..128_u16).map(|n| {
-            let client = SocketAddrV6::new(Ipv6Addr::LOCALHOST, n, 0, 0);
+            let client = SocketAddr::from((Ipv6Addr::LOCALHOST, n));
             let local = if n == 0 { quiet } else { busy };
             ((client, local), start + Duration::from_secs(n.into()))
         });
-        for (local, expected) in [(busy, [1, 2]), (Ipv6Addr::from_bits(3), [0, 1])] {
+        for (local, expected) in [(busy, [1, 2]), (IpAddr::from([3; 4]), [0, 1])] {
             let evicted = choose_evictions(flows.clone().collect(), local);
             let ports: Vec<u16> = evicted.iter().map(|key| key.0.port()).collect();
             assert_eq!(ports, expected);

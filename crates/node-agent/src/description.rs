@@ -5,6 +5,7 @@ use std::{
     fs,
 };
 
+use shoal_engine::runtime::is_in_user_namespace;
 use shoal_types::{
     extension::NodeDescriptionExtensions,
     format::FeatureLevel,
@@ -21,6 +22,7 @@ pub fn describe(
     let mut extensions = NodeDescriptionExtensions::default();
     extensions.feature_level = FeatureLevel::CURRENT;
     extensions.missing_programs = missing_programs();
+    extensions.is_unprivileged = is_in_user_namespace();
     NodeDescription {
         hostname: nix::unistd::gethostname().map_or_else(
             |_| "localhost".to_owned(),
@@ -55,7 +57,8 @@ pub fn describe(
     }
 }
 
-/// Returns the storage programs that are not installed.
+/// Returns the storage programs that are not installed. A user namespace cannot mount btrfs, so it
+/// reports that program too, and leaders of all releases keep replicas away from the node.
 pub(crate) fn missing_programs() -> BTreeSet<String> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     [
@@ -66,6 +69,7 @@ pub(crate) fn missing_programs() -> BTreeSet<String> {
     .into_iter()
     .filter(|(_, file)| !std::env::split_paths(&path).any(|dir| dir.join(file).is_file()))
     .map(|(name, _)| name.to_owned())
+    .chain(is_in_user_namespace().then(|| "btrfs".to_owned()))
     .collect()
 }
 

@@ -159,9 +159,13 @@ extensions! {
         62 => host_subnets: Vec<crate::spec::Ipv4Net>, level BASE;
         /// The replicas that the node keeps of other nodes' volumes.
         100 => replicas: BTreeMap<String, crate::wire::ReplicaCopy>, level BASE;
-        /// The storage programs that are not installed: `restic` or `btrfs`.
+        /// The storage programs that are not installed or cannot work: `restic` or `btrfs`.
         105 => missing_programs: std::collections::BTreeSet<String>, level BASE;
         141 => api_listeners: crate::object::ApiListeners, level BASE;
+        /// The daemon runs in a user namespace, where it cannot mount the image of a volume.
+        158 => is_unprivileged: bool, level BASE;
+        /// The ingress ports that the daemon is not permitted to bind, each with the reason.
+        159 => denied_ports: BTreeMap<String, String>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

@@ -50,11 +50,18 @@ fn obstacle(state: &State, spec: &ServiceSpec, name: &str, is_image: bool) -> Op
         })
         .map(|node| &node.description)
         .collect();
-    let node = &candidates.first()?.hostname;
+    let first = candidates.first()?;
+    let node = &first.hostname;
     let lacks_btrfs = candidates
         .iter()
         .all(|node| node.extensions.missing_programs.contains("btrfs"));
     (is_image && lacks_btrfs).then(|| {
-        format!("{node} lacks the package btrfs-progs; install it, or set engine: directory")
+        if first.extensions.is_unprivileged {
+            format!(
+                "{node} runs in a user namespace, which cannot mount btrfs; set engine: directory"
+            )
+        } else {
+            format!("{node} lacks the package btrfs-progs; install it, or set engine: directory")
+        }
     })
 }

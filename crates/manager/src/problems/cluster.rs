@@ -115,10 +115,15 @@ fn check_router(findings: &mut Findings<'_>, node: &Node) {
     }
 }
 
-/// Finds the services whose clients reach another program on `node`.
+/// Finds the services whose ports `node` cannot publish.
 fn check_ports(findings: &mut Findings<'_>, node: &Node) {
-    let (state, taken) = (findings.state, &node.description.extensions.taken_ports);
-    if taken.is_empty() {
+    let (state, reported) = (findings.state, &node.description.extensions);
+    let mut reasons = reported.denied_ports.clone();
+    reasons.extend(reported.taken_ports.iter().map(|(port, user)| {
+        let reason = format!("it is in use by {user}. Free that port, or publish another one");
+        (port.clone(), reason)
+    }));
+    if reasons.is_empty() {
         return;
     }
 
@@ -126,11 +131,15 @@ fn check_ports(findings: &mut Findings<'_>, node: &Node) {
         let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
         let found = ports
             .filter(|port| port.mode == PublishMode::Ingress)
-            .find_map(|port| taken.get_key_value(&format!("{}/{}", port.published, port.protocol)));
-        let Some((port, user)) = found else { continue };
+            .find_map(|port| {
+                reasons.get_key_value(&format!("{}/{}", port.published, port.protocol))
+            });
+        let Some((port, reason)) = found else {
+            continue;
+        };
 
         let message = format!(
-            "port {port} is not published on {}: it is in use by {user}. Free that port, or publish another one",
+            "port {port} is not published on {}: {reason}",
             node_name(state, node)
         );
         let command = format!(

@@ -298,7 +298,9 @@ impl Datapath {
     /// Describes the firewall settings that block containers and that the last apply could not
     /// change, each with its fix.
     pub async fn host_faults(&self) -> Vec<String> {
-        let faults = self.run(|state| state.host.faults.clone()).await;
+        let faults = self
+            .run(|state| [state.host.faults.clone(), crate::rootless::faults()].concat())
+            .await;
         faults.unwrap_or_default()
     }
 

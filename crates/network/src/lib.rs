@@ -52,6 +52,7 @@ mod path;
 mod proxy;
 mod reach;
 mod reserved;
+pub mod rootless;
 mod routed;
 mod shared_host;
 mod state;
@@ -74,6 +75,6 @@ pub use model::{
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use proxy::{PROXY_PROCESS, proxy_main};
-pub use reserved::{HostBinding, HostPort, PortUser, hold_port, hold_port_at};
+pub use reserved::{HostBinding, HostPort, PortUser, bind_host_port, hold_port, hold_port_at};
 pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
 pub use subnet6::{Addresses6, Subnet6};

@@ -311,7 +311,9 @@ pub struct Published {
 }
 
 /// Transport protocol, by its IP protocol number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub enum Protocol {
     Tcp = 6,
     Udp = 17,

@@ -24,6 +24,7 @@ use nix::{
 use crate::{
     model::Protocol,
     netlink::{KernelError, Listener, Socket},
+    rootless,
 };
 
 /// The maximum number of ports to reserve, because each needs a file descriptor. Further ports are still published.
@@ -55,6 +56,17 @@ pub struct PortUser {
     pub program: Option<(String, u32)>,
     /// If the program is the daemon, the owner of the port, such as `container web`.
     pub held_for: Option<String>,
+    /// If no program uses the port, the reason why a rootless daemon cannot bind it.
+    pub denial: Option<String>,
+}
+
+impl PortUser {
+    fn denied(error: &io::Error) -> Self {
+        Self {
+            denial: Some(error.to_string()),
+            ..Self::default()
+        }
+    }
 }
 
 impl fmt::Display for PortUser {
@@ -112,6 +124,9 @@ impl Reserved {
                     drop(self.held_at.insert(*binding, socket));
                 }
                 Err(error) if is_taken(&error) => busy.extend([binding.port]),
+                Err(error) if rootless::is_active() => {
+                    taken.insert(binding.port, PortUser::denied(&error));
+                }
                 // Usually the address belongs to another node.
                 _ => {}
             }
@@ -165,6 +180,11 @@ impl Reserved {
                     taken.insert(port, PortUser::default());
                     continue;
                 }
+                // Without the host's socket, a rootless daemon receives no connection.
+                Err(error) if rootless::is_active() => {
+                    taken.insert(port, PortUser::denied(&error));
+                    continue;
+                }
                 Err(_) => None,
             };
             count += usize::from(held.is_some());
@@ -200,6 +220,7 @@ impl Reserved {
                 addr: Some(addr),
                 program: self.programs.get(&inode).cloned().flatten(),
                 held_for: is_published.then(|| "a service (see service ls)".to_owned()),
+                denial: None,
             };
             (port, user)
         };
@@ -229,6 +250,21 @@ pub fn hold_port(port: HostPort) -> io::Result<(OwnedFd, u16)> {
 /// Like [`hold_port`], but on one address, so that other programs can use the port on the others. `None` means all
 /// addresses, 0.0.0.0 all IPv4 addresses, and :: all IPv6 addresses.
 pub fn hold_port_at(
+    addr: Option<IpAddr>,
+    (protocol, port): HostPort,
+) -> io::Result<(OwnedFd, u16)> {
+    let port = rootless::check_port(addr, (protocol, port))?;
+    bind_port(addr, (protocol, port))
+}
+
+/// Binds a socket on all addresses for a server of the daemon, such as the router.
+pub fn bind_host_port(port: HostPort) -> io::Result<OwnedFd> {
+    let bound = rootless::on_host(move || bind_port(None, port));
+    Ok(bound.map_err(|error| rootless::explain(port, error))?.0)
+}
+
+/// Binds a socket in the calling thread's network namespace, and returns it with its port.
+pub(crate) fn bind_port(
     addr: Option<IpAddr>,
     (protocol, port): HostPort,
 ) -> io::Result<(OwnedFd, u16)> {

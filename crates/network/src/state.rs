@@ -232,6 +232,7 @@ impl State {
         entries.extend(&self.left);
         let kept = self.kept_ports(&untouched, &content);
         self.apply_proxy(&entries, &kept);
+        self.apply_forwarder(&entries, &kept);
         let applied = self.host.apply_ports(&entries, kept);
         errors.extend(applied.err().map(ApplyError::host("publish ports")));
         if sender != self.sender() {

@@ -20,7 +20,7 @@ use std::{
 
 use shoal_engine::{
     Engine,
-    datapath::{PortUser, Protocol, hold_port},
+    datapath::{PortUser, Protocol, bind_host_port},
 };
 use shoal_router::{
     process::{ProcessError, Processes},
@@ -239,8 +239,8 @@ impl Router {
 
     async fn bind(&mut self, port: u16) -> Result<OwnedFd, RouterError> {
         let host_port = (Protocol::Tcp, port);
-        match hold_port(host_port) {
-            Ok((socket, _)) => Ok(socket),
+        match bind_host_port(host_port) {
+            Ok(socket) => Ok(socket),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let user = self.engine.datapath().port_user(host_port).await;
                 let mut user = user.unwrap_or_default();

@@ -12,6 +12,7 @@ use crate::{
     ipv6,
     model::{NetworkState, Protocol, Published, PublishedTarget, host_addresses_overlap},
     netlink::Net,
+    rootless,
     routed::Network,
     sys,
     tables::{self, Content, host::Entry},
@@ -153,6 +154,18 @@ impl State {
             || tables::host::uses_proxy(kept, addresses);
         self.proxy
             .apply(&mut self.host.route, is_needed, self.mtu.out);
+    }
+
+    /// In rootless mode, opens the published ports on the real host too.
+    pub(super) fn apply_forwarder(&self, entries: &[Entry], kept: &Content) {
+        if rootless::is_active() {
+            let mut ports = tables::host::ports(entries);
+            tables::fill(&mut ports, kept.clone());
+            rootless::publish(tables::host::published_targets(
+                &ports,
+                self.proxy.addresses,
+            ));
+        }
     }
 
     /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current

@@ -233,6 +233,32 @@ fn target(data: &[u8], proxy: ProxyAddresses) -> Option<SocketAddr> {
     Some(proxy.target(to.ip()).map_or(to, SocketAddr::V4))
 }
 
+/// Returns the protocol, host address and target of each published port.
+pub(crate) fn published_targets(
+    content: &Content,
+    proxy: ProxyAddresses,
+) -> Vec<(Protocol, SocketAddr, SocketAddr)> {
+    let decode = |set: &str, key: &[u8], data: &[u8]| {
+        let (addr, [kind, _, _, _, high, low, _, _]) = key.split_last_chunk::<8>()?;
+        let ip = match set {
+            "pub" => Ipv4Addr::UNSPECIFIED.into(),
+            "pub6" => Ipv6Addr::UNSPECIFIED.into(),
+            _ => parse(addr)?,
+        };
+        let mut kinds = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
+        let kind = kinds.find(|known| *known as u8 == *kind)?;
+        let host = SocketAddr::new(ip, u16::from_be_bytes([*high, *low]));
+        Some((kind, host, target(data, proxy).filter(|to| *to != host)?))
+    };
+
+    let mut found = Vec::new();
+    for set in PORT_MAPS {
+        let elements = content.get(set).into_iter().flatten();
+        found.extend(elements.filter_map(|(key, data)| decode(set, key, data)));
+    }
+    found
+}
+
 /// Returns whether any element forwards to the proxy.
 pub(crate) fn uses_proxy(content: &Content, proxy: ProxyAddresses) -> bool {
     let data = content.values().flat_map(Elements::values);

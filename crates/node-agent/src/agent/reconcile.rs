@@ -247,10 +247,16 @@ impl Inner {
             user.held_for = container.map(|name| format!("container {name}"));
         }
 
-        let reported = taken.iter().take(MAX_REPORTED_PORTS);
-        let reported = reported
-            .map(|((protocol, port), user)| (format!("{port}/{protocol}"), user.to_string()));
-        self.describe(|node| &mut node.extensions.taken_ports, reported.collect());
+        let (mut users, mut denials) = (BTreeMap::new(), BTreeMap::new());
+        for ((protocol, port), user) in taken.iter().take(MAX_REPORTED_PORTS) {
+            let port = format!("{port}/{protocol}");
+            match &user.denial {
+                Some(reason) => denials.insert(port, reason.clone()),
+                None => users.insert(port, user.to_string()),
+            };
+        }
+        self.describe(|node| &mut node.extensions.taken_ports, users);
+        self.describe(|node| &mut node.extensions.denied_ports, denials);
 
         let is_complete = taken.is_empty();
         self.taken.send_if_modified(|known| {

@@ -95,7 +95,11 @@ pub(crate) fn unpublished(
 }
 
 pub(crate) fn not_published((protocol, port): HostPort, user: &PortUser) -> String {
-    format!("port {port}/{protocol} is not published on this node: it is in use by {user}")
+    let reason = user
+        .denial
+        .clone()
+        .unwrap_or_else(|| format!("it is in use by {user}"));
+    format!("port {port}/{protocol} is not published on this node: {reason}")
 }
 
 /// Ports in host mode of tasks whose first network is this one.

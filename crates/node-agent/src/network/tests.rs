@@ -370,7 +370,7 @@ fn a_port_that_a_program_of_the_node_has_is_left_to_it_and_the_task_says_so() {
     let user = PortUser {
         addr: Some(([0, 0, 0, 0], 8080).into()),
         program: Some(("httpd".to_owned(), 12)),
-        held_for: None,
+        ..PortUser::default()
     };
     let taken = [(port, user)].into();
     skip_taken(&mut networks, &taken);

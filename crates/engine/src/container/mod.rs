@@ -174,9 +174,18 @@ impl Container {
         let created = if early {
             // Cleared first, so that the addresses are released if this future is cancelled.
             self.detached = false;
+            let supervisor = self.tools.runtime.supervisor_pid().await;
             let create = self.tools.runtime.create(request);
             let (created, attached) = tokio::join!(create, self.join_networks(endpoints));
             self.attached = attached.is_ok().then(|| endpoints.clone());
+
+            // A new supervisor repeats an interrupted creation, with another network namespace.
+            if created.is_ok() && supervisor != self.tools.runtime.supervisor_pid().await {
+                self.attached = None;
+                for Endpoint { network, addr, .. } in &endpoints.endpoints {
+                    self.leave(network, *addr).await?;
+                }
+            }
             created
         } else {
             self.tools.runtime.create(request).await

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     process::Stdio,
     thread,
     time::Duration,
@@ -10,14 +11,15 @@ use std::{
 
 use cluster_tests::{
     Host,
-    line::{docker, load_busybox, try_docker},
-    wait_for,
+    line::{docker, load_busybox, shoal, try_docker},
+    send, wait_for,
 };
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde_json::json;
 
 /// Returns the number of kills. `SHOAL_CRASHES` overrides it.
 pub(crate) fn rounds() -> u64 {
@@ -248,4 +250,38 @@ fn containers_recover_after_a_power_cut() {
     );
     docker(&host, "rm --force --volumes web left once");
     assert_eq!(docker(&host, "ps --all --quiet"), "");
+}
+
+#[test]
+fn a_container_has_its_network_if_the_supervisor_dies_during_its_creation() {
+    let host = Host::new().unwrap();
+    let (specs, marker) = (host.path("cdi"), host.path("hooked"));
+
+    // This device's hook blocks the first attempt to create the container.
+    let script = format!("! mkdir {marker} || exec sleep 600");
+    let hook =
+        json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]});
+    let device = json!({"name": "slow", "containerEdits": {"hooks": [hook]}});
+    let spec = json!({"cdiVersion": "0.6.0", "kind": "example.com/test", "devices": [device]});
+    fs::create_dir(&specs).unwrap();
+    fs::write(format!("{specs}/test.json"), spec.to_string()).unwrap();
+    let mut host = host.with_args(&["--cdi-spec-dir", &specs]);
+    host.start();
+    load_busybox(&host);
+
+    thread::scope(|scope| {
+        let line = "run --device example.com/test=slow busybox:1 ls /sys/class/net";
+        let run = scope.spawn(|| shoal(&host, line));
+        let is_attached = || {
+            let links = host
+                .in_network("ip")
+                .args(["link", "show", "type", "veth"])
+                .output();
+            fs::exists(&marker).unwrap() && !links.unwrap().stdout.is_empty()
+        };
+        wait_for("the first attempt", is_attached, |is_attached| *is_attached);
+
+        send(host.supervisor_pid(), Signal::SIGKILL);
+        assert!(run.join().unwrap().contains("eth0"));
+    });
 }

@@ -96,7 +96,7 @@ impl Holders {
 /// Binds the port, or a free one from `net.ipv4.ip_local_port_range` (ip(7)) if it has no number. Returns the binding with its
 /// number, and the socket that reserves it. SCTP ports have no socket.
 pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>), PortError> {
-    if wanted.protocol == Protocol::Sctp {
+    if wanted.protocol == Protocol::Sctp && !datapath::rootless::is_active() {
         return match wanted.published {
             0 => Err(PortError::Unnamed {
                 target: wanted.target,

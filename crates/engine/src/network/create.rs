@@ -178,6 +178,9 @@ fn check_driver(wanted: &NewNetwork) -> Result<Option<Lan>, NetworkError> {
         LocalDriver::Bridge => Err(NetworkError::Forbidden(
             "bridge driver doesn't support multiple subnets: use macvlan or ipvlan".to_owned(),
         )),
+        LocalDriver::Lan(_) if shoal_network::rootless::is_active() => Err(NetworkError::Invalid(
+            "macvlan and ipvlan are not available without root on the host: use a bridge network, and publish the ports".to_owned(),
+        )),
         LocalDriver::Lan(driver) => parse(driver).map(Some),
         // Either driver may use the options later.
         LocalDriver::ConfigOnly => {

@@ -36,6 +36,8 @@ pub enum SpecError {
     IpcNotShareable { id: ContainerId },
     #[error("{setting} is incompatible with user namespaces: run the container with --userns=host")]
     NeedsHostUsers { setting: &'static str },
+    #[error("{setting} is not available without root on the host: {reason}")]
+    NeedsRoot { setting: String, reason: String },
     #[error(transparent)]
     Cdi(#[from] CdiError),
 }

@@ -9,6 +9,7 @@ mod mounts;
 mod names;
 mod process;
 pub(crate) mod remap;
+mod unprivileged;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -37,12 +38,21 @@ use crate::{
 };
 
 /// In a private network namespace, any user may bind any port and send pings (moby `daemon/oci_linux.go`).
-const SYSCTLS: [(&str, &str); 2] = [
-    ("net.ipv4.ip_unprivileged_port_start", "0"),
-    ("net.ipv4.ping_group_range", "0 2147483647"),
-];
+fn default_sysctls() -> [(&'static str, String); 2] {
+    const MAX_GROUP: u64 = 2_147_483_647;
 
-/// Checks everything that does not depend on the image or the node.
+    let mapped = shoal_runtime::is_in_user_namespace().then(shoal_runtime::mapped_groups);
+    let (first, last) = mapped.flatten().unwrap_or(0..=MAX_GROUP).into_inner();
+    [
+        ("net.ipv4.ip_unprivileged_port_start", "0".to_owned()),
+        (
+            "net.ipv4.ping_group_range",
+            format!("{first} {}", last.min(MAX_GROUP)),
+        ),
+    ]
+}
+
+/// Checks everything that does not depend on the image or the node's settings.
 pub fn check(blueprint: &Blueprint) -> Result<(), SpecError> {
     let spec = &blueprint.spec;
     if !spec.stop_signal.is_empty() && signal::number(&spec.stop_signal).is_none() {
@@ -56,7 +66,7 @@ pub fn check(blueprint: &Blueprint) -> Result<(), SpecError> {
     if let Some(log) = &blueprint.log {
         log.keeping()?;
     }
-    Ok(())
+    unprivileged::check(blueprint)
 }
 
 /// Checks the containers to join. As in Docker, these errors fail the start and not the creation.
@@ -157,6 +167,8 @@ pub fn request(
 
 /// The limits to apply to a running container after an update.
 pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> {
+    unprivileged::check(blueprint)?;
+
     let mut resources = Linux::default().resources().clone().unwrap_or_default();
     limits::apply(&mut resources, blueprint);
     host::set_limits(&mut resources, &blueprint.host.limits)?;
@@ -184,9 +196,8 @@ fn set_network(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) {
     let linux = linux(oci);
     let mut sysctls: HashMap<String, String> = blueprint.spec.sysctls.clone().into_iter().collect();
     if matches!(blueprint.network, NetworkMode::Own | NetworkMode::None) {
-        for (key, value) in SYSCTLS {
-            let value = || value.to_owned();
-            sysctls.entry(key.to_owned()).or_insert_with(value);
+        for (key, value) in default_sysctls() {
+            sysctls.entry(key.to_owned()).or_insert(value);
         }
     }
     linux.set_sysctl(Some(sysctls));

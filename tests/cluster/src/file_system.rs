@@ -19,8 +19,13 @@ impl Host {
     /// Puts the data root on a new file system: `overlay`, or `ext4`, `xfs` or `btrfs` on a loop device. Call it before the first
     /// start. The mount is private to the calling thread and the processes that it starts.
     pub fn with_file_system(self, kind: &str, options: &str) -> Result<Self> {
+        // Where `/run` is a shared mount, as under systemd, a network namespace can be removed only
+        // in the mount namespace that created it.
+        self.network().remove()?;
         unshare(CloneFlags::CLONE_NEWNS)?;
         ok(Command::new("mount").args(["--make-rslave", "/"]))?;
+        self.network().create()?;
+
         let (device, mut options) = (self.path("disk.img"), vec![options.to_owned()]);
         if kind == "overlay" {
             for name in ["lowerdir", "upperdir", "workdir"] {

@@ -54,19 +54,31 @@ pub(crate) fn main() -> ExitCode {
 
 fn run(command: LocalCommand) -> Result {
     match command {
-        LocalCommand::Daemon(flags) => daemon::run(flags).map_err(with_root_hint),
+        LocalCommand::Daemon(flags) => daemon::run(flags).map_err(with_rootless_hint),
         LocalCommand::Oci(args) => oci::run(*args),
-        LocalCommand::Purge(args) => daemon::purge(&args).map_err(with_root_hint),
+        LocalCommand::Purge(args) => daemon::purge(&args).map_err(with_rootless_hint),
     }
 }
 
 fn with_root_hint(error: anyhow::Error) -> CliError {
+    with_hint(error, "\nThis command needs root")
+}
+
+fn with_rootless_hint(error: anyhow::Error) -> CliError {
+    if std::env::args_os().any(|word| word == "--rootless") {
+        return with_hint(error, "");
+    }
+    with_hint(error, "\nThis command needs root, or the flag --rootless")
+}
+
+/// Appends `hint` if an ordinary user lacks a permission.
+fn with_hint(error: anyhow::Error, hint: &str) -> CliError {
     let is_denied = error
         .chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     let hint = if is_denied && !rustix::process::geteuid().is_root() {
-        "\nThis command needs root"
+        hint
     } else {
         ""
     };

@@ -1,8 +1,8 @@
-//! The entry points of the router's processes, the DNS resolver and the IPv6 proxy. The daemon starts them; users never do.
+//! The entry points of the router's processes, the DNS resolver, the IPv6 proxy and the rootless forwarder. The daemon starts them; users never do.
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
-use shoal_engine::datapath::{PROXY_PROCESS, RESOLVER, proxy_main, resolver_main};
+use shoal_engine::datapath::{PROXY_PROCESS, RESOLVER, proxy_main, resolver_main, rootless};
 use shoal_router::process::{HOLDER, Hooks, WORKER, holder_main, worker_main};
 
 const HOOKS: Hooks = Hooks {
@@ -26,6 +26,9 @@ pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
         }
         [_, role, directory] if role == PROXY_PROCESS => {
             Some(proxy_main(Path::new(directory), HOOKS))
+        }
+        [_, role, directory] if role == rootless::FORWARDER => {
+            Some(rootless::forwarder_main(Path::new(directory)))
         }
         _ => None,
     }

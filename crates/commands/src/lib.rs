@@ -81,6 +81,8 @@ pub use self::{
     container::terminal::RawMode,
     system::version::COMMIT,
 };
+#[cfg(unix)]
+pub use crate::platform::rootless_exec_root;
 
 /// Runs the command line `words`, which starts with the program's name.
 ///

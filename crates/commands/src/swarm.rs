@@ -281,7 +281,21 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
     output::line(format!(
         "Swarm initialized: current node ({node}) is now a manager.\n"
     ))?;
-    print_join_command(session, &node, "worker").await?;
+    let swarm = session.api.swarm().await?;
+    if swarm.join_tokens.worker == NO_JOIN_TOKEN {
+        output::line("The daemon is rootless, so no other node can join this swarm.")?;
+    } else {
+        print_join_help(session, &node, args).await?;
+    }
+
+    if args.settings.autolock == Some(true) {
+        print_unlock_command(session).await?;
+    }
+    encryption::report(&session.api, args.settings.encrypt).await
+}
+
+async fn print_join_help(session: &Session, node: &str, args: &InitArgs) -> Result {
+    print_join_command(session, node, "worker").await?;
     if args.force_new_cluster {
         output::line(
             "If workers of the old cluster stay Down in 'shoal node ls', they do not know this address: run the command above on \
@@ -290,11 +304,7 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
     }
     output::line(
         "To add a manager to this swarm, run 'shoal swarm join-token manager' and follow the instructions.",
-    )?;
-    if args.settings.autolock == Some(true) {
-        print_unlock_command(session).await?;
-    }
-    encryption::report(&session.api, args.settings.encrypt).await
+    )
 }
 
 async fn print_join_command(session: &Session, node: &str, role: &str) -> Result {
@@ -316,8 +326,8 @@ fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str> {
     };
     if matches!(token, "" | NO_JOIN_TOKEN) {
         return Err(CliError::message(
-            "no node can join this swarm: it was created by a daemon with --local. To add nodes, \
-             leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon without --local, and run shoal swarm init",
+            "no node can join this swarm: it was created by a daemon with --local or --rootless. To add nodes, \
+             leave it (shoal swarm leave --force, which erases its services and secrets), start the daemon as root without --local, and run shoal swarm init",
         ));
     }
     Ok(token)

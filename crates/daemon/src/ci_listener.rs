@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use shoal_engine_api::{self as api, swarm::Membership};
 use shoal_node_agent::Agent;
 use shoal_types::object::ApiListeners;
-use tokio::{net::TcpListener, time::sleep};
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::info;
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(
             let is_served =
                 configured.is_some_and(|own| own.port() == port && !own.ip().is_loopback());
             if port != 0 && !is_served {
-                match listen(port, &membership, &api, &stop).await {
+                match listen(port, &membership, &api, &stop) {
                     Ok(guard) => serving = Some(guard),
                     Err(error) => status.error = format!("{error:#}"),
                 }
@@ -63,7 +63,7 @@ fn wanted_port(membership: &dyn Membership) -> Option<u16> {
 }
 
 /// Serves the port until the result is dropped.
-async fn listen(
+fn listen(
     port: u16,
     membership: &Arc<dyn Membership>,
     api: &api::Api,
@@ -74,7 +74,7 @@ async fn listen(
         (Ipv6Addr::UNSPECIFIED, port).into(),
         (Ipv4Addr::UNSPECIFIED, port).into(),
     ];
-    let listener = TcpListener::bind(&addresses[..]).await;
+    let listener = crate::listen::bind_tcp(&addresses[..]);
     let listener = listener.with_context(|| format!("failed to listen on port {port}"))?;
     let listener = token_listener::with_tls(listener, membership.clone())?;
 

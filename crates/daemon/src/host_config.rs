@@ -1,6 +1,6 @@
 //! The configuration of the runtime and the datapath, shared by the daemon and `purge`.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::PathBuf, sync::LazyLock};
 
 use anyhow::{Context, Result};
 use shoal_engine::{
@@ -10,12 +10,18 @@ use shoal_engine::{
 
 use crate::directories::Directories;
 
+/// Returns the path of this executable. The first call caches it, because the kernel may lose the
+/// path when the process leaves its mount namespace.
+pub(crate) fn own_program() -> Option<PathBuf> {
+    static PATH: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
+    PATH.clone()
+}
+
 pub(crate) fn runtime_config(dirs: &Directories) -> Result<RuntimeConfig> {
     Ok(RuntimeConfig {
         exec_root: dirs.exec.clone(),
         state_root: dirs.directory("containers")?,
-        supervisor_exe: std::env::current_exe()
-            .context("failed to find the daemon's executable")?,
+        supervisor_exe: own_program().context("failed to find the daemon's executable")?,
         cgroup_parent: dirs.cgroup_parent(),
         storage_driver: None,
     })

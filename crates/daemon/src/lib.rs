@@ -29,6 +29,7 @@ mod purge;
 mod record;
 mod reload;
 mod resolver;
+pub mod rootless;
 mod swarm;
 mod token_listener;
 mod uplinks;
@@ -45,7 +46,7 @@ use futures_util::FutureExt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_engine::{
     EngineConfig,
-    datapath::Datapath,
+    datapath::{self, Datapath},
     image::{ImageConfig, ImageStore},
     runtime::Runtime,
     volumes::Volumes,
@@ -126,18 +127,21 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
             "containers may fail to start: --userns-remap needs overlayfs on idmapped mounts (Linux 5.19)"
         );
     }
+    if config.containers.remap.is_some() && shoal_engine::runtime::is_in_user_namespace() {
+        bail!(
+            "--userns-remap needs root on the host, and this daemon already runs in a user namespace: remove it"
+        );
+    }
+    rootless::check_data_root(&config.data_root)?;
     let dirs = Directories::open(&config.data_root, &config.exec_root)?;
+    rootless::save(&dirs)?;
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
     for address in addresses {
-        listeners.push(
-            address
-                .bind(&config.socket_group, config.tls.as_ref())
-                .await?,
-        );
+        listeners.push(address.bind(&config.socket_group, config.tls.as_ref())?);
     }
-    let metrics = listen::bind_metrics(config.metrics_addr).await?;
-    let for_tokens = token_listener::bind(config.api_addr).await?;
+    let metrics = listen::bind_metrics(config.metrics_addr)?;
+    let for_tokens = token_listener::bind(config.api_addr)?;
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
     public.push(config.pidfile.clone());
@@ -147,7 +151,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         dirs.check_null_runtime()?;
     }
     // Bind the socket before the agent can start a task that mounts it. A long exec root must not stop the daemon.
-    let discover = listen::bind_discover(&dirs.exec.join("engine")).await;
+    let discover = listen::bind_discover(&dirs.exec.join("engine"));
     let discover = discover.inspect_err(|error| {
         let error = format!("{error:#}");
         warn!(
@@ -282,6 +286,11 @@ async fn start_agent(
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
+    if datapath::rootless::is_active() {
+        datapath::rootless::start_forwarder(dirs.exec.join(directories::layout::ROOTLESS))
+            .context("failed to start the forwarder of published ports")?;
+    }
+
     // Select the uplink pool before creating any directory, because missing directories show that the data root is new.
     let uplink_pool = uplinks::select(dirs, config)?;
     let images = ImageStore::open(ImageConfig {

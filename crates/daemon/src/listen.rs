@@ -2,7 +2,7 @@
 
 use std::{
     fmt, fs,
-    net::{Ipv6Addr, SocketAddr},
+    net::{Ipv6Addr, SocketAddr, ToSocketAddrs},
     os::{
         fd::AsRawFd,
         unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt},
@@ -16,6 +16,7 @@ use nix::{
     sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
     unistd::{Gid, Group, chown},
 };
+use shoal_engine::datapath::rootless;
 use shoal_engine_api as api;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
@@ -79,7 +80,7 @@ impl Address {
     }
 
     /// Binds the address. A Unix socket is assigned to `group`, if that group exists.
-    pub(crate) async fn bind(&self, group: &str, tls: Option<&ApiTls>) -> Result<Bound> {
+    pub(crate) fn bind(&self, group: &str, tls: Option<&ApiTls>) -> Result<Bound> {
         match self {
             Self::Unix(path) => {
                 remove_stale_socket(path)?;
@@ -104,8 +105,7 @@ impl Address {
                          including scripts in a local browser"
                     );
                 }
-                let listener = TcpListener::bind(address)
-                    .await
+                let listener = bind_tcp(address.as_str())
                     .with_context(|| format!("failed to listen on {address}"))?;
                 let address = match listener.local_addr() {
                     // Report the port that the kernel chose.
@@ -118,12 +118,22 @@ impl Address {
     }
 }
 
+/// Listens on the first usable address. The socket belongs to the real host in rootless mode too.
+pub(crate) fn bind_tcp(addresses: impl ToSocketAddrs) -> std::io::Result<TcpListener> {
+    let addresses: Vec<SocketAddr> = addresses.to_socket_addrs()?.collect();
+    let listener = rootless::on_host(move || std::net::TcpListener::bind(&addresses[..]))?;
+
+    socket::listen(&listener, socket::Backlog::MAXCONN)?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
+}
+
 /// Binds the address of `--metrics-addr`, if there is one.
-pub(crate) async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
+pub(crate) fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
     let Some(address) = address else {
         return Ok(None);
     };
-    let listener = TcpListener::bind(address).await;
+    let listener = bind_tcp(address);
     let listener =
         listener.with_context(|| format!("failed to listen on --metrics-addr {address}"))?;
     let address = listener.local_addr().unwrap_or(address);
@@ -133,12 +143,12 @@ pub(crate) async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<T
 
 /// Binds the socket that services with `shoal.socket=discover` mount. Any user in such a container may connect, and `directory`
 /// keeps the host's users out.
-pub(crate) async fn bind_discover(directory: &Path) -> Result<Bound> {
+pub(crate) fn bind_discover(directory: &Path) -> Result<Bound> {
     let mut builder = fs::DirBuilder::new();
     let created = builder.recursive(true).mode(0o700).create(directory);
     created.with_context(|| format!("failed to create the directory {}", directory.display()))?;
     let path = directory.join(shoal_engine::Engine::DISCOVER_SOCKET);
-    let bound = Address::Unix(path.clone()).bind("root", None).await?;
+    let bound = Address::Unix(path.clone()).bind("root", None)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))
         .with_context(|| format!("failed to set the mode of {}", path.display()))?;
     Ok(bound)
@@ -170,6 +180,14 @@ fn split(address: &str) -> Option<(&str, u16)> {
 
 /// Assigns the socket to `group`. As in dockerd, a missing group is not an error.
 fn set_group(path: &Path, group: &str) -> Result<()> {
+    if rootless::is_active() {
+        // Other users may share the user's primary group.
+        return Ok(fs::set_permissions(
+            path,
+            fs::Permissions::from_mode(0o600),
+        )?);
+    }
+
     let found =
         Group::from_name(group).with_context(|| format!("failed to look up the group {group}"))?;
     let Some(gid) = found
@@ -336,16 +354,15 @@ mod tests {
         let refusal = async || {
             address
                 .bind("no-such-group", None)
-                .await
                 .err()
                 .map(|e| e.to_string())
         };
-        let first = address.bind("no-such-group", None).await.unwrap();
+        let first = address.bind("no-such-group", None).unwrap();
         assert!(refusal().await.unwrap().contains("in use"));
         drop(first);
         assert!(!path.exists(), "it goes with its listener");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        let second = address.bind("no-such-group", None).await.unwrap();
+        let second = address.bind("no-such-group", None).unwrap();
 
         // Another program replaces the file.
         fs::remove_file(&path).unwrap();
@@ -358,7 +375,7 @@ mod tests {
     #[tokio::test]
     async fn tcp_without_tls_is_warned_of() {
         let address = Address::parse("127.0.0.1:0").unwrap();
-        let bound = address.bind("", None).await.unwrap();
+        let bound = address.bind("", None).unwrap();
         let warning = bound.warning().unwrap();
         assert!(warning.contains("accessible on http://127.0.0.1:") && !warning.contains(":0 "));
     }

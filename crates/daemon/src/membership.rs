@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use shoal_api_types::wire::{Diagnosis, ErrorCode};
+use shoal_engine::datapath::rootless;
 use shoal_engine_api::swarm::{
     ActiveSwarm, BoxDuplex, Control, ControlError, Forward, InitRequest, JoinRequest, LogRecords,
     Membership, Result, SwarmError, SwarmState, Tokens,
@@ -254,10 +255,15 @@ impl SwarmMembership {
     }
 
     async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
-        let addresses = Addresses {
-            listen: Some(listening(request.listen.as_deref())?),
-            advertise: request.advertise,
-            data_path: request.data_path,
+        let addresses = if rootless::is_active() {
+            // No other node could reach this one, so the swarm is in local mode.
+            Addresses::default()
+        } else {
+            Addresses {
+                listen: Some(listening(request.listen.as_deref())?),
+                advertise: request.advertise,
+                data_path: request.data_path,
+            }
         };
         if request.force_new_cluster {
             let node = self.node.clone();
@@ -321,6 +327,12 @@ impl SwarmMembership {
     }
 
     async fn join_swarm(&self, request: JoinRequest) -> Result<()> {
+        if rootless::is_active() {
+            let message = "a rootless daemon cannot join a swarm, because other nodes cannot reach \
+                its networks: run the daemon as root";
+            return Err(SwarmError::Invalid(message.to_owned()));
+        }
+
         let token = request.token.parse::<JoinToken>();
         let params = JoinParams {
             addresses: Addresses {

@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use shoal_engine::{datapath::Datapath, runtime::Runtime};
+use shoal_engine::{
+    datapath::{Datapath, rootless::stop_forwarder},
+    runtime::Runtime,
+};
 use shoal_types::text::error_chain;
 
 use super::{
@@ -21,6 +24,7 @@ const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Removes everything that a stopped daemon created, and nothing else. Missing directories are not an error. Continues after
 /// errors, and reports all of them.
 pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
+    crate::rootless::check_data_root(data)?;
     let Some(dirs) = Directories::open_existing(data, exec)? else {
         for directory in [data, exec] {
             if directory.exists() {
@@ -32,7 +36,14 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<
         }
         return Ok(Vec::new());
     };
+    crate::rootless::save(&dirs)?;
+
     let mut errors = Vec::new();
+    if let Err(error) = stop_forwarder(&dirs.exec.join(directories::layout::ROOTLESS)) {
+        errors.push(format!(
+            "failed to stop the forwarder of published ports: {error}"
+        ));
+    }
     if let Err(error) = shoal_node_agent::stop_router(&dirs.exec).await {
         errors.push(error_chain(&error));
     }

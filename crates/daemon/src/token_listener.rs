@@ -34,11 +34,11 @@ use crate::api_tls::TlsListener;
 const MAX_CERTIFICATES: usize = 64;
 const RENEW_AFTER: Duration = Duration::from_hours(24);
 
-pub(crate) async fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
+pub(crate) fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
     let Some(address) = address else {
         return Ok(None);
     };
-    let listener = TcpListener::bind(address).await;
+    let listener = crate::listen::bind_tcp(address);
     let listener = listener.with_context(|| format!("failed to listen on --api-addr {address}"))?;
     let address = listener.local_addr().unwrap_or(address);
     info!(%address, "listening for API requests with tokens");

@@ -254,7 +254,7 @@ impl Host {
     }
 }
 
-fn pids_below(cgroup: &Path) -> Vec<u32> {
+pub(crate) fn pids_below(cgroup: &Path) -> Vec<u32> {
     let procs = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     let mut pids: Vec<u32> = procs.lines().filter_map(|pid| pid.parse().ok()).collect();
     for child in children(cgroup) {
@@ -271,14 +271,14 @@ fn thaw(cgroup: &Path) {
     }
 }
 
-fn remove_cgroups(cgroup: &Path) -> Result<()> {
+pub(crate) fn remove_cgroups(cgroup: &Path) -> Result<()> {
     for child in children(cgroup) {
         remove_cgroups(&child)?;
     }
     fs::remove_dir(cgroup).with_context(|| format!("remove {}", cgroup.display()))
 }
 
-fn children(cgroup: &Path) -> Vec<std::path::PathBuf> {
+pub(crate) fn children(cgroup: &Path) -> Vec<std::path::PathBuf> {
     let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))

@@ -19,6 +19,7 @@ use crate::{
     command::run,
     network::Switch,
     process::{parent_of, processes, send},
+    unprivileged::Unprivileged,
     wait_for,
 };
 
@@ -40,6 +41,7 @@ pub struct Host {
     binary: PathBuf,
     /// The daemon's environment variables.
     pub(crate) env: Vec<(String, String)>,
+    pub(crate) unprivileged: Option<Unprivileged>,
 }
 
 impl Host {
@@ -85,6 +87,7 @@ impl Host {
             plug: None,
             binary: binary(),
             env: Vec::new(),
+            unprivileged: None,
         })
     }
 
@@ -299,10 +302,21 @@ impl Host {
         self.network.get(url)
     }
 
+    /// Returns a command that runs the binary under test with the daemon's privileges.
+    pub fn as_daemon_user(&self) -> Command {
+        let Some(unprivileged) = &self.unprivileged else {
+            return self.in_network(&self.binary);
+        };
+        let launcher = unprivileged.launcher(self.dir());
+        let mut command = self.in_network(&launcher[0]);
+        command.args(&launcher[1..]).arg(&self.binary);
+        command
+    }
+
     /// Returns a command that runs the binary under test with this host's network and host name.
     fn with_hostname(&self) -> Command {
         let Some(hostname) = &self.hostname else {
-            return self.in_network(&self.binary);
+            return self.as_daemon_user();
         };
         let mut command = self.in_network("unshare");
         command
@@ -493,9 +507,10 @@ impl Host {
             daemon.kill().context("kill the daemon")?;
             daemon.wait().context("wait for the daemon")?;
         }
-        let mut purge = self.in_network(&self.binary);
+        let mut purge = self.as_daemon_user();
         purge
             .arg("purge")
+            .args(self.args.iter().filter(|arg| *arg == "--rootless"))
             .args(["--data-root", &self.data_root()])
             .args(["--exec-root", &self.path("run")]);
         let output = run(&mut purge);
@@ -516,7 +531,10 @@ impl Drop for Host {
     fn drop(&mut self) {
         if thread::panicking() {
             let name = self.hostname.as_deref().unwrap_or("the host");
-            let kept = std::env::temp_dir().join(format!("{}.log", self.netns()));
+            let logs = std::env::var_os("SHOAL_TEST_LOGS");
+            let kept = logs
+                .map_or_else(std::env::temp_dir, PathBuf::from)
+                .join(format!("{}.log", self.netns()));
             if fs::copy(self.log_path(), &kept).is_ok() {
                 eprintln!("the log of the daemon of {name}: {}", kept.display());
             }

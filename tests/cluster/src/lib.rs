@@ -35,6 +35,7 @@ mod routing;
 mod runbook;
 mod s3;
 mod servers;
+mod unprivileged;
 mod wait;
 mod webhook;
 

@@ -13,6 +13,8 @@ use super::values::{self, Pool};
 
 /// The default configuration file. It differs from dockerd's, because a host may run both daemons.
 pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
+pub(super) const DATA_ROOT: &str = "/var/lib/shoal";
+pub(super) const EXEC_ROOT: &str = "/run/shoal";
 
 /// Run the Shoal daemon
 #[derive(Debug, Args)]
@@ -33,7 +35,7 @@ pub(super) struct DaemonArgs {
     #[arg(long, value_name = "string", default_value = DEFAULT_FILE)]
     pub(super) config_file: PathBuf,
     /// Root directory of persistent state
-    #[arg(long, value_name = "string", default_value = "/var/lib/shoal")]
+    #[arg(long, value_name = "string", default_value = DATA_ROOT)]
     pub(super) data_root: PathBuf,
     /// Enable debug mode
     #[arg(short = 'D', long)]
@@ -69,7 +71,7 @@ pub(super) struct DaemonArgs {
     #[arg(long, value_name = "list", value_parser = list::domain)]
     pub(super) dns_search: Vec<String>,
     /// Root directory for execution state files
-    #[arg(long, value_name = "string", default_value = "/run/shoal")]
+    #[arg(long, value_name = "string", default_value = EXEC_ROOT)]
     pub(super) exec_root: PathBuf,
     /// Address range for containers on the default bridge network
     #[arg(long, value_name = "string", value_parser = values::subnet)]
@@ -159,6 +161,9 @@ pub(super) struct DaemonArgs {
     /// Preferred registry mirror
     #[arg(long, value_name = "list")]
     pub(super) registry_mirror: Vec<String>,
+    /// Run a single node as an ordinary user, with data in ~/.local/share/shoal and the socket in $XDG_RUNTIME_DIR/shoal
+    #[arg(long)]
+    pub(super) rootless: bool,
     /// Default seccomp profile of containers: a file, "builtin" or "unconfined"
     #[arg(long, value_name = "string", default_value = "builtin")]
     pub(super) seccomp_profile: String,
@@ -203,10 +208,13 @@ pub(super) struct DaemonArgs {
 /// The directories of the daemon to purge.
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
-    /// The daemon's root directory of persistent state
-    #[arg(long, value_name = "string", default_value = "/var/lib/shoal")]
-    pub(super) data_root: PathBuf,
-    /// The daemon's root directory for execution state files
-    #[arg(long, value_name = "string", default_value = "/run/shoal")]
-    pub(super) exec_root: PathBuf,
+    /// The daemon's root directory of persistent state (default "/var/lib/shoal")
+    #[arg(long, value_name = "string")]
+    pub(super) data_root: Option<PathBuf>,
+    /// The daemon's root directory for execution state files (default "/run/shoal")
+    #[arg(long, value_name = "string")]
+    pub(super) exec_root: Option<PathBuf>,
+    /// Purge this user's rootless daemon
+    #[arg(long)]
+    pub(super) rootless: bool,
 }

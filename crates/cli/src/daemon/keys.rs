@@ -71,6 +71,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("proxies.https-proxy", "https-proxy", Form::Text),
     ("proxies.no-proxy", "no-proxy", Form::Text),
     ("registry-mirrors", "registry-mirror", Form::List),
+    ("rootless", "rootless", Form::Bool),
     ("runtimes", "add-runtime", Form::Runtimes),
     ("seccomp-profile", "seccomp-profile", Form::Text),
     ("storage-driver", "storage-driver", Form::Text),
@@ -164,7 +165,6 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
         "false",
         "the default bridge network has no IPv6 subnet; use \"network create --ipv6\"",
     ),
-    refused("rootless", "false", "the daemon needs root"),
     refused(
         "selinux-enabled",
         "false",

@@ -18,6 +18,7 @@ use super::{
     args::{DEFAULT_FILE, DaemonArgs},
     file,
     keys::{RELOADABLE, SUPPORTED, UNSUPPORTED, Unsupported},
+    rootless,
 };
 
 /// The values of the flags, keyed by each flag's long name.
@@ -80,7 +81,11 @@ impl DaemonFlags {
     /// Reads the configuration file. Only the default file may be missing.
     pub(super) fn load(&self) -> Result<Merged> {
         let named = self.0.get("config-file").and_then(|values| values.last());
-        let path = named.map_or_else(|| PathBuf::from(DEFAULT_FILE), PathBuf::from);
+        let path = match named {
+            Some(path) => path.into(),
+            None if is_rootless(&self.0) => rootless::config_file().unwrap_or_default(),
+            None => PathBuf::from(DEFAULT_FILE),
+        };
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && named.is_none() => {
                 String::new()
@@ -110,6 +115,9 @@ impl DaemonFlags {
         let parser = parser();
         let from_file = self.read_keys(&parser, text, &mut warnings);
         values.extend(from_file.with_context(|| failed(path))?);
+        if is_rootless(&values) {
+            add_rootless_defaults(&mut values)?;
+        }
         Ok(Merged {
             args: parse(&parser, &values)?,
             warnings,
@@ -198,6 +206,42 @@ impl Merged {
             values,
         })
     }
+}
+
+fn is_rootless(values: &Values) -> bool {
+    let value = values.get("rootless").and_then(|values| values.last());
+    value.is_some_and(|value| {
+        matches!(
+            shoal_commands::opts::boolean(&value.to_string_lossy()),
+            Ok(true)
+        )
+    })
+}
+
+/// Replaces the defaults that need root with the user's own paths.
+fn add_rootless_defaults(values: &mut Values) -> Result<()> {
+    ensure!(
+        !values.contains_key("group"),
+        "--group needs root: the socket of a rootless daemon is only for its user"
+    );
+    let default = rootless::exec_root()?;
+    let exec = values.get("exec-root").and_then(|values| values.last());
+    let exec =
+        std::path::absolute(exec.map_or(default, Path::new)).context("invalid --exec-root")?;
+    let mut host = OsString::from("unix://");
+    host.push(exec.join("shoal.sock"));
+
+    if !values.contains_key("data-root") {
+        values.insert("data-root".to_owned(), vec![rootless::data_root()?.into()]);
+    }
+    for (flag, value) in [
+        ("host", host),
+        ("pidfile", exec.with_added_extension("pid").into()),
+        ("exec-root", exec.into()),
+    ] {
+        values.entry(flag.to_owned()).or_insert_with(|| vec![value]);
+    }
+    Ok(())
 }
 
 fn failed(path: &Path) -> String {

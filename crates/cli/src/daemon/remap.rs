@@ -27,6 +27,35 @@ pub(super) fn parse(value: &str) -> Result<Option<IdMap>> {
     resolve(value, &users, &groups).map(Some)
 }
 
+/// Returns the subordinate IDs of a user, which must be at least `count` of each kind.
+pub(super) fn of_user(user: u32, count: u32) -> Result<IdMap> {
+    // `id` also knows the accounts of LDAP and other NSS modules.
+    let name = std::process::Command::new("id")
+        .args(["-un", &user.to_string()])
+        .output();
+    let name = name.ok().filter(|output| output.status.success());
+    let name = name.map_or_else(
+        || user.to_string(),
+        |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+    );
+
+    let ranges = |path| {
+        let mut database = Database::read(path, "/etc/passwd")?;
+        database.accounts = format!("{name}:x:{user}");
+        let ranges = database.ranges(&name, None)?;
+        let found: u32 = ranges.extents().map(|(.., length)| length).sum();
+        ensure!(
+            found >= count,
+            "{path} has only {found} IDs for {name}: enlarge the range to {count}"
+        );
+        Ok(ranges)
+    };
+    Ok(IdMap {
+        users: ranges("/etc/subuid")?,
+        groups: ranges("/etc/subgid")?,
+    })
+}
+
 fn resolve(value: &str, users: &Database, groups: &Database) -> Result<IdMap> {
     let (user, group) = match value.split_once(':') {
         None if value == "default" => (DEFAULT_ACCOUNT, DEFAULT_ACCOUNT),

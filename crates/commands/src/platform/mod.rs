@@ -13,6 +13,8 @@ pub(crate) use file_info::FileInfo;
 #[cfg(target_os = "linux")]
 pub(crate) use splice::{enlarge_pipe, splice_stdio};
 #[cfg(unix)]
+pub use unix::rootless_exec_root;
+#[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]
 pub(crate) use windows::*;

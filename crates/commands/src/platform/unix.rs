@@ -151,6 +151,16 @@ pub(crate) fn create_private_file(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).mode(0o600).open(path)
 }
 
+/// Returns the default exec root of this user's rootless daemon, or `None` for root.
+pub fn rootless_exec_root() -> Option<PathBuf> {
+    let user = rustix::process::geteuid();
+    let directory = std::env::var_os("XDG_RUNTIME_DIR")
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
+        .unwrap_or_else(|| format!("/run/user/{}", user.as_raw()).into());
+    (!user.is_root()).then(|| directory.join("shoal"))
+}
+
 /// Returns a private directory for SSH control sockets. It ignores `$TMPDIR`, because a socket's path is limited to 104 bytes.
 pub(crate) fn ssh_control_directory() -> Option<PathBuf> {
     let user = rustix::process::geteuid().as_raw();

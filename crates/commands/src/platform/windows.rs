@@ -181,3 +181,8 @@ pub(crate) fn ssh_control_directory() -> Option<PathBuf> {
 pub(crate) fn ignore_terminal_signals(command: &mut Command) {
     command.creation_flags(CREATE_NEW_PROCESS_GROUP);
 }
+
+/// Windows has no local daemon.
+pub(crate) fn rootless_exec_root() -> Option<PathBuf> {
+    None
+}

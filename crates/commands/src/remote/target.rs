@@ -156,12 +156,18 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// Returns the socket of the user's rootless daemon, or else that of the system's daemon. A stopped
+/// rootless daemon counts too, so that its commands never reach another daemon.
+fn local_socket() -> PathBuf {
+    crate::platform::rootless_exec_root()
+        .filter(|root| root.join("shoal-rootless").exists())
+        .map_or_else(|| SHOAL_SOCKET.into(), |root| root.join("shoal.sock"))
+}
+
 /// The address of the context `default`.
 pub(crate) fn default_host() -> String {
     let host = variable("SHOAL_HOST").or_else(|| variable("DOCKER_HOST"));
-    host.unwrap_or_else(|| {
-        default_endpoint(Path::new(SHOAL_SOCKET), Path::new(DOCKER_SOCKET)).to_string()
-    })
+    host.unwrap_or_else(|| default_endpoint(&local_socket(), Path::new(DOCKER_SOCKET)).to_string())
 }
 
 impl<'a> Target<'a> {
@@ -207,7 +213,9 @@ impl<'a> Target<'a> {
             }
             Selection::Host(host) => host,
             // A remote client must not reach dockerd while Shoal's daemon is stopped.
-            Selection::Default if self.reach == Reach::Local => format!("unix://{SHOAL_SOCKET}"),
+            Selection::Default if self.reach == Reach::Local => {
+                format!("unix://{}", local_socket().display())
+            }
             Selection::Default if self.token()?.is_some() => {
                 return Err(CliError::message(
                     "SHOAL_TOKEN needs the address of a manager: set SHOAL_HOST=tcp://MANAGER:2376",

@@ -31,7 +31,8 @@ pub(crate) enum DirectoryError {
     #[error(
         "--exec-root {exec} belongs to the daemon with --data-root {data}, whose containers would be killed; nothing was \
          changed. Use another directory. If that daemon is no longer needed, stop it and run \
-         shoal purge --data-root {data} --exec-root {exec}"
+         shoal purge --data-root {data} --exec-root {exec}{flag}",
+ flag = if shoal_engine::datapath::rootless::is_active() { " --rootless" } else { "" }
     )]
     Taken { exec: PathBuf, data: PathBuf },
     #[error(

@@ -19,10 +19,11 @@ pub(crate) const INSTANCE_LEN: usize = 6;
 pub(super) const INSTANCE_PREFIX: &str = "shoal-";
 
 /// The entries that a daemon creates in its data root, and that `purge` removes. All others belong to the operator.
-pub(super) const IN_DATA_ROOT: [&str; 11] = [
+pub(super) const IN_DATA_ROOT: [&str; 12] = [
     "lock",
     "instance",
     LAST_EXEC_ROOT,
+    ROOTLESS,
     "agent",
     "audit",
     "joining.json",
@@ -34,8 +35,9 @@ pub(super) const IN_DATA_ROOT: [&str; 11] = [
 ];
 
 /// The entries that a daemon creates in its exec root. `purge` also removes stale sockets there.
-pub(super) const IN_EXEC_ROOT: [&str; 17] = [
+pub(super) const IN_EXEC_ROOT: [&str; 18] = [
     MARK,
+    ROOTLESS,
     "agent-boot",
     "containers",
     "dns",
@@ -53,6 +55,9 @@ pub(super) const IN_EXEC_ROOT: [&str; 17] = [
     "supervisor.sock",
     "warm",
 ];
+
+/// The directory, in both roots, with the files that only a rootless daemon has.
+pub(crate) const ROOTLESS: &str = "shoal-rootless";
 
 /// The file that names the owner of an exec root.
 pub(super) const MARK: &str = "owner";
@@ -112,7 +117,7 @@ pub(super) fn real(path: &Path) -> PathBuf {
 }
 
 /// Whether two paths are the same directory. If neither exists, the resolved paths are compared.
-pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     let identity = |path: &Path| fs::metadata(path).map(|data| (data.dev(), data.ino())).ok();
     match (identity(one), identity(other)) {
         (None, None) => real(one) == real(other),

@@ -153,7 +153,10 @@ fn containers_use_the_defaults_from_the_daemon_config_file() {
         events.contains("daemon reload")
     });
 
-    configure(&host, &json!({"labels": ["zone=c"], "rootless": true}));
+    configure(
+        &host,
+        &json!({"labels": ["zone=c"], "selinux-enabled": true}),
+    );
     send(host.daemon_pid(), Signal::SIGHUP);
     let has_failed = || host.log().contains("failed to reload the configuration");
     wait_for("the failed reload", has_failed, |has_failed| *has_failed);

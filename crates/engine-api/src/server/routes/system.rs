@@ -237,6 +237,7 @@ fn security_options(node: &NodeInfo) -> Vec<String> {
         (apparmor::is_on(), "apparmor"),
         (true, &format!("seccomp,profile={profile}")),
         (node.remaps_users, "userns"),
+        (shoal_engine::datapath::rootless::is_active(), "rootless"),
         (!node.host_cgroupns, "cgroupns"),
         (node.no_new_privileges, "no-new-privileges"),
     ];

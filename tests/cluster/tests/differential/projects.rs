@@ -33,20 +33,21 @@ const SETTLED: Duration = Duration::from_secs(12);
 
 #[test]
 fn the_sample_projects_behave_the_same_as_under_docker_compose() {
-    compare_all(|project| project.has("sample"));
+    compare_all(|index, project| index % 2 == 0 || project.has("sample"));
 }
 
 mod all_slow {
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
     fn every_compose_project_behaves_as_it_does_under_docker_compose() {
-        super::compare_all(|_| true);
+        super::compare_all(|_, _| true);
     }
 }
 
-fn compare_all(filter: fn(&Project) -> bool) {
-    let mut projects = cases::all();
-    projects.retain(filter);
+fn compare_all(filter: fn(usize, &Project) -> bool) {
+    let all = cases::all().into_iter().enumerate();
+    let selected = all.filter(|(index, project)| filter(*index, project));
+    let mut projects: Vec<_> = selected.map(|(_, project)| project).collect();
     let target = Target::shoal();
 
     let failed = Mutex::new(Vec::new());

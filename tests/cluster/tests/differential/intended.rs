@@ -46,8 +46,8 @@ fn glob(pattern: &str, line: &str) -> bool {
 }
 
 impl Intended {
-    pub(super) fn read() -> Self {
-        Self::parse(&data_lines("intended.txt"))
+    pub(super) fn read(file: &str) -> Self {
+        Self::parse(&data_lines(file))
     }
 
     fn parse(lines: &[String]) -> Self {

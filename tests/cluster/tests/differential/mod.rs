@@ -68,21 +68,39 @@ fn select(machine: &Machine) -> (Vec<Case>, Vec<Case>) {
 #[test]
 fn containers_behave_as_under_dockerd_apart_from_intended_differences() {
     let machine = Machine::isolate();
-    let mut host = Host::new().unwrap().with_short_log();
+    compare(&machine, Host::new().unwrap(), None);
+}
+
+mod user_namespace_slow {
+    use super::{Host, Intended, Machine, compare};
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn containers_in_a_user_namespace_differ_only_as_listed() {
+        let machine = Machine::isolate();
+        let listed = Intended::read("user-namespace.txt");
+        compare(&machine, Host::in_user_namespace().unwrap(), Some(listed));
+    }
+}
+
+/// Runs the cases on `host`. `further` lists the differences that only this kind of host has.
+fn compare(machine: &Machine, host: Host, mut further: Option<Intended>) {
+    let mut host = host.with_short_log();
     host.start();
-    let (cases, skipped) = select(&machine);
-    let results = Runner::new(&machine, &host).run_all(&cases);
+    let (cases, skipped) = select(machine);
+    let results = Runner::new(machine, &host).run_all(&cases);
 
     let recording = Recording::read();
     let comparable = |key: &str| {
         recording.cgroup_version == machine.cgroup_version || !facts::is_per_cgroup(key)
     };
-    let mut intended = Intended::read();
+    let mut intended = Intended::read("intended.txt");
     let mut unlisted: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (case, result) in cases.iter().zip(&results) {
         let expected = &recording.outcomes[&case.text];
         for mut difference in facts::differences(&expected.facts, &result.facts, comparable) {
-            if intended.allows(&case.text, &difference) {
+            let mut lists = [&mut intended].into_iter().chain(&mut further);
+            if lists.any(|list| list.allows(&case.text, &difference)) {
                 continue;
             }
             if difference.starts_with("status:") {
@@ -110,13 +128,14 @@ fn containers_behave_as_under_dockerd_apart_from_intended_differences() {
         writeln!(report, "    {difference}\n").unwrap();
     }
     let is_complete = env::var_os("DIFFERENTIAL").is_none();
-    let unused = is_complete.then(|| intended.unused(&skipped, comparable));
+    let unused = is_complete.then(|| {
+        further
+            .as_ref()
+            .unwrap_or(&intended)
+            .unused(&skipped, comparable)
+    });
     for line in unused.unwrap_or_default() {
-        writeln!(
-            report,
-            "listed in intended.txt, but no longer occurs: {line}"
-        )
-        .unwrap();
+        writeln!(report, "listed as intended, but no longer occurs: {line}").unwrap();
     }
     assert!(report.is_empty(), "dockerd => Shoal\n\n{report}");
 }
@@ -194,5 +213,5 @@ fn the_manual_and_the_tests_list_the_same_intended_differences_from_dockerd() {
         assert!(!reason.trim().is_empty(), "{heading:?} gives no reason");
         explained.push(heading);
     }
-    assert_eq!(explained, Intended::read().headings);
+    assert_eq!(explained, Intended::read("intended.txt").headings);
 }

@@ -61,7 +61,7 @@ impl<'a> Probe<'a> {
                 self.add(&format!("{prefix}{key}"), value);
             }
         }
-        self.process(&container["HostConfig"]);
+        self.process(host, &container["HostConfig"]);
         self.ulimits(&container["HostConfig"]["Ulimits"]);
         self.paths(host, peer);
         self.network();
@@ -98,8 +98,10 @@ impl<'a> Probe<'a> {
         }
     }
 
-    fn process(&mut self, config: &Value) {
-        let host = own("status");
+    fn process(&mut self, host: &Host, config: &Value) {
+        // A daemon in a user namespace may have more capabilities than the test. dockerd has the same.
+        let daemon = fs::read_to_string(format!("/proc/{}/status", host.daemon_pid()));
+        let host = daemon.unwrap_or_else(|_| own("status"));
         let host: BTreeMap<&str, &str> = host.lines().filter_map(|l| l.split_once(":\t")).collect();
         let bits = |hex: &str| u64::from_str_radix(hex, 16).unwrap();
         for line in self.get("/proc/self/status") {

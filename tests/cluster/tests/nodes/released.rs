@@ -103,7 +103,10 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
         if !release.ends_with("0.1.0") {
             containers_and_built_images_are_intact(&host);
         }
-        if release.ends_with("0.3.0") {
+        if release.ends_with("0.4.0") {
+            variables_and_snapshots_are_intact(&host);
+        }
+        if release.ends_with("0.3.0") || release.ends_with("0.4.0") {
             project_rolls_back_with_its_data(&host);
         }
     }
@@ -121,6 +124,20 @@ fn containers_and_built_images_are_intact(host: &Host) {
     shoal(host, "create --name built local/site:2");
     let site = shoal(host, "cp built:/site -");
     assert!(site.contains("unchanged page") && site.contains("second version"));
+}
+
+fn variables_and_snapshots_are_intact(host: &Host) {
+    let pid = host.wait_running("vault_db", 1)[0];
+    let read = |path: &str| fs::read_to_string(format!("/proc/{pid}/{path}")).unwrap();
+    assert!(read("environ").contains("WORD=stored\0"));
+    assert_eq!(read("root/safe/f"), "live\n");
+
+    shoal(
+        host,
+        "volume restore vault_safe --from 20261231-050537.041 --as old",
+    );
+    let restored = fs::read_to_string(format!("{}/volumes/old/_data/f", host.data_root()));
+    assert_eq!(restored.unwrap(), "snapshot\n");
 }
 
 /// Release 0.3.0 stored the project's two deployments as configs.

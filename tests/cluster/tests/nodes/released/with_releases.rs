@@ -1,5 +1,6 @@
-//! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
+//! Tests that need the binaries of the releases, in the directory that `SHOAL_RELEASES` names.
 
+mod backups;
 mod daily_slow;
 mod deployments;
 mod elections;
@@ -104,21 +105,9 @@ impl Standalone {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn the_daemon_can_run_services_that_an_earlier_release_saved() {
-    for release in releases() {
-        let host = Host::new().unwrap();
-        let mut check = host.in_network("python3");
-        check.arg(release.with_file_name("check.py")).arg(binary());
-        let output = check.arg(release.file_name().unwrap()).output().unwrap();
-        assert!(output.status.success(), "{output:#?}");
-    }
-}
-
-#[test]
-#[ignore = "needs SHOAL_RELEASES"]
 fn the_cli_keeps_every_command_and_flag_from_earlier_releases() {
     let current = grammar(&binary(), "");
-    for version in ["0.1.0", "0.2.0", "0.3.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"] {
         let programs = tempfile::tempdir().unwrap();
         let released = grammar(&release(version, programs.path()), "");
         assert!(released.contains(" service create --replicas"), "{version}");
@@ -163,6 +152,12 @@ fn upgrading_a_cluster_from_release_0_2_0_does_not_disrupt_services() {
 #[ignore = "needs SHOAL_RELEASES"]
 fn upgrading_a_cluster_from_release_0_3_0_does_not_interrupt_services() {
     upgrade_under_load("0.3.0");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn upgrading_a_cluster_from_release_0_4_0_does_not_interrupt_services() {
+    upgrade_under_load("0.4.0");
 }
 
 fn upgrade_under_load(version: &str) {
@@ -234,7 +229,7 @@ fn upgrade_under_load(version: &str) {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_container_keeps_running_through_an_upgrade() {
-    for version in ["0.2.0", "0.3.0"] {
+    for version in ["0.2.0", "0.3.0", "0.4.0"] {
         let programs = tempfile::tempdir().unwrap();
         let mut host = Host::new().unwrap();
         host.set_binary(&release(version, programs.path()));

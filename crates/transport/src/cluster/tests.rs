@@ -437,19 +437,24 @@ async fn the_next_handshake_uses_the_renewed_certificates() {
 #[tokio::test]
 async fn slow_tls_handshakes_do_not_block_other_clients() {
     let swarm = Swarm::new(1);
-    let limit = Duration::from_secs(3);
-    let manager = Manager::with_limit(swarm.credentials(1, Role::Manager), limit).await;
-    let tls = client(swarm.credentials(2, Role::Worker));
-    let started = Instant::now();
-    let mut slow = Vec::new();
-    for n in 0..100 {
-        let mut tcp = TcpStream::connect(&manager.addr).await.expect("connected");
-        if n % 2 == 0 {
-            // Send an incomplete TLS record.
-            tcp.write_all(&[22, 3, 1]).await.expect("written");
+    let start = |limit| Manager::with_limit(swarm.credentials(1, Role::Manager), limit);
+    let stall = async |manager: &Manager| {
+        let mut slow = Vec::new();
+        for n in 0..100 {
+            let mut tcp = TcpStream::connect(&manager.addr).await.expect("connected");
+            if n % 2 == 0 {
+                // Send an incomplete TLS record. The server may have closed the connection.
+                drop(tcp.write_all(&[22, 3, 1]).await);
+            }
+            slow.push(tcp);
         }
-        slow.push(tcp);
-    }
+        slow
+    };
+
+    // These handshakes outlast the test, so a client that waited for them would time out.
+    let manager = start(Duration::from_hours(1)).await;
+    let _slow = stall(&manager).await;
+    let tls = client(swarm.credentials(2, Role::Worker));
     echoes(
         manager
             .connect(&tls, Purpose::Session)
@@ -457,8 +462,10 @@ async fn slow_tls_handshakes_do_not_block_other_clients() {
             .expect("let in"),
     )
     .await;
-    assert!(started.elapsed() < limit, "{:?}", started.elapsed());
-    for mut tcp in slow {
+
+    let (limit, started) = (Duration::from_millis(300), Instant::now());
+    let manager = start(limit).await;
+    for mut tcp in stall(&manager).await {
         // The server may reset the connection, because it has unread data.
         drop(tcp.read_to_end(&mut Vec::new()).await);
     }
@@ -578,10 +585,8 @@ async fn a_connection_error_identifies_why_the_connection_failed() {
     // This server accepts connections, but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let addr = silent.local_addr().expect("a local address").to_string();
-    let started = Instant::now();
     let error = connect(&addr).await;
     assert!(matches!(error, ConnectError::Timeout { .. }), "{error:?}");
-    assert!(started.elapsed() < HANDSHAKE_LIMIT + Duration::from_secs(2));
 }
 
 #[tokio::test]

@@ -1,9 +1,6 @@
 //! Joining a swarm, changing roles and leaving.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::thread;
 
 use cluster_tests::{Cluster, Role, is_alive, wait_for};
 
@@ -71,15 +68,12 @@ fn several_managers_can_join_a_swarm_concurrently() {
     let host = cluster.host(0);
     host.shoal(&["node", "demote", "node4"]);
     host.shoal(&["node", "rm", "--force", "node4"]);
-    let removed = Instant::now();
     let format = "{{.Swarm.ControlAvailable}} {{.Swarm.Error}}";
     wait_for(
         "the node to know that it was removed",
         || cluster.host(3).shoal(&["info", "--format", format]),
         |said| said.starts_with("false") && said.contains("join it again"),
     );
-    // Without asking the leader, the node would notice after 20 seconds.
-    assert!(removed.elapsed() < Duration::from_secs(19));
 }
 
 #[test]

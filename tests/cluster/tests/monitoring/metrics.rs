@@ -32,7 +32,7 @@ fn value(host: &Host, series: &str) -> Option<String> {
 
 #[test]
 fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
-    let flags = ["--metrics-addr", ":9323"];
+    let flags = ["--metrics-addr", ":9323", "--usage-interval", "1"];
     let mut cluster = Cluster::with_hosts(3, |_, host| Ok(host.with_args(&flags)));
     cluster.form(2);
     let manager = cluster.host(0);

@@ -10,9 +10,8 @@
 # Prints the path of the binary that `build PROFILE` creates.
 program_of() { echo "${CARGO_TARGET_DIR:-$PWD/target}/$1/shoal"; }
 
-build() {
-    local profile=$1 packages=() flags=()
-    shift
+# Adds cargo to the PATH, and fails if it is not installed.
+find_cargo() {
     command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
     # Under sudo, rustup is often installed only in the calling user's home.
     if ! command -v cargo >/dev/null && [ -n "${SUDO_USER:-}" ]; then
@@ -21,24 +20,61 @@ build() {
         [ ! -x "$home/.cargo/bin/cargo" ] ||
             export PATH="$home/.cargo/bin:$PATH" CARGO_HOME="$home/.cargo" RUSTUP_HOME="$home/.rustup"
     fi
-    command -v cargo >/dev/null || die "cargo is missing: install rustup first, from https://rustup.rs"
-    command -v cc >/dev/null && command -v make >/dev/null || packages+=(build-essential)
-    for program in "$@"; do command -v "${program%%=*}" >/dev/null || packages+=("${program##*=}"); done
-    if [ "${#packages[@]}" -gt 0 ]; then
-        echo "Installing ${packages[*]}."
-        apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
-    fi
+    command -v cargo >/dev/null
+}
+NO_CARGO="cargo is missing: install rustup first, from https://rustup.rs"
+COMPILER=(cc=build-essential make=build-essential /usr/include/stdio.h=build-essential /etc/ssl/certs/ca-certificates.crt=ca-certificates)
+
+# Prints the packages that provide the missing ones of PROGRAM, PROGRAM=PACKAGE or /FILE=PACKAGE.
+missing_packages() {
+    local need
+    for need in "$@"; do
+        case $need in
+        # Other distributions keep these files elsewhere.
+        /*) [ -e "${need%%=*}" ] || ! command -v apt-get >/dev/null ;;
+        *) PATH=$PATH:/usr/sbin:/sbin command -v "${need%%=*}" >/dev/null ;;
+        esac || echo "${need##*=}"
+    done | sort -u | xargs
+}
+
+# Installs the packages that missing_packages prints.
+install_packages() {
+    local packages
+    packages=$(missing_packages "$@")
+    [ -n "$packages" ] || return 0
+    [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || die "install these packages first: $packages"
+
+    echo "Installing $packages."
+    apt-get update -qq
+    # shellcheck disable=SC2086 # one argument per package
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages >/dev/null
+}
+
+# estimate FEWEST MOST: prints the duration of a build that takes this many minutes of CPU time.
+estimate() {
+    # The largest crates depend on each other, so further cores help little.
+    local cores
+    cores=$(nproc)
+    local used=$((cores < 4 ? cores : 4))
+    echo "The first build needs $1 to $2 minutes of CPU time: about $(($1 / used)) to $(($2 / used + 1)) minutes on this machine, if it is idle."
+}
+
+build() {
+    local profile=$1 flags=()
+    shift
+    find_cargo || die "$NO_CARGO"
+    install_packages "${COMPILER[@]}" "$@"
+
     SHOAL=$(program_of "$profile")
     if [ "$profile" = quick ]; then
         flags=(--profile quick --no-default-features)
-        [ -x "$SHOAL" ] || cat <<'TEXT'
-The first build takes 3 to 5 minutes on two idle CPU cores, and about 6 on a slow machine. This build is for trying Shoal:
-it runs half as fast as the release build that "deploy/install.sh" installs.
-TEXT
+        if [ ! -x "$SHOAL" ]; then
+            estimate 7 18
+            echo 'This build is for trying Shoal: it runs half as fast as the release build that "deploy/install.sh" installs.'
+        fi
     else
         flags=(--release)
-        [ -x "$SHOAL" ] || echo "The first build takes about 10 minutes on two idle CPU cores, and less with more cores."
+        [ -x "$SHOAL" ] || estimate 20 50
     fi
     run_cargo build --locked --package shoal "${flags[@]}"
 }

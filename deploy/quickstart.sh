@@ -2,17 +2,27 @@
 # Runs a demo service with three replicas on this machine, using separate data directories.
 #
 #   deploy/quickstart.sh             builds Shoal, starts a single-node cluster and runs the demo
-#   deploy/quickstart.sh --release   does the same with an optimised binary, which takes twice as long to build
+#   deploy/quickstart.sh --release   does the same with an optimised binary, which takes three times as long to build
 #   deploy/quickstart.sh --clean     removes everything that the demo created
 #
-# Needs root and rustup on Debian or Ubuntu; installs a C compiler and curl when they are missing.
-# PORT=8080 chooses the published port.
+# Needs Linux and rustup. As root on Debian, it installs a C compiler and curl when they are missing.
+# For any other user, it runs a rootless daemon, and names the packages to install.
+# PORT=8080 chooses the published port. RELEASE=URL or RELEASE=DIRECTORY uses a release instead of building.
 set -euo pipefail
+[ ! -d "${RELEASE:-}" ] || RELEASE=$(realpath "$RELEASE")
 cd "$(dirname "$0")/.."
 . deploy/build.sh
+. deploy/requirements.sh
 
-DATA=/var/lib/shoal-quickstart
-RUN=/run/shoal-quickstart
+if [ "$(id -u)" = 0 ]; then
+    DATA=/var/lib/shoal-quickstart RUN=/run/shoal-quickstart
+    mode=() programs=(curl)
+else
+    DATA=${XDG_DATA_HOME:-$HOME/.local/share}/shoal-quickstart RUN=/run/user/$UID/shoal-quickstart
+    [ -w "/run/user/$UID" ] && [ ! -d "$DATA/run" ] || RUN=$DATA/run
+    mode=(--rootless) programs=(curl newuidmap=uidmap pasta=passt)
+fi
+DOWNLOAD=$DATA-release
 SOCKET=unix://$RUN/shoal.sock
 # Reuse the port of an earlier run.
 PORT=${PORT:-$(cat "$DATA/port" 2>/dev/null || echo 8080)}
@@ -34,7 +44,16 @@ case "${1:-}" in
     ;;
 *) die "unknown argument $1; use --release, --clean or --help" ;;
 esac
-[ "$(id -u)" = 0 ] || die "containers need root: sudo -E deploy/quickstart.sh"
+
+missing_programs() {
+    local packages
+    if [ -z "${RELEASE:-}" ]; then
+        find_cargo || echo "$NO_CARGO"
+        programs+=("${COMPILER[@]}")
+    fi
+    packages=$(missing_packages "${programs[@]}")
+    [ -z "$packages" ] || [ "$(id -u)" = 0 ] || echo "packages are missing: run \"sudo apt-get install $packages\""
+}
 
 daemon_pid() {
     local pid
@@ -64,30 +83,44 @@ clean() {
         [ -x "$SHOAL" ] || build quick
         # Remove this script's own files first, or purge would report them as unknown.
         rm -f "$DATA"/{daemon.log,port,program}
-        "$SHOAL" purge --data-root "$DATA" --exec-root "$RUN"
+        [ ! -e "$DATA/instance" ] || "$SHOAL" purge "${mode[@]}" --data-root "$DATA" --exec-root "$RUN"
     fi
-    rm -rf "$DATA" "$RUN"
+    rm -rf "$DATA" "$RUN" "$DOWNLOAD"
 }
 
 if [ "$clean" = yes ]; then
     clean
-    echo "Removed the quickstart. The build remains in ${CARGO_TARGET_DIR:-$PWD/target}."
+    echo "Removed the quickstart."
+    [ ! -d "${CARGO_TARGET_DIR:-target}" ] || echo "The build remains in ${CARGO_TARGET_DIR:-$PWD/target}."
     exit 0
 fi
 
-bold "1. Build"
-build "$profile" curl
+require "$(missing_requirements; missing_programs)"
+
+if [ -n "${RELEASE:-}" ]; then
+    bold "1. Get the release"
+    install_packages curl /etc/ssl/certs/ca-certificates.crt=ca-certificates
+    PREFIX=$DOWNLOAD sh deploy/release/install.sh --client --release "$RELEASE" >/dev/null
+    SHOAL=$DOWNLOAD/bin/shoal
+    "$SHOAL" --version
+else
+    bold "1. Build"
+    build "$profile" curl
+fi
 
 bold "2. Start a single-node cluster that listens only on $SOCKET"
 if daemon_pid >/dev/null; then
     echo "The daemon is already running (PID $(daemon_pid))."
+    started=$(daemon_pid)
 else
     mkdir -p "$DATA" "$RUN"
     echo "$SHOAL" >"$DATA/program"
-    setsid "$SHOAL" daemon --local --data-root "$DATA" --exec-root "$RUN" --host "$SOCKET" \
+    setsid "$SHOAL" daemon --local "${mode[@]}" --data-root "$DATA" --exec-root "$RUN" --host "$SOCKET" \
         --pidfile "$RUN/shoal.pid" >>"$DATA/daemon.log" 2>&1 </dev/null &
+    started=$!
 fi
-for _ in $(seq 150); do
+for _ in $(seq 600); do
+    [ -e "/proc/$started" ] || die "the daemon failed to start. $DATA/daemon.log ends with:"$'\n'"$(tail -n 8 "$DATA/daemon.log")"
     [ "$(shoal node ls --format '{{.Status}}' 2>/dev/null || true)" != Ready ] || break
     sleep 0.1
 done
@@ -123,8 +156,10 @@ for _ in $(seq 50); do
     curl -fs --max-time 5 "http://127.0.0.1:$PORT/" >/dev/null && answered=$((answered + 1))
 done
 echo "$answered of 50 requests succeeded. A request fails only if it reaches the killed task before load balancing removes it."
-for _ in $(seq 150); do
-    [ "$(shoal service ls --filter name=hello --format '{{.Replicas}}')" != 3/3 ] || break
+for _ in $(seq 600); do
+    # The count is still 3/3 until the manager has learned of the exit.
+    [ "$(shoal inspect --type task "$victim" --format '{{.Status.State}}')" = running ] ||
+        [ "$(shoal service ls --filter name=hello --format '{{.Replicas}}')" != 3/3 ] || break
     sleep 0.1
 done
 show shoal service ps hello

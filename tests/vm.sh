@@ -27,6 +27,7 @@ case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=
 # Packages that a user's host may have. Their services are disabled.
 PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs,qemu-user-static
 PACKAGES+=,udev,network-manager,selinux-policy-default,policycoreutils,restic,btrfs-progs
+PACKAGES+=,passt,uidmap,dbus-user-session,lxc,nginx-light
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -49,7 +50,7 @@ prepare() {
     cp "$root"/boot/vmlinuz-* "$VM_DIR/vmlinuz"
     cp "$root"/boot/initrd.img-* "$VM_DIR/initrd"
     echo host >"$root/etc/hostname"
-    for service in NetworkManager firewalld ufw nftables ssh apt-daily.timer apt-daily-upgrade.timer; do
+    for service in NetworkManager firewalld ufw nftables ssh nginx lxc-net apt-daily.timer apt-daily-upgrade.timer; do
         chroot "$root" systemctl disable --quiet "$service" 2>/dev/null || true
     done
     # This script unpacks the job, runs it, and prints its exit status on the console.
@@ -163,6 +164,7 @@ fi
 OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none deploy/package.sh --binary "$job/debug/shoal" >/dev/null
 rm "$job"/package/*.tar.gz
 cp -a deploy "$job/deploy"
+cp -a examples/static-site "$job/"
 mkdir "$job/docs"
 cp docs/operations.md "$job/docs/"
 cp tests/vm/*.sh "$job/"

@@ -504,6 +504,7 @@ selected_parts() {
 . ./host_services.sh
 . ./lan.sh
 . ./storage.sh
+. ./unprivileged.sh
 . ./usage.sh
 . ./volumes.sh
 
@@ -540,6 +541,8 @@ if [ ! -e rebooted ]; then
     quotas
     emulated_builds
     compose_project
+    rootless
+    system_container
     network_managers
     firewalls
     protected_volume

@@ -1,161 +1,37 @@
 #!/usr/bin/env bash
-# Installs what the tests need and runs them all. Needs root, a Debian or Ubuntu machine and rustup.
-#   tests/run.sh             the first tier: every test that CI runs
-#   tests/run.sh --full      both tiers: also the slow tests and a real host in a virtual machine (tests/vm.sh)
-#   tests/run.sh --prepare   only install what is missing; with the word docker, also dockerd
-#   tests/run.sh ARGS        pass ARGS on to the test runner, for example a name to filter by
+# Installs what the tests need, and runs them. Needs root, Debian and rustup.
+#   tests/run.sh             the default tier: the unit tests, and an end-to-end test of each main feature
+#   tests/run.sh --ci        every test that CI runs; also needs cargo-nextest and micromamba
+#   tests/run.sh --rest      the tests of --ci that the default tier leaves out
+#   tests/run.sh --full      also the slow tests, and a real host in a virtual machine (tests/vm.sh)
+#   tests/run.sh --prepare   only installs what --ci needs; with the word docker, also dockerd
+#   tests/run.sh NAME        the tests of --ci whose names contain NAME
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. deploy/build.sh
+. deploy/requirements.sh
+. tests/dependencies.sh
 . tests/phase.sh
+export PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
 
 die() { echo "tests/run.sh: $*" >&2; exit 1; }
-[ "$(id -u)" = 0 ] || die "these tests create containers: run sudo -E tests/run.sh, or cargo xtask test --unit without root"
-command -v cargo >/dev/null || die "cargo is missing: install rustup first, from https://rustup.rs"
 
-# The required programs and their packages.
-packages=()
-need() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || packages+=("$2"); }
-need cc build-essential
-need make build-essential
-need busybox busybox-static
-need nft nftables
-need ip iproute2
-need nsenter util-linux
-need curl curl
-need git git
-need tmux tmux
-need strace strace
-need node nodejs
-need zstd zstd
-need xz xz-utils
-need rpmbuild rpm
-need openssl openssl
-need ssh-agent openssh-client
-need mmdebstrap mmdebstrap
-need restic restic
-need btrfs btrfs-progs
-if [ "${1:-}" = --full ]; then
-    need h2load nghttp2-client
-    need chromium chromium
-    need certutil libnss3-tools
-    need psql postgresql-client
-fi
-if [ "${#packages[@]}" -gt 0 ]; then
-    echo "installing ${packages[*]}"
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
-fi
+case ${1:-} in
+-h | --help) exec sed -n '2,/^set /{s/^# \{0,1\}//p}' tests/run.sh ;;
+--ci | --rest | --full | --prepare) ;;
+-*) die "unknown argument $1; see --help" ;;
+esac
+[ "$(id -u)" = 0 ] || die "these tests create networks and mounts: run sudo -E tests/run.sh, or cargo xtask test --unit without root"
 
-# Extracts one program from a package, because installing the package would start a service.
-#   extract PROGRAM FILE PACKAGE...   makes FILE of the first package that exists
-extract() {
-    local program=$1 file=$2 directory
-    shift 2
-    echo "unpacking $program"
-    directory=$(mktemp -d)
-    (
-        cd "$directory"
-        apt-get update -qq
-        for package in "$@"; do
-            apt-get download -qq "$package" 2>/dev/null && break
-        done
-        dpkg -x ./*.deb unpacked
-        install -D -m 755 "unpacked/usr/bin/$program" "$file"
-    )
-    rm -rf "$directory"
+missing_programs() {
+    command -v cargo >/dev/null || echo "$NO_CARGO"
+    command -v apt-get >/dev/null || echo "the tests install packages with apt-get: use a Debian machine"
+    [ $# -gt 0 ] || return 0
+    command -v cargo-nextest >/dev/null || echo "cargo-nextest is missing: run cargo install --locked cargo-nextest"
+    command -v micromamba >/dev/null || echo "micromamba is missing: install it from https://mamba.readthedocs.io"
 }
-command -v docker >/dev/null || extract docker /usr/local/bin/docker docker-cli docker.io
-command -v docker-registry >/dev/null || extract docker-registry /usr/local/bin/docker-registry docker-registry
-for program in pebble pebble-challtestsrv; do
-    command -v "$program" >/dev/null || extract "$program" "/usr/local/bin/$program" pebble
-done
-
-# Unpacks packages into a directory of the cache. Only their libraries are installed.
-#   unpack DIRECTORY PACKAGE...
-unpack() {
-    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/$1 libraries
-    shift
-    [ ! -d "$directory" ] || return 0
-    echo "unpacking $*"
-    apt-get update -qq
-    mapfile -t libraries < <(apt-cache depends "$@" | sed -n 's/^ *Depends: \(lib.*[0-9].*\)/\1/p' | sort -u)
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-upgrade "${libraries[@]}" >/dev/null
-    rm -rf "$directory.new"
-    mkdir -p "$directory.new"
-    (cd "$directory.new" && apt-get download -qq "$@" 2>/dev/null && for file in *.deb; do dpkg -x "$file" .; done)
-    mv "$directory.new" "$directory"
-}
-# For the empty servers of tests/cluster/src/servers.rs.
-unpack server openssh-server sudo
-# For tests/cluster/tests/volumes/plugins.rs.
-unpack rclone rclone fuse3
-# For tests/cluster/tests/networks/lan_programs.rs.
-unpack lan keepalived avahi-daemon
-# For tests/cluster/src/prometheus.rs. Newer releases have promtool in a separate package.
-[ -d "${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/prometheus" ] || {
-    apt-get update -qq
-    mapfile -t promtool < <(apt-cache depends prometheus | sed -n 's/^ *[A-Za-z]*: \(promtool\)$/\1/p' | sort -u)
-    unpack prometheus prometheus "${promtool[@]}"
-}
-# For tests/cluster/src/webhook.rs.
-unpack alertmanager prometheus-alertmanager
-# For tests/cluster/tests/monitoring/web_server.rs.
-unpack typescript node-typescript
-# For the loop devices of tests/cluster/src/file_system.rs.
-unpack file-systems xfsprogs
-
-# For tests/cluster/src/s3.rs: Debian 12's rclone has no S3 server. The newer restic must read the same backups.
-backups=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/backups
-if [ ! -x "$backups/bin/rclone" ]; then
-    command -v micromamba >/dev/null || die "micromamba is missing: install it first, from https://mamba.readthedocs.io"
-    micromamba create --quiet --yes --prefix "$backups" --channel conda-forge rclone restic
-fi
-
-# For the workflow in docs/ci.md.
-actionlint=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/actionlint
-[ -x "$actionlint/bin/actionlint" ] || micromamba create --quiet --yes --prefix "$actionlint" --channel conda-forge actionlint
-
-# Install Docker's Python SDK and Compose in a virtual environment. Their tests fail if this step
-# cannot download them.
-python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python
-if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/docker-compose" ]; then
-    rm -rf "$python"
-    /usr/bin/python3 -m venv "$python" 2>/dev/null &&
-        "$python/bin/pip" install --quiet --disable-pip-version-check --retries 1 --timeout 10 docker==7.2.0 compose-go==2.40.3 || {
-        echo "tests/run.sh: no Docker SDK for Python and no Compose: their tests will fail" >&2
-        rm -rf "$python"
-    }
-fi
-
-# The package's launcher always exits with status 0, so use the binary directly.
-for compose in "$python"/lib/*/site-packages/compose/docker-compose; do
-    [ ! -f "$compose" ] || { chmod +x "$compose" && ln -sf "$compose" "$python/bin/docker-compose"; }
-done
-
-# Use the distribution's Docker CLI, even if another one is installed.
-[ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
-
-# A gRPC client and server from conda-forge, for tests/cluster/tests/routing/clients_slow.rs.
-grpc_programs() {
-    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/grpc
-    [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
-}
-
-# For tests/cluster/tests/access/discover_slow.rs.
-traefik_program() {
-    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
-    [ -x "$prefix/bin/traefik" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge traefik
-}
-
-# The newest docker CLI, buildx and Compose, for tests/cluster/tests/build/clients_slow.rs.
-newest_clients() {
-    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/clients
-    [ -x "$prefix/bin/docker-buildx" ] ||
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge docker-cli docker-buildx docker-compose
-}
-
-# For tests/cluster/tests/project/migrate_slow.rs.
-docker_daemon() { unpack docker docker.io containerd runc iptables; }
+find_cargo || true
+require "$(missing_requirements; missing_programs "$@")"
 
 manual_site() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/mdbook
@@ -170,11 +46,13 @@ virtual_machines() {
     return "$status"
 }
 
-tests/images.sh programs
-tests/images.sh postgres
+default_dependencies
+[ $# = 0 ] || ci_dependencies
 case ${1:-} in
+"") phase "default tier" cargo xtask test --default ;;
 --prepare) [ "${2:-}" != docker ] || docker_daemon ;;
 --full)
+    install_packages h2load=nghttp2-client chromium certutil=libnss3-tools psql=postgresql-client
     unpack knot knot
     unpack nginx nginx
     docker_daemon
@@ -188,7 +66,7 @@ case ${1:-} in
     phase "Docker clients of the slow tier" newest_clients || status=1
     SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)} || status=1
     export SHOAL_RELEASES
-    phase "tests of both tiers" cargo xtask test "$@" || status=1
+    phase "tests of all tiers" cargo xtask test "$@" || status=1
     phase "site of the manual" manual_site || status=1
 
     # The emulator uses one CPU, so the builds run beside it. Their lower priority keeps its tests from timing out.

@@ -4,10 +4,9 @@
 //! ignored or not, so a test never passes without running and is never skipped without a reason.
 //! A unit test that only needs root is ignored for `--unit`, and needs no entry here.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{path::PathBuf, process::Command};
+
+use anyhow::Context;
 
 /// The properties of a run that decide which tests it can include.
 #[derive(Debug, Clone, Copy)]
@@ -17,8 +16,6 @@ pub(crate) struct Conditions {
     pub(crate) wireguard: bool,
     /// The binaries of earlier releases are available.
     pub(crate) releases: bool,
-    /// So are their large data roots, which cannot be built from a commit.
-    pub(crate) data_roots: bool,
 }
 
 /// Tests whose names contain `pattern` are skipped.
@@ -69,11 +66,6 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
             "released::with_releases::",
             "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
         ),
-        (
-            !conditions.data_roots,
-            "services_that_an_earlier_release_saved",
-            "SHOAL_RELEASES has no large data roots; those in testdata/released are still tested",
-        ),
     ];
     conditional
         .into_iter()
@@ -91,11 +83,11 @@ pub(crate) fn kernel_has_wireguard() -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// Returns the directory with earlier releases, if it exists.
-pub(crate) fn releases() -> Option<PathBuf> {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released");
-    let directory = std::env::var_os("SHOAL_RELEASES").map_or_else(default, PathBuf::from);
-    directory.canonicalize().ok().filter(|path| path.is_dir())
+/// Returns the directory with earlier releases, if `SHOAL_RELEASES` is set.
+pub(crate) fn releases() -> anyhow::Result<Option<PathBuf>> {
+    let named = std::env::var_os("SHOAL_RELEASES").filter(|path| !path.is_empty());
+    let directory = named.map(std::fs::canonicalize).transpose();
+    directory.context("failed to open the directory that SHOAL_RELEASES names")
 }
 
 #[cfg(test)]
@@ -114,7 +106,6 @@ mod tests {
             full: present,
             wireguard: present,
             releases: present,
-            data_roots: present,
         };
         assert_eq!(conditional(all(true)), ["encrypted::without_wireguard"]);
         assert_eq!(
@@ -123,7 +114,6 @@ mod tests {
                 "_slow::",
                 "encrypted::with_wireguard",
                 "released::with_releases::",
-                "services_that_an_earlier_release_saved"
             ]
         );
     }

@@ -41,6 +41,17 @@ clusters_hold_their_promises! {
     clusters_hold_their_promises_8_of_8: 7,
 }
 
+/// The sample for an unoptimised build. Its seeds follow those of the parts.
+#[test]
+fn clusters_hold_their_promises_for_a_few_seeds() {
+    lower_priority();
+    let (held, failed) = run_all(1000..1008, 1, Options::default(), false);
+    if let Some(failure) = failed.first() {
+        panic!("{failure}");
+    }
+    assert_eq!(held.len(), 8);
+}
+
 #[test]
 fn http_routing_stays_correct_during_simulated_faults() {
     lower_priority();

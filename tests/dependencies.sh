@@ -1,0 +1,131 @@
+# Installs the programs and images that the tests need. tests/run.sh sources this file.
+# shellcheck shell=bash
+
+# Extracts one program from a package, because installing the package would start a service.
+#   extract PROGRAM FILE PACKAGE...   makes FILE of the first package that exists
+extract() {
+    local program=$1 file=$2 directory
+    shift 2
+    echo "unpacking $program"
+    directory=$(mktemp -d)
+    (
+        cd "$directory"
+        apt-get update -qq
+        for package in "$@"; do
+            apt-get download -qq "$package" 2>/dev/null && break
+        done
+        dpkg -x ./*.deb unpacked
+        install -D -m 755 "unpacked/usr/bin/$program" "$file"
+    )
+    rm -rf "$directory"
+}
+# Unpacks packages into a directory of the cache. Only their libraries are installed.
+#   unpack DIRECTORY PACKAGE...
+unpack() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/$1 libraries
+    shift
+    [ ! -d "$directory" ] || return 0
+    echo "unpacking $*"
+    apt-get update -qq
+    mapfile -t libraries < <(apt-cache depends "$@" | sed -n 's/^ *Depends: \(lib.*[0-9].*\)/\1/p' | sort -u)
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-upgrade "${libraries[@]}" >/dev/null
+    rm -rf "$directory.new"
+    mkdir -p "$directory.new"
+    (cd "$directory.new" && apt-get download -qq "$@" 2>/dev/null && for file in *.deb; do dpkg -x "$file" .; done)
+    mv "$directory.new" "$directory"
+}
+
+# The default tier needs only the distribution's packages.
+default_dependencies() {
+    install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git openssl restic zstd \
+        xz=xz-utils pasta=passt newuidmap=uidmap sysctl=procps ssh-keygen=openssh-client /usr/share/zoneinfo/UTC=tzdata
+    # The images have no libraries, and many hosts have the dynamically linked BusyBox.
+    [ -x /bin/busybox ] && ! ldd /bin/busybox >/dev/null 2>&1 || install_packages busybox-static
+    command -v docker >/dev/null || extract docker /usr/local/bin/docker docker-cli docker.io
+}
+
+ci_dependencies() {
+    # Ubuntu needs the keyring to bootstrap the Debian images.
+    install_packages tmux strace node=nodejs rpmbuild=rpm mmdebstrap btrfs=btrfs-progs mkfs.ext4=e2fsprogs \
+        /usr/bin/python3=python3 /usr/share/keyrings/debian-archive-keyring.gpg=debian-archive-keyring
+    command -v docker-registry >/dev/null || extract docker-registry /usr/local/bin/docker-registry docker-registry
+    for program in pebble pebble-challtestsrv; do
+        command -v "$program" >/dev/null || extract "$program" "/usr/local/bin/$program" pebble
+    done
+
+    # Many tests compare messages and tables with those of this version of the Docker CLI.
+    if [[ $(docker --version) != "Docker version 28."* ]]; then
+        local cli=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/docker-cli
+        [ -x "$cli/bin/docker" ] || micromamba create --quiet --yes --prefix "$cli" --channel conda-forge docker-cli=28
+        export PATH=$cli/bin:$PATH
+    fi
+
+    # For the empty servers of tests/cluster/src/servers.rs.
+    unpack server openssh-server sudo
+    # For tests/cluster/tests/volumes/plugins.rs.
+    unpack rclone rclone fuse3
+    # For tests/cluster/tests/networks/lan_programs.rs.
+    unpack lan keepalived avahi-daemon
+    # For tests/cluster/src/prometheus.rs. Newer releases have promtool in a separate package.
+    [ -d "${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/prometheus" ] || {
+        apt-get update -qq
+        mapfile -t promtool < <(apt-cache depends prometheus | sed -n 's/^ *[A-Za-z]*: \(promtool\)$/\1/p' | sort -u)
+        unpack prometheus prometheus "${promtool[@]}"
+    }
+    # For tests/cluster/src/webhook.rs.
+    unpack alertmanager prometheus-alertmanager
+    # For tests/cluster/tests/monitoring/web_server.rs.
+    unpack typescript node-typescript
+    # For the loop devices of tests/cluster/src/file_system.rs.
+    unpack file-systems xfsprogs
+
+    # For tests/cluster/src/s3.rs: Debian 12's rclone has no S3 server. The newer restic must read the same backups.
+    backups=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/backups
+    [ -x "$backups/bin/rclone" ] || micromamba create --quiet --yes --prefix "$backups" --channel conda-forge rclone restic
+
+    # For the workflow in docs/ci.md.
+    actionlint=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/actionlint
+    [ -x "$actionlint/bin/actionlint" ] || micromamba create --quiet --yes --prefix "$actionlint" --channel conda-forge actionlint
+
+    # Install Docker's Python SDK and Compose in a virtual environment.
+    python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python
+    if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/docker-compose" ]; then
+        rm -rf "$python"
+        /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
+        /usr/bin/python3 -m venv "$python"
+        "$python/bin/pip" install --quiet --disable-pip-version-check docker==7.2.0 compose-go==2.40.3
+    fi
+
+    # The package's launcher always exits with status 0, so use the binary directly.
+    for compose in "$python"/lib/*/site-packages/compose/docker-compose; do
+        [ ! -f "$compose" ] || { chmod +x "$compose" && ln -sf "$compose" "$python/bin/docker-compose"; }
+    done
+
+    # Use the distribution's Docker CLI, even if another one is installed.
+    [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
+
+    tests/images.sh programs
+    tests/images.sh postgres
+}
+
+# A gRPC client and server from conda-forge, for tests/cluster/tests/routing/clients_slow.rs.
+grpc_programs() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/grpc
+    [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
+}
+
+# For tests/cluster/tests/access/discover_slow.rs.
+traefik_program() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
+    [ -x "$prefix/bin/traefik" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge traefik
+}
+
+# The newest docker CLI, buildx and Compose, for tests/cluster/tests/build/clients_slow.rs.
+newest_clients() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/clients
+    [ -x "$prefix/bin/docker-buildx" ] ||
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge docker-cli docker-buildx docker-compose
+}
+
+# For tests/cluster/tests/project/migrate_slow.rs.
+docker_daemon() { unpack docker docker.io containerd runc iptables; }

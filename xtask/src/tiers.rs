@@ -1,0 +1,261 @@
+//! `cargo xtask test`: selects a tier of tests, and runs it.
+
+use std::{env, process::Command};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{
+    cargo, cargo_command, has,
+    report::Report,
+    skips::{self, Skip},
+    stress,
+};
+
+const DEFAULT_TIER: &str = include_str!("../../tests/default-tier.txt");
+
+/// The fuzz library includes files of other crates, whose tests compile only in those crates.
+const PACKAGES: &[&str] = &["--locked", "--workspace", "--exclude", "shoal-fuzz"];
+const UNIT_TARGETS: &[&str] = &["--lib", "--bins"];
+/// The test programs from which [`DEFAULT_TIER`] selects.
+const LISTED_TARGETS: &[&str] = &["--test", "cluster", "--test", "seeds"];
+
+const LEFT_OUT: &str = "\
+Left out of the default tier:
+  tests/run.sh --rest   the other end-to-end tests, the long simulations, upgrades and the comparisons with Docker
+  tests/run.sh --full   all of those, and the slow tests, virtual machines and release builds";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tier {
+    Unit,
+    Default,
+    /// [`Tier::Ci`] without [`Tier::Default`].
+    Rest,
+    Ci,
+    Full,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Options<'a> {
+    tier: Tier,
+    rounds: Option<u32>,
+    /// The arguments for the test runner.
+    args: Vec<&'a str>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut words: impl Iterator<Item = &'a str>) -> Result<Self> {
+        let (mut tiers, mut rounds, mut args) = (Vec::new(), None, Vec::new());
+        while let Some(word) = words.next() {
+            match word {
+                "--unit" => tiers.push(Tier::Unit),
+                "--default" => tiers.push(Tier::Default),
+                "--rest" => tiers.push(Tier::Rest),
+                "--ci" => tiers.push(Tier::Ci),
+                "--full" => tiers.push(Tier::Full),
+                "--stress" => {
+                    let count = words.next().and_then(|count| count.parse().ok());
+                    let count = count.filter(|count| (1..=10_000).contains(count));
+                    rounds =
+                        Some(count.context("--stress needs a number of rounds, from 1 to 10000")?);
+                }
+                _ => args.push(word),
+            }
+        }
+
+        ensure!(
+            tiers.len() <= 1,
+            "pass only one of --unit, --default, --rest, --ci and --full"
+        );
+        let tier = tiers.pop().unwrap_or(Tier::Ci);
+        ensure!(
+            rounds.is_none() || !matches!(tier, Tier::Unit | Tier::Default),
+            "--stress does not work with --unit or --default: select tests by name"
+        );
+        ensure!(
+            tier != Tier::Default || args.is_empty(),
+            "--default takes no names: omit it"
+        );
+        Ok(Self { tier, rounds, args })
+    }
+}
+
+pub(crate) fn run(words: &[String]) -> Result<()> {
+    let Options {
+        tier,
+        rounds,
+        mut args,
+    } = Options::parse(words.iter().map(String::as_str))?;
+    if tier == Tier::Unit {
+        // The tests that need root are marked `#[ignore]`.
+        let runner = if has("cargo-nextest") {
+            ["nextest", "run"]
+        } else {
+            ["test", "--no-fail-fast"]
+        };
+        return cargo(&[&runner, PACKAGES, UNIT_TARGETS, &args].concat());
+    }
+
+    let releases = skips::releases()?;
+    let skips = skips::skips(skips::Conditions {
+        full: tier == Tier::Full,
+        wireguard: skips::kernel_has_wireguard(),
+        releases: releases.is_some(),
+    });
+    if tier == Tier::Default {
+        return run_default(&skips);
+    }
+
+    ensure!(
+        has("cargo-nextest"),
+        "this tier needs cargo-nextest: run cargo install --locked cargo-nextest"
+    );
+    let rest = format!("--filterset=not ({})", default_filter());
+    if tier == Tier::Rest {
+        args.insert(0, &rest);
+    }
+    let command = || {
+        let mut command = nextest(&[&["--workspace", "--locked"], &args[..]].concat(), &skips);
+        command.envs(releases.iter().map(|path| ("SHOAL_RELEASES", path)));
+        command
+    };
+    if let Some(rounds) = rounds {
+        cargo(&["test", "--workspace", "--locked", "--no-run", "--quiet"])?;
+        return stress::run(rounds, command);
+    }
+
+    let mut report = Report::default();
+    report.run(command())?;
+    report.print_slowest();
+    for skip in &skips {
+        println!("skipped {}: {}", skip.pattern, skip.reason);
+    }
+    ensure!(!report.has_failed, "some tests failed");
+    Ok(())
+}
+
+/// Runs the default tier. Distributions have no package of nextest, so it also works without.
+fn run_default(skips: &[Skip]) -> Result<()> {
+    let (filter, mut report) = (default_filter(), Report::default());
+    if env::var("SHOAL_TEST_PROFILE").is_ok_and(|profile| profile == "dev") {
+        report.run(nextest(&["--workspace", "--locked", "-E", &filter], skips))?;
+        report.print_slowest();
+    } else {
+        run_unoptimised(skips, &mut report)?;
+    }
+
+    println!("{LEFT_OUT}");
+    ensure!(!report.has_failed, "some tests failed");
+    let missing: Vec<_> = listed()
+        .filter(|name| !report.output.contains(name))
+        .collect();
+    ensure!(
+        missing.is_empty(),
+        "tests/default-tier.txt lists tests that did not run: {missing:?}"
+    );
+    Ok(())
+}
+
+fn run_unoptimised(skips: &[Skip], report: &mut Report) -> Result<()> {
+    // Every command selects the same packages and features, so nothing is compiled twice.
+    let build = [PACKAGES, &["--profile", "quick", "--no-default-features"]].concat();
+    let test = |targets: &[&str]| {
+        cargo_command(&[&["test", "--no-fail-fast"], &build[..], targets].concat())
+    };
+
+    println!("=== 1 of 3: build");
+    let mut tests = test(&[UNIT_TARGETS, LISTED_TARGETS, &["--no-run"]].concat());
+    // Huge pages make the compiler faster.
+    ensure!(
+        tests.env("MALLOC_CONF", "thp:always").status()?.success(),
+        "the build failed"
+    );
+    cargo(&[&["build", "--bin", "shoal"], &build[..], LISTED_TARGETS].concat())?;
+
+    // Most tests wait for part of their time.
+    let threads = format!("--test-threads={}", 2 * cpus());
+    println!("=== 2 of 3: unit tests");
+    let mut units = test(UNIT_TARGETS);
+    units.args(["--", "--include-ignored", "--quiet", &threads]);
+    for pattern in skips.iter().map(|skip| skip.pattern).chain(excluded()) {
+        units.args(["--skip", pattern]);
+    }
+    report.run(units)?;
+
+    println!(
+        "=== 3 of 3: {} end-to-end tests and simulations",
+        listed().count()
+    );
+    let mut others = test(LISTED_TARGETS);
+    others.args(["--", "--exact", &threads]).args(listed());
+    report.run(others)
+}
+
+fn nextest(args: &[&str], skips: &[Skip]) -> Command {
+    const THREADS: &str = "NEXTEST_TEST_THREADS";
+
+    let mut command = cargo_command(&[&["nextest", "run"], args].concat());
+    if !args.contains(&"--") {
+        command.arg("--");
+    }
+    command.arg("--include-ignored");
+    command.args(skips.iter().flat_map(|skip| ["--skip", skip.pattern]));
+
+    if env::var_os(THREADS).is_none() {
+        // `.config/nextest.toml` explains the number.
+        command.env(THREADS, (7 * cpus()).to_string());
+    }
+    command
+}
+
+pub(crate) fn cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Returns the tests that the default tier runs in addition to the unit tests.
+fn listed() -> impl Iterator<Item = &'static str> {
+    DEFAULT_TIER
+        .lines()
+        .filter(|line| line.starts_with(char::is_alphabetic))
+}
+
+/// Returns parts of the names of the unit tests that the default tier leaves out.
+fn excluded() -> impl Iterator<Item = &'static str> {
+    DEFAULT_TIER
+        .lines()
+        .filter_map(|line| line.strip_prefix("- "))
+}
+
+/// Returns the default tier as a filter of nextest.
+fn default_filter() -> String {
+    let mut filter = "((kind(lib) | kind(bin))".to_owned();
+    filter.extend(excluded().map(|part| format!(" - test({part})")));
+    filter.push(')');
+    filter.extend(listed().map(|name| format!(" | test(={name})")));
+    filter
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tiers_and_rounds_are_separated_from_the_runners_arguments() {
+        let parse = |line: &'static str| Options::parse(line.split(' '));
+        let expected = Options {
+            tier: Tier::Full,
+            rounds: Some(3),
+            args: vec!["storage::"],
+        };
+        assert_eq!(parse("--stress 3 storage:: --full").unwrap(), expected);
+
+        for invalid in [
+            "--stress",
+            "--stress 0",
+            "--stress name",
+            "--unit --full",
+            "--default name",
+        ] {
+            parse(invalid).unwrap_err();
+        }
+    }
+}

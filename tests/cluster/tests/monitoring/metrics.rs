@@ -76,7 +76,7 @@ fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
     let dashboard = read("deploy/monitoring/grafana-dashboard.json");
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
-    // `storage::protect_slow` checks the last row, which needs a protected volume.
+    // `storage::protect_status` checks the last row, which needs a protected volume.
     let panels = panels.take_while(|panel| panel["title"] != "Volumes");
     for panel in panels.filter(|panel| panel["type"] != "row") {
         for target in panel["targets"].as_array().unwrap() {

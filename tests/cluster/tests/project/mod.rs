@@ -1,5 +1,5 @@
 //! `shoal project`, environments and previews.
-mod confinement_slow;
+mod confinement;
 mod daily;
 mod daily_slow;
 mod first_month_slow;
@@ -11,7 +11,7 @@ mod maintenance_slow;
 mod migrate_slow;
 mod one_off;
 mod one_off_slow;
+mod preview_removal;
 mod previews;
-mod previews_slow;
+mod variable_lifetime;
 mod variables;
-mod variables_slow;

@@ -11,7 +11,6 @@ use cluster_tests::{
 use super::images::{create_logger, loop_devices, path, read, wait_starts};
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_volume_whose_disk_image_is_missing_is_never_mounted_as_empty() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(4));
     cluster.form(1);
@@ -43,7 +42,6 @@ fn a_volume_whose_disk_image_is_missing_is_never_mounted_as_empty() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn the_status_command_warns_when_a_volume_lacks_space_to_grow() {
     let cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(3));
     cluster.form(1);
@@ -64,7 +62,6 @@ fn the_status_command_warns_when_a_volume_lacks_space_to_grow() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_volume_backed_by_a_disk_image_can_move_between_nodes() {
     let cluster = Cluster::new(2);
     cluster.init(0, &[]);
@@ -97,7 +94,6 @@ fn a_volume_backed_by_a_disk_image_can_move_between_nodes() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_restored_volume_is_writable_when_user_namespaces_are_enabled() {
     let cluster = Cluster::with_hosts(1, |_, host| Ok(host.with_args(&["--userns-remap=default"])));
     cluster.form(1);
@@ -111,7 +107,6 @@ fn a_restored_volume_is_writable_when_user_namespaces_are_enabled() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn nested_btrfs_subvolumes_are_recovered_when_a_restore_is_undone() {
     let cluster = Cluster::formed(1, 0);
     create_logger(&cluster);

@@ -24,7 +24,6 @@ fn wait_problems(host: &Host, kinds: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn the_status_command_reports_each_stage_of_a_volume_failover() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.hosts().iter().for_each(load_busybox);
@@ -58,7 +57,6 @@ fn the_status_command_reports_each_stage_of_a_volume_failover() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_protected_volume_supports_the_usual_volume_operations() {
     let flags = ["--metrics-addr", ":9323", "--api-addr", "127.0.0.1:2376"];
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&flags)));

@@ -5,7 +5,6 @@ use std::fs;
 use cluster_tests::{Cluster, Ledger, line::shoal};
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_simulated_power_cut_loses_only_unflushed_data() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(2));
     let ledger = start(&cluster);
@@ -20,7 +19,6 @@ fn a_simulated_power_cut_loses_only_unflushed_data() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn the_test_harness_detects_lost_database_rows() {
     let cluster = Cluster::new(1);
     let (ledger, host) = (start(&cluster), cluster.host(0));
@@ -34,7 +32,6 @@ fn the_test_harness_detects_lost_database_rows() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_new_daemon_keeps_its_instance_name_after_a_power_cut() {
     let mut cluster = Cluster::with_hosts(1, |_, host| host.with_volatile_disk(1));
     let path = format!("{}/instance", cluster.host(0).data_root());

@@ -15,7 +15,6 @@ use cluster_tests::{
 use super::journal::{Journal, directory, is_replicated, lines, uptime, wait_volume};
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_replica_is_replaced_if_it_cannot_be_mounted() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);
@@ -55,7 +54,6 @@ fn a_replica_is_replaced_if_it_cannot_be_mounted() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn releasing_a_volume_does_not_delete_its_replicated_data() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);
@@ -87,7 +85,6 @@ fn releasing_a_volume_does_not_delete_its_replicated_data() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn tasks_do_not_start_on_outdated_data_after_a_failover() {
     let (mut cluster, journal, home, replica) = start(&["copies=1"]);
     let manager = cluster.host_mut(0);
@@ -157,7 +154,6 @@ fn tasks_do_not_start_on_outdated_data_after_a_failover() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn moving_a_volume_preserves_data_from_before_its_release() {
     let (mut cluster, journal, home, replica) = start(&[]);
     let first = journal.entries().remove(0);

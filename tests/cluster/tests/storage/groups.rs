@@ -33,7 +33,6 @@ volumes:
 ";
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_compose_project_keeps_its_data_through_repeated_failovers() {
     let mut cluster = Cluster::with_hosts(3, |_, host| {
         Ok(host.with_args(&["--api-addr", "127.0.0.1:2376"]))

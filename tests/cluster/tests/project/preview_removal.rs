@@ -15,7 +15,6 @@ fn replicas(host: &Host) -> usize {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_node_deletes_its_volumes_when_it_returns() {
     let mut cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
@@ -62,7 +61,6 @@ fn a_node_deletes_its_volumes_when_it_returns() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn shared_and_external_volumes_survive_a_removal() {
     let host = &Host::local();
     let job = Job::enable(host, "--stack shop");
@@ -101,7 +99,6 @@ fn shared_and_external_volumes_survive_a_removal() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_jump_of_the_clock_expires_no_stack() {
     let host = &Host::new().unwrap().with_clock().unwrap().into_local();
     let text = "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 100ms}}}}";
@@ -125,7 +122,6 @@ fn a_jump_of_the_clock_expires_no_stack() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn simultaneous_deployments_run_one_after_the_other() {
     let host = &Host::local();
     let job = Job::enable(host, "--stack shop");

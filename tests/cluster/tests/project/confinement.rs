@@ -31,7 +31,6 @@ secrets: {key: {file: compose.yaml}}
 ";
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn previews_share_no_secrets_variables_images_or_caches() {
     let host = &Host::local();
     let job = Job::enable(host, "--stack pr-* --stack-expires 1d");

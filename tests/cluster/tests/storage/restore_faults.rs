@@ -66,7 +66,6 @@ fn a_volume_keeps_its_data_if_restoring_a_backup_fails() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_requested_backup_completes_during_a_stuck_restore() {
     let cluster = Cluster::formed(1, 0);
     create_service(&cluster);

@@ -11,7 +11,6 @@ use cluster_tests::{
 use super::journal::{Journal, directory, is_replicated, lines, wait_volume};
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn manual_failover_works_when_only_some_volumes_are_replicated() {
     let mut cluster = Cluster::formed(3, 0);
     let journal = Journal::start(&cluster, &["copies=3"]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
-use shoal_process::{Hooks, unexpected};
+use shoal_process::{Hooks, SocketWatch, unexpected};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::time::{self, Instant};
@@ -21,7 +21,7 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a worker may take to load its first table.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a holder until it is killed. `directory` holds the control sockets, and `log` is the router's log file.
+/// Runs a holder until it is killed or loses its control socket. `directory` holds the control sockets, and `log` is the router's log file.
 pub fn holder_main(directory: &Path, log: &Path, hooks: Hooks) -> ExitCode {
     let result = spawn::detach().and_then(|runtime| runtime.block_on(run(directory, log, hooks)));
     if let Err(error) = result {
@@ -57,6 +57,8 @@ async fn run(directory: &Path, log: &Path, hooks: Hooks) -> io::Result<()> {
         next_start: Instant::now(),
     };
     tokio::spawn((hooks.release_idle_memory)());
+    let socket = SocketWatch::new(directory, Role::Holder.name());
+    let mut removed = std::pin::pin!(socket.removed());
     let mut daemon = None;
     loop {
         let needs_worker = holder.worker.is_none() && !holder.table.is_empty();
@@ -75,6 +77,9 @@ async fn run(directory: &Path, log: &Path, hooks: Hooks) -> io::Result<()> {
                 holder.fail(format!("the worker exited with {}", status?));
                 Ok(())
             }
+            // No daemon can find this router any more, so it must free its ports for the next one.
+            // Dropping the holder kills the worker.
+            () = &mut removed => return Err(io::Error::other("its control socket was removed")),
             () = time::sleep_until(holder.next_start), if needs_worker => {
                 holder.start_worker().await;
                 Ok(())

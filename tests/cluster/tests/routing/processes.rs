@@ -145,3 +145,20 @@ fn the_router_reports_a_port_conflict_until_it_is_resolved() {
     host.purge().unwrap();
     wait_for("the router to stop", || host.router_pids(), Vec::is_empty);
 }
+
+#[test]
+fn a_router_whose_runtime_directory_is_removed_frees_its_ports() {
+    let mut host = Host::local();
+    shoal(
+        &host,
+        &format!("{CREATE} --name web --route http://web.test:80 shoal/hello"),
+    );
+    host.network().wait_routed(Ipv4Addr::LOCALHOST, WEB);
+
+    host.stop_daemon();
+    fs::remove_dir_all(host.path("run/router")).unwrap();
+    wait_for("the router to stop", || host.router_pids(), Vec::is_empty);
+
+    host.start();
+    host.network().wait_routed(Ipv4Addr::LOCALHOST, WEB);
+}

@@ -1,5 +1,7 @@
 //! The complete description of a container: plain data in which all references are resolved.
 
+mod task;
+
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +9,8 @@ use shoal_types::{
     ContainerId,
     spec::{Bind, ContainerSpec, LogDriver, Protocol, Resources, Tmpfs},
 };
+
+pub use self::task::{host_options, memory_and_swap};
 
 /// Everything that defines a container, whether it is a task's or standalone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

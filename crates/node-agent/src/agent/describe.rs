@@ -138,7 +138,7 @@ fn request(task: &Task, updated: &serde_json::Map<String, Value>) -> Value {
     let (spec, limits) = (&task.spec, &task.spec.limits);
     let mut host = json!({
         "Memory": limits.memory_bytes,
-        "MemorySwap": blueprint::memory_and_swap(spec),
+        "MemorySwap": shoal_engine::blueprint::memory_and_swap(spec),
         "MemorySwappiness": spec.swap.swappiness,
         "MemoryReservation": spec.reservations.memory_bytes,
         "NanoCpus": limits.nano_cpus,

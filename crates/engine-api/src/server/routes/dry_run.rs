@@ -207,6 +207,7 @@ fn service(run: &mut DryRun, caller: &Caller, service: wire::DeployedService) ->
     if let Some(current) = &current {
         check_owner(caller, Kind::Service, &spec.name, &current.spec.labels)?;
     }
+    super::services::check_runnable(&spec)?;
     route_labels::apply(run.state(), current.as_deref(), &mut spec)?;
     // The deployment may create these secrets or replace their content.
     for route in &mut spec.extensions.routes {

@@ -85,6 +85,11 @@ pub(crate) async fn list(
     Ok(Json(services.collect()))
 }
 
+pub(super) fn check_runnable(spec: &shoal_types::spec::ServiceSpec) -> ApiResult<()> {
+    shoal_engine::container::make::check_rootless_task(&spec.task)
+        .map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
 fn mode_name(mode: ServiceMode) -> &'static str {
     match mode {
         ServiceMode::Replicated { .. } => "replicated",
@@ -192,6 +197,7 @@ pub(crate) async fn create(
         spec.name = names::random();
     }
     set_origin(&state, &headers, None, &mut spec);
+    check_runnable(&spec)?;
     let route_warning = route_labels::apply(&state, None, &mut spec)?;
     for warning in route_warning
         .into_iter()
@@ -288,6 +294,7 @@ pub(crate) async fn update(
         }
         manager.rollback_service(service.id, version).await?;
     } else {
+        check_runnable(&spec)?;
         if let Some(warning) = route_labels::apply(&state, Some(service), &mut spec)? {
             warnings.get_or_insert_default().push(warning);
         }

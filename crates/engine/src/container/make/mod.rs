@@ -25,6 +25,7 @@ pub use self::{
     error::SpecError,
     mounts::propagation,
     names::hostname,
+    unprivileged::check_rootless_task,
 };
 pub(crate) use self::{names::own_names, process::command};
 use super::{

@@ -4,9 +4,10 @@ use std::{fs, sync::LazyLock};
 
 use rustix::process::{Resource, getrlimit};
 use shoal_runtime::LimitSupport;
+use shoal_types::{ContainerId, spec::TaskSpec};
 
 use super::error::SpecError;
-use crate::blueprint::{Blueprint, NetworkMode, Share};
+use crate::blueprint::{Blueprint, NetworkMode, Share, host_options};
 
 /// The ulimits by Docker's names.
 const ULIMITS: [(&str, Resource); 16] = [
@@ -49,6 +50,31 @@ pub(super) fn check(blueprint: &Blueprint) -> Result<(), SpecError> {
     PRIVILEGES.check_cgroups(blueprint)?;
     PRIVILEGES.check_process(blueprint)?;
     PRIVILEGES.check_host_access(blueprint)
+}
+
+/// Fails if this daemon is rootless, and would reject every task with this spec. Its swarm has no
+/// other node, so the service can be refused before an update stops any task.
+pub fn check_rootless_task(task: &TaskSpec) -> Result<(), SpecError> {
+    if !shoal_network::rootless::is_active() {
+        return Ok(());
+    }
+
+    check(&Blueprint {
+        id: ContainerId::from_random(rand::random()),
+        name: String::new(),
+        spec: task.container.clone(),
+        mounts: Vec::new(),
+        host: host_options(task),
+        limits: task.limits.clone(),
+        reservations: task.reservations.clone(),
+        log: None,
+        network: if task.host_network {
+            NetworkMode::Host
+        } else {
+            NetworkMode::Own
+        },
+        keeps_layer: false,
+    })
 }
 
 fn refuse(setting: impl Into<String>, reason: impl Into<String>) -> Result<(), SpecError> {

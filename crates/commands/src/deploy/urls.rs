@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use shoal_api_types::{
     client::{Client, Filters},
     convert::options,
-    wire::{CertificateState, Map, Route, RouteState, Router, RouterNode, Service},
+    wire::{CertificateState, Map, Problem, Route, RouteState, Router, RouterNode, Service},
 };
 use tokio::time::{Instant, sleep};
 
@@ -58,19 +58,27 @@ pub(super) struct Addresses {
     routes: Vec<Route>,
     /// `None` if it could not be read. A stack without routes does not need it.
     router: Option<Router>,
+    /// The problems of the ports that a node cannot publish.
+    closed_ports: Vec<Problem>,
 }
 
 impl Addresses {
     pub(super) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
-        let (services, routes, router) = tokio::join!(
+        let (services, routes, router, problems) = tokio::join!(
             api.services(&stack.filters(), false),
             read_routes(api, stack),
             api.router(),
+            api.problems(stack.0),
         );
+
+        // An older manager has no list of problems.
+        let mut closed_ports = problems.unwrap_or_default();
+        closed_ports.retain(|problem| problem.kind == "port_taken");
         Ok(Self {
             services: services?,
             routes: routes?,
             router: router.ok(),
+            closed_ports,
         })
     }
 }
@@ -93,14 +101,31 @@ impl Report {
     ) -> Result {
         let mut known = Some(known);
         retry(async |_| {
-            let addresses = match known.take() {
+            let mut addresses = match known.take() {
                 Some(addresses) => addresses?,
                 None => Addresses::read(api, stack).await?,
             };
-            report(api, stack, addresses, self).await
+            let closed = std::mem::take(&mut addresses.closed_ports);
+            let urls = report(api, stack, addresses, self).await;
+            let ports = report_closed_ports(api, &closed, self).await;
+            urls.and(ports)
         })
         .await
     }
+}
+
+/// Fails if a port is closed on the only node. In a larger cluster, the other nodes may serve it.
+async fn report_closed_ports(api: &Client, closed: &[Problem], options: Report) -> Result {
+    for problem in closed {
+        output::note(format!("WARNING: {}", problem.message));
+    }
+
+    if closed.is_empty() || !options.checks || api.nodes(&Filters::default()).await?.len() > 1 {
+        return Ok(());
+    }
+    Err(CliError::message(
+        "The services are deployed, but not every port is published. Fix the cause above, or pass --no-check.",
+    ))
 }
 
 async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: Report) -> Result {
@@ -108,6 +133,7 @@ async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: 
         services,
         mut routes,
         mut router,
+        ..
     } = addresses;
     let checks = options.checks;
 

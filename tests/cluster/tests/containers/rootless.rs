@@ -214,7 +214,17 @@ fn a_rootless_daemon_enforces_a_setting_or_refuses_it() {
     let protected = "service create -d --mount source=data,target=/v,volume-label=shoal.protect=true shoal/hello";
     refused(&try_shoal(&host, protected), "cannot mount btrfs");
 
-    shoal(&host, "service create -d --name low -p 81:80 shoal/hello");
+    let on_host = "service create -d --network host shoal/hello";
+    refused(&try_shoal(&host, on_host), "the host's network");
+
+    let file = host.path("compose.yaml");
+    fs::write(
+        &file,
+        "{name: low, services: {web: {image: shoal/hello, ports: ['81:80']}}}",
+    )
+    .unwrap();
+    let deployed = host.try_shoal(&["deploy", "--yes", "--file", &file]);
+    refused(&deployed, "ip_unprivileged_port_start=81");
     wait_for_status(&host, "ip_unprivileged_port_start=81");
     run_script(
         &host,

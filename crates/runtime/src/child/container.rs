@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use super::directories::RootDirectories;
-use super::failure::{ChildFailure, Context, READY, fail};
+use super::failure::{ChildFailure, Context, READY, explain_unmapped, fail};
 use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimits, settle};
 use super::stage::Stage;
 use super::user_namespace::{self, UserNamespace};
@@ -138,15 +138,9 @@ pub(super) fn complete(
             let given = users.chown(file.as_fd(), user.uid);
             given.context(format_args!("switch to user {}", user.uid))?;
         } else {
-            match rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None) {
-                Err(rustix::io::Errno::INVAL) if crate::is_in_user_namespace() => {
-                    return Err(ChildFailure::new(format!(
-                        "user {} is outside the daemon's user namespace: use a lower ID, or enlarge the range in the host's /etc/subuid",
-                        user.uid
-                    )));
-                }
-                result => result.context("change the owner of the FIFOs")?,
-            }
+            rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
+                .map_err(explain_unmapped)
+                .context("change the owner of the FIFOs")?;
         }
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::sched::{CloneFlags, setns};
 use rustix::fs::{Gid, Uid};
 
-use super::failure::{ChildFailure, Context, fail};
+use super::failure::{ChildFailure, Context, explain_unmapped, fail};
 use super::setup::{confine, join_v1, set_oom_score, set_rlimits};
 use super::{exec, terminal, user, user_namespace};
 use crate::cgroup::Cgroup;
@@ -124,7 +124,9 @@ fn enter_container(
     if let Streams::Terminal(size) = streams {
         terminal::make_for_session(*size, report)?;
     }
-    hand_over(user.uid, None).context(HAND_OVER)?;
+    hand_over(user.uid, None)
+        .map_err(explain_unmapped)
+        .context(HAND_OVER)?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
         // The supervisor has exited, so nothing would track this process.

@@ -59,6 +59,19 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     }
 }
 
+/// Explains the error of a system call whose only arguments are user and group IDs.
+pub(super) fn explain_unmapped(error: impl Into<io::Error>) -> io::Error {
+    match error.into() {
+        error if error.raw_os_error() == Some(libc::EINVAL) && crate::is_in_user_namespace() => {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the user or a group is outside the daemon's user namespace: use a lower ID, or enlarge the ranges in the host's /etc/subuid and /etc/subgid",
+            )
+        }
+        error => error,
+    }
+}
+
 /// Whether an OS error was caused by the request rather than by a shortage of resources.
 fn is_lasting(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData

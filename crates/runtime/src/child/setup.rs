@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::failure::{ChildFailure, Context};
+use super::failure::{ChildFailure, Context, explain_unmapped};
 use super::user_namespace::UserNamespace;
 use super::{procfs, user};
 use crate::cgroup::Cgroup;
@@ -159,6 +159,7 @@ pub(super) fn confine(
     process::drop_bounding(process.capabilities.bounding).context("drop bounding capabilities")?;
     rustix::thread::set_keep_capabilities(true).context("keep capabilities")?;
     process::set_ids(user.uid, user.gid, &user.groups)
+        .map_err(explain_unmapped)
         .context(format_args!("switch to user {}:{}", user.uid, user.gid))?;
     process::set_capabilities(process.capabilities).context("set capabilities")?;
     if !is_in_cwd {

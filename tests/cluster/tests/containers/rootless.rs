@@ -196,6 +196,8 @@ fn a_rootless_daemon_enforces_a_setting_or_refuses_it() {
         ("update --cpuset-cpus 0 hog", "cpuset is not delegated"),
         ("create --ulimit nofile=-1 busybox:1", "own hard limit"),
         ("create --network host busybox:1", "the host's network"),
+        ("run --user 70000 busybox:1 id", "/etc/subuid"),
+        ("run --group-add 70000 busybox:1 id", "/etc/subgid"),
         ("create --pid host busybox:1", "PID namespace"),
         (
             "create --device /dev/zero:/dev/z:r busybox:1",

@@ -14,6 +14,7 @@ pub(crate) struct Conditions {
     /// The slow tier was requested.
     pub(crate) full: bool,
     pub(crate) wireguard: bool,
+    pub(crate) rootless: bool,
     /// The binaries of earlier releases are available.
     pub(crate) releases: bool,
 }
@@ -62,6 +63,11 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
             "this kernel has WireGuard",
         ),
         (
+            !conditions.rootless,
+            "containers::rootless::",
+            "this machine has no /dev/net/tun, or forbids user namespaces; see docs/rootless.md",
+        ),
+        (
             !conditions.releases,
             "released::with_releases::",
             "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
@@ -81,6 +87,15 @@ pub(crate) fn kernel_has_wireguard() -> bool {
         .args(["--net", "ip", "link", "add", "probe", "type", "wireguard"])
         .output()
         .is_ok_and(|output| output.status.success())
+}
+
+/// Tries to create namespaces as an ordinary user.
+pub(crate) fn allows_rootless() -> bool {
+    let words =
+        "--reuid 65534 --regid 65534 --clear-groups unshare --map-root-user --mount --net true";
+    let output = Command::new("setpriv").args(words.split(' ')).output();
+    output.is_ok_and(|output| output.status.success())
+        && std::fs::File::open("/dev/net/tun").is_ok()
 }
 
 /// Returns the directory with earlier releases, if `SHOAL_RELEASES` is set.
@@ -105,6 +120,7 @@ mod tests {
         let all = |present| Conditions {
             full: present,
             wireguard: present,
+            rootless: present,
             releases: present,
         };
         assert_eq!(conditional(all(true)), ["encrypted::without_wireguard"]);
@@ -113,6 +129,7 @@ mod tests {
             [
                 "_slow::",
                 "encrypted::with_wireguard",
+                "containers::rootless::",
                 "released::with_releases::",
             ]
         );

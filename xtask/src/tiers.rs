@@ -99,6 +99,7 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
     let skips = skips::skips(skips::Conditions {
         full: tier == Tier::Full,
         wireguard: skips::kernel_has_wireguard(),
+        rootless: skips::allows_rootless(),
         releases: releases.is_some(),
     });
     if tier == Tier::Default {
@@ -143,9 +144,14 @@ fn run_default(skips: &[Skip]) -> Result<()> {
         run_unoptimised(skips, &mut report)?;
     }
 
+    for skip in skips {
+        if listed().any(|name| name.contains(skip.pattern)) {
+            println!("skipped {}: {}", skip.pattern, skip.reason);
+        }
+    }
     println!("{LEFT_OUT}");
     ensure!(!report.has_failed, "some tests failed");
-    let missing: Vec<_> = listed()
+    let missing: Vec<_> = runnable(skips)
         .filter(|name| !report.output.contains(name))
         .collect();
     ensure!(
@@ -183,10 +189,12 @@ fn run_unoptimised(skips: &[Skip], report: &mut Report) -> Result<()> {
 
     println!(
         "=== 3 of 3: {} end-to-end tests and simulations",
-        listed().count()
+        runnable(skips).count()
     );
     let mut others = test(LISTED_TARGETS);
-    others.args(["--", "--exact", &threads]).args(listed());
+    others
+        .args(["--", "--exact", &threads])
+        .args(runnable(skips));
     report.run(others)
 }
 
@@ -216,6 +224,10 @@ fn listed() -> impl Iterator<Item = &'static str> {
     DEFAULT_TIER
         .lines()
         .filter(|line| line.starts_with(char::is_alphabetic))
+}
+
+fn runnable(skips: &[Skip]) -> impl Iterator<Item = &'static str> {
+    listed().filter(|name| !skips.iter().any(|skip| name.contains(skip.pattern)))
 }
 
 /// Returns parts of the names of the unit tests that the default tier leaves out.

@@ -4,7 +4,9 @@ pub(crate) mod table;
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, Phase, TerminalSize};
+use shoal_runtime::{
+    ExecError, ExecStart, ExecStreams, ExecTerminal, OperationError, Phase, TerminalSize,
+};
 use shoal_types::{ContainerId, text::error_chain};
 use tokio::{io::BufReader, time};
 
@@ -13,10 +15,15 @@ use crate::{
     engine::Engine,
     error::EngineError,
     events::{EventKind, Subject},
+    snapshot::Snapshot,
+    standalone::Status,
 };
 
 /// How long the exit code of a process is kept.
 const RETENTION: Duration = Duration::from_mins(5);
+/// How long an exec waits for a container that a snapshot, a backup or a commit has paused.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+const HOLD_RETRY: Duration = Duration::from_millis(20);
 
 /// Discards a terminal's output until its process exits.
 async fn discard(terminal: ExecTerminal) {
@@ -27,6 +34,17 @@ async fn discard(terminal: ExecTerminal) {
 }
 
 impl Engine {
+    /// Inspects a container, but first waits for the end of a pause that the engine has caused.
+    pub async fn inspect_for_exec(&self, reference: &str) -> Result<Snapshot, EngineError> {
+        let mut wait = HoldWait::start();
+        loop {
+            let container = self.inspect(reference).await?;
+            if container.status() != Status::Paused || !wait.retry(self, container.id()).await {
+                return Ok(container);
+            }
+        }
+    }
+
     /// Creates an exec instance and returns its id.
     pub fn create_exec(
         &self,
@@ -91,7 +109,19 @@ impl Engine {
             self.ended(id, code);
             Err(EngineError::Start { message, code })
         };
-        let mut running = match self.runtime().start_exec(subject.id.as_str(), start).await {
+
+        let mut wait = HoldWait::start();
+        let started = loop {
+            let started = self
+                .runtime()
+                .start_exec(subject.id.as_str(), start.clone())
+                .await;
+            let is_refused = matches!(started, Err(ExecError::Operation(OperationError::State(_))));
+            if !is_refused || !wait.retry(self, subject.id).await {
+                break started;
+            }
+        };
+        let mut running = match started {
             Ok(started) => started,
             Err(ExecError::Start { message, exit_code }) => return failed(message, exit_code),
             Err(ExecError::Invalid(message)) => return failed(message.to_owned(), 128),
@@ -199,6 +229,30 @@ impl Engine {
         let is_match = |state: &ExecState| state.container == container && state.code.is_none();
         let of = execs.values().filter(|exec| is_match(&exec.state));
         of.map(|exec| exec.state.id.clone()).collect()
+    }
+}
+
+/// Waits while the engine holds a container paused, as replication does every few seconds.
+struct HoldWait {
+    deadline: time::Instant,
+    was_held: bool,
+}
+
+impl HoldWait {
+    fn start() -> Self {
+        Self {
+            deadline: time::Instant::now() + HOLD_TIMEOUT,
+            was_held: true,
+        }
+    }
+
+    /// Returns whether to try again. A hold may have ended since the last attempt, so one more
+    /// attempt follows after the container is seen without a hold.
+    async fn retry(&mut self, engine: &Engine, id: ContainerId) -> bool {
+        let is_held = engine.inner.records.held().contains(&id);
+        let was_held = std::mem::replace(&mut self.was_held, is_held);
+        time::sleep(HOLD_RETRY).await;
+        (is_held || was_held) && time::Instant::now() < self.deadline
     }
 }
 

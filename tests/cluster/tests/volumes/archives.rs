@@ -130,3 +130,23 @@ fn a_gzipped_volume_archive_can_be_imported_on_another_node() {
     assert_eq!(shoal(manager, list), "node2\n");
     refused(&import(&whole), "it is not empty");
 }
+
+#[test]
+fn exec_waits_for_a_pause_of_the_engine_but_not_for_one_of_the_user() {
+    let host = host_with_writers();
+    let mut export = stalled_export(&host);
+    std::thread::scope(|scope| {
+        let exec = scope.spawn(|| shoal(&host, "exec writer echo ran"));
+        // These requests give the exec time to find the container paused.
+        for _ in 0..10 {
+            wait_state(&host, "paused");
+        }
+        export.kill().unwrap();
+        assert_eq!(exec.join().unwrap(), "ran\n");
+    });
+    assert_fails(export);
+    wait_state(&host, "running");
+
+    shoal(&host, "pause writer");
+    refused(&try_shoal(&host, "exec writer true"), "is paused");
+}

@@ -28,7 +28,7 @@ pub(crate) async fn create_exec(
     if request.privileged {
         caller.authorize(Permission::Admin, Target::Cluster)?;
     }
-    let container = backend.engine.inspect(&id).await?;
+    let container = backend.engine.inspect_for_exec(&id).await?;
     match container.status() {
         Status::Running => {}
         Status::Paused => {

@@ -24,6 +24,7 @@ impl Host {
         self.network().remove()?;
         unshare(CloneFlags::CLONE_NEWNS)?;
         ok(Command::new("mount").args(["--make-rslave", "/"]))?;
+        release_other_mounts()?;
         self.network().create()?;
 
         let (device, mut options) = (self.path("disk.img"), vec![options.to_owned()]);
@@ -93,6 +94,13 @@ impl Host {
         ok(tool("losetup")?.args(["--detach", device]))?;
         mounted
     }
+}
+
+/// Unmounts the copies of other tests' mounts in a new mount namespace, which must not propagate to
+/// its parent. They would keep those tests' file systems alive through a power cut.
+pub fn release_other_mounts() -> Result<()> {
+    let script = "findmnt -rno TARGET | grep ^/tmp/shoal- | xargs -r umount -l 2>/dev/null || true";
+    ok(Command::new("sh").args(["-c", script]))
 }
 
 fn tool(name: &str) -> Result<Command> {

@@ -41,6 +41,7 @@ mod webhook;
 
 pub use cluster::{Cluster, NodeLine, Role, TaskLine};
 pub use command::Output;
+pub use file_system::release_other_mounts;
 pub use guarded::GuardedRegistry;
 pub use host::{Host, binary};
 pub use image::{busybox_tar, cache, debian_tar, docker_archive, program_tar};

@@ -9,6 +9,8 @@ set -eu
 directory=$1 name=$2 key=$3 packages=$4
 [ $$ = 1 ] || { echo "server.sh: not in a new PID namespace" >&2; exit 1; }
 mount --make-rprivate /
+# Copies of the mounts of other tests would keep their file systems alive through a power cut.
+findmnt -rno TARGET | grep ^/tmp/shoal- | xargs -r umount -l 2>/dev/null || true
 root=$directory/root
 mkdir "$root"
 mount --bind "$root" "$root"

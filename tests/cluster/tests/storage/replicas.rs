@@ -28,6 +28,14 @@ fn a_replica_is_replaced_if_it_cannot_be_mounted() {
                 .output()
                 .unwrap();
         }
+
+        // Another mount namespace may keep the old file mounted, and would rewrite its superblock.
+        let script = "cp --sparse=always image copy && mv copy image";
+        let copied = Command::new("sh")
+            .args(["-c", script])
+            .current_dir(&path)
+            .status();
+        assert!(copied.unwrap().success());
         let image = File::options()
             .write(true)
             .open(path.join("image"))

@@ -38,6 +38,7 @@ fn run(command: &mut Command) -> String {
 fn use_private_mounts() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     run(Command::new("mount").args(["--make-rprivate", "/"]));
+    cluster_tests::release_other_mounts().unwrap();
     run(Command::new("mount").args(["-t", "tmpfs", "tmpfs", "/run"]));
 }
 

@@ -697,6 +697,9 @@ async fn the_reason_for_refusing_a_client_is_logged_by_the_manager() {
         .with_ansi(false)
         .with_writer(move || writer.clone())
         .finish();
+    // While only one dispatcher exists, tracing disables a call site that another test's thread
+    // reaches first.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _guard = tracing::subscriber::set_default(subscriber);
     let swarm = Swarm::new(1);
     let manager = Manager::start(swarm.credentials(1, Role::Manager)).await;

@@ -53,6 +53,9 @@ pub mod image {
 #[path = "../../crates/api-types/src/percent.rs"]
 pub mod percent;
 
+#[path = "../../crates/compose/src/syntax/float.rs"]
+pub mod syntax;
+
 pub mod opts {
     pub use std::convert::identity as GoDuration;
 

@@ -13,8 +13,9 @@
     reason = "the included files are used only in part, and are linted in their own crates"
 )]
 
-// The included files import `percent` and `image` from these crates.
+// The included files import `percent`, `syntax` and `image` from these crates.
 extern crate self as shoal_api_types;
+extern crate self as shoal_compose;
 extern crate self as shoal_engine;
 
 mod imports;

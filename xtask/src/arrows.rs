@@ -80,8 +80,13 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "shoal-compose",
+        &["shoal-api-types", "shoal-image-name", "shoal-types"],
+    ),
+    (
         "shoal-commands",
         &[
+            "shoal-compose",
             "shoal-buildkit",
             "shoal-api-types",
             "shoal-image",

@@ -154,8 +154,8 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
 fn default_stack() -> Result<String> {
     let outline = Outline::read(&Sources::default())?;
     match outline.implied(None)? {
-        Some(environment) => outline.stack(environment, None),
-        None => outline.name().map(str::to_owned),
+        Some(environment) => Ok(outline.stack(environment, None)?),
+        None => Ok(outline.name().map(str::to_owned)?),
     }
 }
 

@@ -7,6 +7,8 @@ use shoal_api_types::{
     client::ClientError,
     wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
 };
+use shoal_compose::error::LoadError;
+pub(crate) use shoal_compose::error::lower_os;
 
 use crate::{error_hints, opts::BadValue, template::TemplateError};
 
@@ -72,6 +74,12 @@ impl From<ClientError> for CliError {
             ClientError::Refused { status, body } => Self::refused(status, *body),
             error => Self::Client(error),
         }
+    }
+}
+
+impl From<LoadError> for CliError {
+    fn from(error: LoadError) -> Self {
+        Self::Message(error.to_string())
     }
 }
 
@@ -223,16 +231,6 @@ pub(crate) fn own_commands(message: &str) -> String {
     quotes.fold(message.to_owned(), |message, quote| {
         message.replace(&format!("{quote}docker "), &format!("{quote}shoal "))
     })
-}
-
-/// Formats an OS error in lower case and without its number, as Go does.
-pub(crate) fn lower_os(error: &io::Error) -> String {
-    let text = error.to_string();
-    if error.raw_os_error().is_none() {
-        return text;
-    }
-    let text = text.split(" (os error").next().unwrap_or("");
-    text.to_lowercase()
 }
 
 #[cfg(test)]

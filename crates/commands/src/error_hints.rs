@@ -12,11 +12,9 @@ use crate::error::CliError;
 pub(crate) const EXTRA_HOST: &str = "\nWrite NAME=ADDRESS";
 pub(crate) const FLAG_AFTER_IMAGE: &str =
     "\nFlags go before the image: everything after it is the container's command";
-pub(crate) const PROTOCOL: &str = "\nThe protocols are tcp, udp and sctp";
 pub(crate) const REFERENCE: &str = "\nWrite [REGISTRY/]NAME[:TAG] with a lowercase name and without http://; a digest is @sha256: and 64 hex digits";
 pub(crate) const SECURITY_OPTION: &str =
     "\nFor example: no-new-privileges, seccomp=FILE or apparmor=PROFILE";
-pub(crate) const SIZE: &str = "\nWrite a size such as 512m, with the unit b, k, m, g or t";
 pub(crate) const ULIMIT: &str = "\nFor example: nofile=1024:4096. See getrlimit(2) for the names";
 
 /// Maps API fields to the flags that set them. It lists only the fields whose flags have a different name.
@@ -127,6 +125,7 @@ fn flags_of(field: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_compose::syntax::{PROTOCOL, SIZE};
 
     fn hinted(mut body: ErrorBody, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();

@@ -28,7 +28,6 @@ mod deploy;
 pub mod error;
 mod error_hints;
 mod image;
-mod input_files;
 mod inspect;
 mod json;
 mod log_search;
@@ -55,7 +54,6 @@ mod route;
 mod router;
 mod service;
 mod session;
-mod spelling;
 mod stack;
 mod status;
 mod suggest;
@@ -67,6 +65,7 @@ mod top;
 mod volume;
 mod web;
 
+use shoal_compose::{input_files, spelling};
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};

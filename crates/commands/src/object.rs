@@ -1,9 +1,6 @@
 //! `shoal secret …` and `shoal config …`.
 
-use std::{
-    fs::File,
-    io::{self, IsTerminal as _, Read},
-};
+use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
@@ -102,9 +99,6 @@ struct CreateFlags {
     template_driver: String,
 }
 
-/// Avoids reading a huge file by mistake. The daemon enforces the real size limits.
-const READ_LIMIT: u64 = 64 << 20;
-
 pub(crate) async fn run_secret(session: &Session, command: SecretCommand) -> Result {
     let args = match command {
         SecretCommand::Other(command) => return run(session, command, DataKind::Secret).await,
@@ -153,19 +147,10 @@ pub(crate) fn driver(name: &str) -> Option<DriverConfig> {
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
-    let mut data = Vec::new();
-    let result = if file == "-" {
-        if io::stdin().is_terminal() {
-            output::note("Reading the content from the terminal. Press Ctrl-D to finish.");
-        }
-        io::stdin().take(READ_LIMIT).read_to_end(&mut data)
-    } else {
-        File::open(file).and_then(|file| file.take(READ_LIMIT).read_to_end(&mut data))
-    };
-    result.map_err(CliError::file(format!(
-        "error reading content from {file:?}"
-    )))?;
-    Ok(data)
+    if file == "-" && io::stdin().is_terminal() {
+        output::note("Reading the content from the terminal. Press Ctrl-D to finish.");
+    }
+    Ok(crate::input_files::read_content(file)?)
 }
 
 const SECRETS: Columns = Columns {

@@ -85,7 +85,7 @@ use crate::{
     .help("Path to a Compose file, or \"-\" to read from stdin (default \"compose.yaml\")")))]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
-    pub(crate) sources: compose::Sources,
+    pub(crate) sources: compose::SourceArgs,
     /// Use the cluster, stack, files and variables of this entry of x-environments
     #[arg(long, value_name = "string")]
     pub(crate) env: Option<String>,

@@ -84,7 +84,7 @@ pub(super) async fn run<'a>(
         (Err(error), Some(_)) => return Err(error),
         _ => Desired::of(&mut loaded, &stack)?,
     };
-    loaded.warn();
+    crate::stack::compose::print_warnings(&loaded);
     if desired.services.is_empty() {
         return Err(CliError::message(
             "the project has no services to deploy: add one under services, or enable its profile with --profile",

@@ -5,6 +5,8 @@ use std::{
     path::Path,
 };
 
+pub(crate) use shoal_compose::syntax::without_brackets;
+
 use super::BadValue;
 use crate::error_hints::EXTRA_HOST;
 use crate::input_files;
@@ -69,12 +71,6 @@ pub(crate) fn extra_host(text: &str) -> Result<String, BadValue> {
         )));
     }
     Ok(format!("{host}:{bare}"))
-}
-
-/// Removes the brackets around an IPv6 address, if it has any.
-pub(crate) fn without_brackets(ip: &str) -> &str {
-    let inner = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
-    inner.unwrap_or(ip)
 }
 
 /// Converts `HOST:IP` entries to the `/etc/hosts` format that service specs use.

@@ -1,8 +1,6 @@
 //! Parsers for flag values. Each one returns the validated value, or Docker's error message.
 
-pub(crate) mod csv;
 pub(crate) mod device;
-pub(crate) mod duration;
 pub(crate) mod file_reference;
 pub(crate) mod filter;
 pub(crate) mod format;
@@ -11,14 +9,15 @@ pub(crate) mod isolation;
 pub mod list;
 pub(crate) mod mount;
 pub(crate) mod network;
-pub(crate) mod port;
 pub(crate) mod reference;
 pub(crate) mod restart;
 pub(crate) mod route;
-pub(crate) mod shell_words;
-pub(crate) mod size;
 pub(crate) mod ulimit;
 pub(crate) mod volume;
+
+pub use shoal_compose::syntax::BadValue;
+use shoal_compose::syntax::split_sign;
+pub(crate) use shoal_compose::syntax::{csv, duration, port, shell_words, size};
 
 pub(crate) use device::Device;
 pub use duration::GoDuration;
@@ -36,23 +35,6 @@ pub(crate) use size::NanoCpus;
 pub use ulimit::Ulimit;
 pub(crate) use volume::Volume;
 
-/// An invalid flag value, with Docker's error message.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BadValue(String);
-
-impl BadValue {
-    pub fn new(message: impl Into<String>) -> Self {
-        Self(message.into())
-    }
-}
-
-impl From<String> for BadValue {
-    fn from(message: String) -> Self {
-        Self(message)
-    }
-}
-
 /// Overwrites `field` if its flag was given.
 pub(crate) fn assign<T>(field: &mut T, flag: Option<impl Into<T>>) {
     if let Some(value) = flag {
@@ -60,29 +42,9 @@ pub(crate) fn assign<T>(field: &mut T, flag: Option<impl Into<T>>) {
     }
 }
 
-/// Converts a number with a unit to the plain number that the API uses.
-macro_rules! into_i64 {
-    ($($name:ident)*) => {$(
-        impl From<$name> for i64 {
-            fn from($name(value): $name) -> Self {
-                Self::from(value)
-            }
-        }
-    )*};
-}
-into_i64!(Bytes GoDuration NanoCpus PositiveDuration);
-
 const NO_UINT: &str = "must be a non-negative integer";
 const NO_INT: &str = "must be a whole number";
 const TOO_LARGE: &str = "is too large";
-
-/// Returns the sign of a number as 1 or -1, and the text after the sign.
-fn split_sign(text: &str) -> (i128, &str) {
-    match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    }
-}
 
 /// Splits an unsigned number in Go's notation into its digits and their radix.
 fn digits(text: &str) -> Option<(&str, u32)> {

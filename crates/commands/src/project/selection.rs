@@ -134,7 +134,7 @@ fn for_deploy(
     }
     let (stack, cluster) = flags.enter(&outline, environment, target, config)?;
     args.project_name = Some(stack);
-    args.sources = outline.sources(environment);
+    args.sources.0 = outline.sources(environment);
     Ok(cluster)
 }
 
@@ -217,12 +217,12 @@ impl Flags {
     }
 
     fn outline(&self) -> Result<Outline> {
-        Outline::read(&Sources::files(self.files.clone()))
+        Ok(Outline::read(&Sources::files(self.files.clone()))?)
     }
 
     fn environment_in<'a>(&'a self, outline: &'a Outline) -> Result<Option<&'a str>> {
         match self.environment.as_deref() {
-            None => outline.implied(self.name.as_deref()),
+            None => Ok(outline.implied(self.name.as_deref())?),
             given => Ok(given),
         }
     }

@@ -28,7 +28,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
-    sources: compose::Sources,
+    sources: compose::SourceArgs,
     /// Exit without waiting for the services to reach their desired state (default true)
     #[arg(short, long, value_name = "bool")]
     detach: Option<bool>,
@@ -74,7 +74,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let session = &session.for_stack(&name);
     let stack = Stack(&name);
     let desired = Desired::of(&mut loaded, &stack)?;
-    loaded.warn();
+    compose::print_warnings(&loaded);
     if !session.api.info().await?.swarm.control_available {
         return Err(CliError::message(
             "this node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" to connect this node to swarm and try again",
@@ -107,7 +107,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     protection.notes.iter().for_each(output::note);
     let checked = deployment
         .check(&existing, &outside)
-        .and_then(|()| loaded.report.check());
+        .and_then(|()| Ok(loaded.report.check()?));
     // With `--plan`, the objections follow the plan.
     if checked.is_err() && !args.plan {
         return checked;

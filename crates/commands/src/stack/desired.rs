@@ -341,7 +341,7 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
         .iter()
         .filter(|(_, object)| !object.external.external)
     {
-        let content = || loaded.content(object);
+        let content = || Ok(loaded.content(object)?);
         let spec = check_source(object).and_then(|()| stack.file_object(name, object, content));
         match spec {
             Ok(spec) => converted.push(spec),

@@ -51,7 +51,7 @@ pub(crate) enum StackCommand {
     /// Print the Compose files merged into one, with variables expanded
     Config {
         #[command(flatten)]
-        sources: compose::Sources,
+        sources: compose::SourceArgs,
         /// Merge the files without expanding variables
         #[arg(long)]
         skip_interpolation: bool,
@@ -109,7 +109,7 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
         } => {
             let mut loaded = compose::load(&sources, "", !skip_interpolation)?;
             loaded.report.check()?;
-            loaded.warn();
+            compose::print_warnings(&loaded);
             let text = loaded.to_yaml();
             // Only a warning, because the file may be an override or meant for another machine.
             if !skip_interpolation

@@ -11,7 +11,7 @@ mod print;
 
 use serde_json::{Map, Value};
 
-pub(crate) use self::{eval::Limits, functions::truth, print::go_float};
+pub(crate) use self::{eval::Limits, functions::truth};
 
 /// A parsed template.
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 use std::{iter::Peekable, str::Chars};
 
 use serde_json::Value;
+pub(crate) use shoal_compose::syntax::go_float;
 
 /// The maximum width in a format.
 const MAX_WIDTH: usize = 4096;
@@ -40,17 +41,6 @@ pub(super) fn plain(value: &Value) -> String {
             format!("map[{}]", items.join(" "))
         }
     }
-}
-
-/// Formats a number with the fewest digits, as Go does. Powers of ten below -4, and from `limit` on, get an exponent.
-pub(crate) fn go_float(value: f64, limit: i32) -> String {
-    let scientific = format!("{value:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let power: i32 = exponent.parse().unwrap_or(0);
-    if (-4..limit).contains(&power) {
-        return value.to_string();
-    }
-    format!("{mantissa}e{power:+03}")
 }
 
 pub(super) fn kind(value: &Value) -> &'static str {

@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use serde_json::{Value, json};
 
-use super::{
+use crate::stack::{convert::Stack, desired::Desired};
+use shoal_compose::{
     Sources,
     keys::{KEYS, Role},
     load,
     node::{Data, Node},
     yaml::document,
 };
-use crate::stack::{convert::Stack, desired::Desired};
 
 const FILES: &str = include_str!("../testdata/every_key.yml");
 
@@ -72,7 +72,7 @@ fn check_keys(step: usize) {
         let (mut is_there, mut has_effect, mut is_told) = (false, false, false);
         for (root, (with, printed)) in &wholes {
             let mut root = root.clone();
-            if !root.remove(&key.split('.').collect::<Vec<_>>()) {
+            if !remove(&mut root, &key.split('.').collect::<Vec<_>>()) {
                 continue;
             }
             is_there = true;
@@ -118,6 +118,94 @@ fn the_manual_has_the_table() {
     );
 }
 
+/// Removes the values at `path`, where `*` matches any name. Returns whether there were any.
+fn remove(node: &mut Node, path: &[&str]) -> bool {
+    let mut removed = false;
+    match (&mut node.data, path) {
+        (Data::List(items), _) => items
+            .iter_mut()
+            .for_each(|item| removed |= remove(item, path)),
+        (Data::Map(entries), ["*", rest @ ..]) => {
+            for entry in entries {
+                removed |= remove(&mut entry.value, rest);
+            }
+        }
+        (Data::Map(entries), [name]) => {
+            let before = entries.len();
+            entries.retain(|entry| entry.key != *name);
+            removed = entries.len() < before;
+        }
+        (Data::Map(entries), [name, rest @ ..]) => {
+            let mut entries = entries.iter_mut().filter(|entry| entry.key == *name);
+            removed = entries
+                .next()
+                .is_some_and(|entry| remove(&mut entry.value, rest));
+        }
+        _ => {}
+    }
+    removed
+}
+
+fn loaded(text: &str) -> shoal_compose::Loaded {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    load(&Sources::of(file.path()), "", true).unwrap()
+}
+
+#[test]
+fn options_of_the_other_mount_type_and_ipv6_subnets_are_dropped_with_a_warning() {
+    let mut loaded = loaded(
+        "
+services:
+  a:
+    image: x
+    volumes:
+      - {type: volume, source: data, target: /z, bind: {selinux: z}, volume: {}}
+      - {type: volume, source: data, target: /p, bind: {propagation: rprivate}}
+      - {type: bind, source: /x, target: /n, volume: {nocopy: true}}
+networks:
+  default: {ipam: {config: [{subnet: 'fd00::/64'}, {subnet: 10.1.0.0/24}]}}
+volumes: {data: {}}
+",
+    );
+    let stack = Stack("s");
+    let desired = Desired::of(&mut loaded, &stack).unwrap();
+    let pools = &serde_json::json!(desired.networks[0])["IPAM"]["Config"];
+    assert_eq!(*pools, serde_json::json!([{"Subnet": "10.1.0.0/24"}]));
+    let printed = loaded.report.warnings().join("\n");
+    for part in [
+        "volumes.1 has bind",
+        "volumes.2 has volume",
+        "config.0 has no effect",
+    ] {
+        assert!(printed.contains(part), "{printed}");
+    }
+}
+
+#[test]
+fn a_dual_stack_network_keeps_only_the_subnet_of_its_ipv6_pool() {
+    let mut loaded = loaded(
+        "
+services: {a: {image: x}}
+networks:
+  default:
+    enable_ipv6: true
+    ipam: {config: [{subnet: 'fd00::/64', gateway: 'fd00::fe'}, {subnet: 10.1.0.0/24}]}
+",
+    );
+    let stack = Stack("s");
+    let desired = Desired::of(&mut loaded, &stack).unwrap();
+    let network = serde_json::json!(desired.networks[0]);
+    let pools = serde_json::json!([{"Subnet": "10.1.0.0/24"}, {"Subnet": "fd00::/64"}]);
+    assert_eq!(network["IPAM"]["Config"], pools);
+    assert_eq!(network["EnableIPv6"], true);
+    let printed = loaded.report.warnings().join("\n");
+    assert!(
+        printed.contains("config.0 sets only the subnet"),
+        "{printed}"
+    );
+}
+
 /// Generates the tables for the manual.
 fn manual() -> String {
     let shown = |path: &str| path.replace('*', "NAME");
@@ -126,7 +214,7 @@ fn manual() -> String {
     let mut refused = String::new();
     for (path, role) in KEYS {
         let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
-        let mark = if super::project_keys::is_implemented(path) {
+        let mark = if shoal_compose::project_keys::is_implemented(path) {
             " †"
         } else {
             ""
@@ -159,34 +247,6 @@ fn manual() -> String {
         writeln!(page, "| {} | {why} |", keys.join(", ")).unwrap();
     }
     page + "\n| refused | reason or alternative |\n|---|---|\n" + &refused
-}
-
-impl Node {
-    /// Removes the values at `path`, where `*` matches any name. Returns whether there were any.
-    fn remove(&mut self, path: &[&str]) -> bool {
-        let mut removed = false;
-        match (&mut self.data, path) {
-            (Data::List(items), _) => items
-                .iter_mut()
-                .for_each(|item| removed |= item.remove(path)),
-            (Data::Map(entries), ["*", rest @ ..]) => {
-                for entry in entries {
-                    removed |= entry.value.remove(rest);
-                }
-            }
-            (Data::Map(entries), [name]) => {
-                let before = entries.len();
-                entries.retain(|entry| entry.key != *name);
-                removed = entries.len() < before;
-            }
-            (Data::Map(entries), [name, rest @ ..]) => {
-                let mut entries = entries.iter_mut().filter(|entry| entry.key == *name);
-                removed = entries.next().is_some_and(|entry| entry.value.remove(rest));
-            }
-            _ => {}
-        }
-        removed
-    }
 }
 
 mod all_slow {

@@ -1,80 +1,17 @@
-//! Loads, checks and merges Compose files.
-//!
-//! The rules are those of the Compose Specification as `docker compose` implements it; `keys.rs` lists how each key is
-//! treated. A file that `docker stack` accepts (docker/cli `cli/compose`, schema 3.13) has the same meaning here.
+//! The command line's side of the Compose loader: its flags and its output.
 
-mod auto_rollback;
-mod check;
-mod command_line;
-mod dotenv;
-mod dotted_names;
-mod environment;
-mod environments;
-mod fault;
-mod field;
-mod file;
-mod file_variable;
-mod interpolate;
 #[cfg(test)]
 mod key_tests;
-mod keys;
-mod limits;
-mod model;
-mod node;
-mod overrides;
-mod project;
-mod project_keys;
-mod protect;
-mod pwd;
-mod references;
-mod report;
-mod resets;
-mod service_parts;
-mod startup;
-pub(crate) mod stored;
-#[cfg(test)]
-mod tests;
-mod unsupported;
-mod values;
-mod yaml;
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-};
+use std::ops::Deref;
 
-use environment::Environment;
-use field::Field;
-use file::{Document, File};
-use node::Node;
-use shoal_api_types::wire::Variable;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+pub(crate) use shoal_compose::*;
 
-pub(crate) use environments::Outline;
-pub(crate) use field::Ignored;
-pub(crate) use model::{
-    Build, Deploy, DeviceRequest, FileObject, HealthCheck, Network, Project, RestartPolicy,
-    Service, UpdateConfig, Volume,
-};
-pub(crate) use project::load as load_project;
-pub(crate) use report::Report;
-pub(crate) use service_parts::{FileUse, Mount, Port};
-pub(crate) use startup::{Condition, Hook};
-pub(crate) use unsupported::SecurityOption;
+use crate::{error::Result, output};
 
-use crate::{
-    error::{CliError, Result},
-    output,
-};
-
-/// The newest file version that `docker stack` supports. `config` shows it for unknown versions.
-const VERSION: &str = "3.13";
-
-/// The variable that holds the name of the stack.
-const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
-
-/// The files and options that a project is loaded from.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct Sources {
+#[derive(Args)]
+struct Flags {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(
         short,
@@ -89,310 +26,49 @@ pub(crate) struct Sources {
     /// Also include the services of this profile (default $COMPOSE_PROFILES)
     #[arg(long, value_name = "list")]
     profile: Vec<String>,
-    /// Selects the rules of `shoal deploy`.
-    #[arg(skip)]
-    is_project: bool,
-    /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
-    #[arg(skip)]
-    pub(crate) keeps_name_variable: bool,
-    /// The entry of `x-environments` that has set these files.
-    #[arg(skip)]
-    chosen: Option<Box<environments::Chosen>>,
-    /// `env_file` is an environment's default, which may be missing.
-    #[arg(skip)]
-    env_file_is_optional: bool,
-    /// The client's variables are meant for another environment.
-    #[arg(skip)]
-    ignores_shell: bool,
-    /// The variables that the cluster stores for the project.
-    #[arg(skip)]
-    pub(crate) stored: Vec<Variable>,
-    /// The choice of files is not explained.
-    #[arg(skip)]
-    pub(crate) is_quiet: bool,
 }
 
-impl Sources {
-    /// Returns whether a source can be read only once.
-    pub(crate) fn has_pipe(&self) -> bool {
-        let is_special = |file: &String| {
-            Path::new(file)
-                .metadata()
-                .is_ok_and(|found| !found.is_file())
-        };
-        let mut files = self.compose_file.iter().chain(&self.env_file);
-        files.any(|file| file == "-" || (file != "/dev/null" && is_special(file)))
-    }
+/// The [`Sources`] that a command line selects.
+#[derive(Debug, Default)]
+pub(crate) struct SourceArgs(pub(crate) Sources);
 
-    pub(crate) fn files(compose_file: Vec<String>) -> Self {
-        Self {
-            compose_file,
-            ..Self::default()
-        }
-    }
+impl Deref for SourceArgs {
+    type Target = Sources;
 
-    #[cfg(test)]
-    pub(crate) fn of(file: &Path) -> Self {
-        Self::files(vec![file.to_string_lossy().into_owned()])
+    fn deref(&self) -> &Sources {
+        &self.0
     }
 }
 
-/// A project, with the errors and warnings from loading it.
-#[derive(Debug)]
-pub(crate) struct Loaded {
-    pub(crate) project: Project,
-    /// The name that the first file gives the project.
-    pub(crate) name: String,
-    pub(crate) report: Report,
-    /// The directory of the first file.
-    pub(crate) directory: PathBuf,
-    environment: Environment,
-}
-
-impl Loaded {
-    /// Prints the warnings.
-    pub(crate) fn warn(&self) {
-        self.report.warnings().iter().for_each(output::note);
+impl Args for SourceArgs {
+    fn augment_args(command: Command) -> Command {
+        Flags::augment_args(command)
     }
 
-    /// Reads the content of a secret or config that is not external.
-    pub(crate) fn content(&self, object: &FileObject) -> Result<Vec<u8>> {
-        if let Some(content) = &object.content {
-            return Ok(content.clone().into_bytes());
-        }
-        if object.environment.is_empty() {
-            return crate::object::read(&object.file);
-        }
-        let value = self.environment.known(&object.environment);
-        value
-            .map(String::into_bytes)
-            .ok_or_else(|| CliError::message(format!("variable {} is not set", object.environment)))
-    }
-
-    pub(crate) fn stored(&self) -> &[Variable] {
-        &self.environment.stored
-    }
-
-    pub(crate) fn stored_mut(&mut self) -> &mut [Variable] {
-        &mut self.environment.stored
-    }
-
-    /// Returns whether an env file gave variables to the Compose files.
-    pub(crate) fn has_env_file(&self) -> bool {
-        !self.environment.marked.is_empty()
-    }
-
-    /// Returns the value of a plain stored variable, or else the local one.
-    pub(crate) fn variable(&self, name: &str) -> Option<String> {
-        self.environment.known(name)
-    }
-
-    /// Returns a variable from the environment or the env files.
-    pub(crate) fn local_variable(&self, name: &str) -> Option<String> {
-        self.environment.get(name)
-    }
-
-    /// Returns `COMPOSE_PROJECT_NAME` from the environment or the env files, if it differs from the
-    /// project's name.
-    pub(crate) fn other_name(&self) -> Option<String> {
-        let mut environment = self.environment.clone();
-        environment.project_name = None;
-        environment
-            .get(PROJECT_NAME)
-            .filter(|name| *name != self.name)
-    }
-
-    /// The project as one file.
-    pub(crate) fn to_yaml(&self) -> String {
-        let node = self.project.write();
-        let entries = node.entries().iter();
-        let mut entries: Vec<_> = entries.map(|e| (e.key.clone(), e.value.clone())).collect();
-        // Docker shows the section even if it is empty.
-        if self.project.services.0.is_empty() {
-            entries.insert(1, ("services".to_owned(), Node::map([])));
-        }
-        yaml::document(&Node::map(entries))
+    fn augment_args_for_update(command: Command) -> Command {
+        Flags::augment_args_for_update(command)
     }
 }
 
-/// Returns the default Compose file of the working directory.
-fn default_file() -> Option<&'static str> {
-    let names = [
-        "compose.yaml",
-        "compose.yml",
-        "docker-compose.yaml",
-        "docker-compose.yml",
-    ];
-    names.into_iter().find(|name| Path::new(name).is_file())
-}
+impl FromArgMatches for SourceArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let flags = Flags::from_arg_matches(matches)?;
+        let mut sources = Sources::files(flags.compose_file);
+        (sources.env_file, sources.profile) = (flags.env_file, flags.profile);
+        Ok(Self(sources))
+    }
 
-/// Returns a hint line that names the default Compose file, or an empty string.
-fn default_file_hint() -> String {
-    default_file().map_or_else(String::new, |name| {
-        format!("\nDid you mean --compose-file {name}?")
-    })
-}
-
-/// Loads the files (`-` is standard input) and merges each over the previous ones. The caller must check the report for
-/// errors. `stack` is the name of the stack, if it is known.
-pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded> {
-    let files = &sources.compose_file;
-    let first = files.first().ok_or_else(|| {
-        CliError::message(format!(
-            "Specify a Compose file (with --compose-file){}",
-            default_file_hint()
-        ))
-    })?;
-    if first != "-" && !Path::new(first).exists() && !default_file_hint().is_empty() {
-        return Err(CliError::message(format!(
-            "open {first}: no such file or directory{}",
-            default_file_hint()
-        )));
-    }
-    let here = std::env::current_dir().map_err(CliError::file("working directory"))?;
-    let directory = match first.as_str() {
-        "-" => here,
-        path => absolute(&here, path)
-            .parent()
-            .map(Path::to_owned)
-            .unwrap_or(here),
-    };
-    let mut report = Report::default();
-    let mut environment = match &sources.chosen {
-        Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),
-        None => Environment::read(&sources.env_file, &directory, &mut report),
-    };
-    environment.stored.clone_from(&sources.stored);
-    if !stack.is_empty() {
-        environment.set_default(PROJECT_NAME, stack);
-        let overrides = sources.is_project && !sources.keeps_name_variable;
-        environment.project_name = overrides.then(|| stack.to_owned());
-    }
-    // Only Unix shells set the variable.
-    if sources.is_project
-        && let Ok(here) = std::env::current_dir()
-    {
-        environment.set_default(pwd::NAME, &here.to_string_lossy());
-    }
-    let is_named_by_files = sources.is_project && environment.get(PROJECT_NAME).is_none();
-    let mut whole = Document::default();
-    for (n, name) in files.iter().enumerate() {
-        let file = File {
-            name,
-            directory: &directory,
-            environment: &environment,
-            interpolates,
-            is_project: sources.is_project,
-            within: &[],
-        };
-        let mut document = file.read(&mut report);
-        if !document.name.is_empty() {
-            environment.set_default(PROJECT_NAME, &document.name);
-            if is_named_by_files && environment.get(PROJECT_NAME).as_ref() != Some(&document.name) {
-                let message = format!(
-                    "is ignored because an earlier file names the project; to use it as Compose does, pass --project-name {}",
-                    document.name
-                );
-                report.warning(name, "name", &message, 0);
-            }
-        }
-        if n == 0 {
-            whole = document;
-            continue;
-        }
-        // Top-level extensions come from the first file only.
-        let extensions = whole.project.extensions.clone();
-        document.merge_into(&mut whole.project, &mut report);
-        whole.project.extensions = extensions;
-    }
-    let mut project = whole.project;
-    version(&mut project.version);
-    let active = environment.profiles(&sources.profile);
-    remove_inactive(&mut project, &active, &mut report);
-    if sources.is_project {
-        report.variables.collect(&mut project, &environment);
-        references::resolve(&mut project, &mut report);
-        dotted_names::rename(&mut project, &mut report);
-    }
-    Ok(Loaded {
-        project,
-        name: whole.name,
-        report,
-        directory,
-        environment,
-    })
-}
-
-/// Loads a file that `shoal migrate` has generated. Its values are taken literally.
-pub(crate) fn generated(name: &str, content: &serde_json::Value) -> Loaded {
-    let (mut report, mut environment) = (Report::default(), Environment::default());
-    environment.project_name = Some(name.to_owned());
-    let file = File {
-        name,
-        directory: Path::new("/"),
-        environment: &environment,
-        interpolates: false,
-        is_project: true,
-        within: &[],
-    };
-
-    let mut project = file.parse(&format!("{content:#}"), &mut report).project;
-    file.complete(&mut project, &mut report);
-    references::resolve(&mut project, &mut report);
-    dotted_names::rename(&mut project, &mut report);
-    Loaded {
-        project,
-        name: name.to_owned(),
-        report,
-        directory: "/".into(),
-        environment,
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
-/// Compose treats every version as the newest.
-fn version(version: &mut String) {
-    let minor = version.strip_prefix("3.").map(str::parse::<u8>);
-    if !matches!(minor, Some(Ok(0..=13))) {
-        VERSION.clone_into(version);
-    }
+/// Loads the project of `shoal deploy`, and prints the notices about its choice of files.
+pub(crate) fn load_project(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
+    Ok(load_with_notices(sources, name, output::note)?)
 }
 
-/// Removes the services of inactive profiles, and the secrets and configs that only they use.
-fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report) {
-    let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
-    let before = used_files(project);
-    project.services.0.retain(|name, service| {
-        let stays = service.profiles.is_empty() || service.profiles.iter().any(is_active);
-        if !stays {
-            report.forget(&["services", name, "env_file"]);
-            let profiles = service.profiles.join(", ");
-            report.warning(
-                "profiles",
-                &format!("service {name}"),
-                &format!("is skipped: enable it with --profile {profiles}"),
-                0,
-            );
-        }
-        stays
-    });
-    let after = used_files(project);
-    let files = [&mut project.secrets, &mut project.configs];
-    for ((files, before), after) in files.into_iter().zip(before).zip(after) {
-        files.retain(|name, _| after.contains(name) || !before.contains(name));
-    }
-}
-
-/// Returns the names of the secrets and of the configs that services use.
-fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
-    let (mut secrets, mut configs) = (BTreeSet::new(), BTreeSet::new());
-    for service in project.services.0.values() {
-        secrets.extend(service.secrets.0.iter().map(|file| file.source.clone()));
-        configs.extend(service.configs.0.iter().map(|file| file.source.clone()));
-    }
-    [secrets, configs]
-}
-
-/// Joins `path` to `directory` and resolves `.` and `..`.
-fn absolute(directory: &Path, path: &str) -> PathBuf {
-    path_clean::clean(directory.join(path))
+pub(crate) fn print_warnings(loaded: &Loaded) {
+    loaded.report.warnings().iter().for_each(output::note);
 }

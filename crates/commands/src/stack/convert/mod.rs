@@ -13,6 +13,7 @@ use shoal_api_types::{
         ServiceSpec, TaskSpec,
     },
 };
+pub(crate) use shoal_compose::is_user_defined;
 use shoal_types::spec::{ContainerOptions, Route};
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
@@ -323,10 +324,4 @@ pub(crate) fn networks_of(service: &Service) -> Vec<&str> {
 fn used_networks(project: &Project) -> BTreeSet<&str> {
     let services = project.services.0.values();
     services.flat_map(networks_of).collect()
-}
-
-/// Whether the network is not one of the predefined networks of a node.
-pub(crate) fn is_user_defined(network: &str) -> bool {
-    !matches!(network, "bridge" | "host" | "none" | "default" | "nat")
-        && !network.starts_with("container:")
 }

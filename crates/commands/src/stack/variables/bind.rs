@@ -9,7 +9,9 @@ use shoal_api_types::{
 use shoal_types::variable::{placeholder, target};
 
 use super::{
+    find,
     text::{self, Expression},
+    text_of,
     uses::{Original, Uses, entry, environment, key_of},
 };
 use crate::{
@@ -23,26 +25,6 @@ use crate::{
 const DEFAULT_FILE: &str = ".env";
 /// The images that keep data even without a volume in the Compose file.
 const DATABASES: &str = "mariadb memcached mongo mysql postgres rabbitmq redis valkey";
-
-/// Returns the variable `name` of the service with the short name `service`, or else the project's.
-pub(crate) fn find<'a>(stored: &'a [Variable], service: &str, name: &str) -> Option<&'a Variable> {
-    let of = |scope: &str| {
-        stored
-            .iter()
-            .find(|v| v.spec.name == name && v.spec.service == scope)
-    };
-    of(service).or_else(|| of(""))
-}
-
-/// Returns the text that stands for the value in a spec. A plain variable that the shell overrides
-/// for one deployment has no secret.
-pub(crate) fn text_of(variable: &Variable) -> String {
-    let inline = variable
-        .value
-        .clone()
-        .filter(|_| variable.secret_name.is_empty());
-    inline.unwrap_or_else(|| placeholder(&variable.spec.name))
-}
 
 /// Returns the reference that gives a placeholder its value.
 pub(crate) fn reference(variable: &Variable) -> FileReference {

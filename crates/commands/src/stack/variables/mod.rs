@@ -4,8 +4,6 @@
 //! the same function, so a change without the source gives the specs that a deployment would.
 
 mod bind;
-pub(crate) mod text;
-mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +13,9 @@ use shoal_api_types::{
 };
 use shoal_types::variable::{PLACEHOLDER, TARGET, USES_LABEL};
 
-pub(crate) use self::{
-    bind::{Layout, find, reference, text_of},
-    uses::Uses,
-};
+pub(crate) use self::bind::{Layout, reference};
 use crate::object;
+pub(crate) use shoal_compose::variables::{Uses, find, text, text_of, uses};
 
 /// The step of a plan that changes stored variables.
 #[derive(Debug, Clone, Default)]

@@ -1,0 +1,402 @@
+//! `x-environments`: the cluster, stack, files and variables of each of a project's environments.
+//!
+//! They are read before the project is loaded, so that missing variables and env files do not matter.
+
+pub(super) mod separation;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use shoal_api_types::wire::Map;
+
+use super::{
+    PROJECT_NAME, Sources, absolute, default_file,
+    environment::Environment,
+    fault::Faults,
+    field::{Field, sections},
+    file::parse_yaml,
+    file_variable,
+    interpolate::Expansion,
+    node::Node,
+    project::name_of,
+    report::Report,
+    values::{pairs, string_or_list},
+};
+use crate::{
+    error::{LoadError, Result},
+    input_files,
+    spelling::nearest,
+};
+
+pub(super) const KEY: &str = "x-environments";
+const KEYS: [&str; 8] = [
+    "context",
+    "host",
+    "stack",
+    "files",
+    "env_file",
+    "variables",
+    "profiles",
+    "shared",
+];
+
+sections! {
+    /// An entry of `x-environments`.
+    Definition: nullable {
+        context: String = "context";
+        host: String = "host";
+        stack: String = "stack";
+        files: Vec<String> = "files" with string_or_list;
+        env_file: Option<Vec<String>> = "env_file" with env_files;
+        variables: Map = "variables" with pairs;
+        profiles: Vec<String> = "profiles" with string_or_list;
+        shared: Vec<String> = "shared" with string_or_list;
+    }
+}
+
+fn env_files(node: &Node) -> Result<Option<Vec<String>>, Faults> {
+    string_or_list(node).map(Some)
+}
+
+fn is_production(name: &str) -> bool {
+    matches!(name, "production" | "prod")
+}
+
+/// The environment that a project is loaded for.
+#[derive(Debug, Clone)]
+pub(super) struct Chosen {
+    name: String,
+    definition: Definition,
+    /// Production's files and stack, unless this is production.
+    production: Option<(Sources, String)>,
+}
+
+/// The name and the environments of a project.
+pub struct Outline {
+    sources: Sources,
+    directory: PathBuf,
+    /// Empty if it cannot be determined.
+    name: String,
+    environments: BTreeMap<String, Definition>,
+    /// The errors in `x-environments`.
+    report: Report,
+    /// `x-environments` has one of our keys. Older files may use that name for a YAML anchor.
+    pub has_environments: bool,
+}
+
+impl Outline {
+    pub fn read(given: &Sources) -> Result<Self> {
+        let mut found = given.clone();
+        if found.compose_file.is_empty() {
+            found.compose_file.extend(default_file().map(str::to_owned));
+        }
+        if found.compose_file.is_empty()
+            && !file_variable::apply(&mut found, Path::new(""), None, drop)?
+        {
+            return Err(LoadError::message(
+                "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",
+            ));
+        }
+
+        let here = std::env::current_dir().map_err(LoadError::file("working directory"))?;
+        let mut directory = absolute(&here, &found.compose_file[0]);
+        directory.pop();
+        // A pipe can be read only once, and the deployment needs it.
+        let is_file = |file: &String| file != "-" && Path::new(file).is_file();
+        found.env_file.retain(is_file);
+        let variables = Environment::read(&found.env_file, &directory, &mut Report::default());
+        let mut name = variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
+
+        let (mut environments, mut report, mut has_environments) =
+            (BTreeMap::new(), Report::default(), false);
+        for file in &found.compose_file {
+            if !is_file(file) {
+                return Err(LoadError::message(format!(
+                    "{file} does not exist, or is not a regular file"
+                )));
+            }
+            let root = parse_yaml(&input_files::read(file)?)
+                .map_err(|(line, why)| LoadError::message(format!("{file}:{line}: {why}")))?;
+
+            if let (None, Some(text)) = (&name, root.get("name").and_then(Node::as_text)) {
+                name = match Expansion::default().substitute(text, &|name| variables.get(name)) {
+                    Ok(text) if text.is_empty() => None,
+                    expanded => Some(expanded.unwrap_or_default()),
+                };
+            }
+            if let Some(node) = root.get(KEY) {
+                let mut keys = node
+                    .entries()
+                    .iter()
+                    .flat_map(|entry| entry.value.entries());
+                has_environments |= keys.any(|entry| KEYS.contains(&entry.key.as_str()));
+                let mut faults = Faults::default();
+                environments.extend(faults.take(definitions(node)));
+                for fault in faults.under(KEY).sorted() {
+                    report.error(Some((file, fault.line)), fault);
+                }
+            }
+        }
+
+        Ok(Self {
+            sources: Sources {
+                compose_file: found.compose_file,
+                is_project: true,
+                ..given.clone()
+            },
+            name: name.unwrap_or_else(|| name_of(&directory)),
+            directory,
+            environments,
+            report,
+            has_environments,
+        })
+    }
+
+    pub fn name(&self) -> Result<&str> {
+        if self.name.is_empty() {
+            return Err(LoadError::message(
+                "the project has no name: set name in the Compose file and the variables that it uses, or pass --project-name NAME",
+            ));
+        }
+        Ok(&self.name)
+    }
+
+    pub fn definition(&self, name: &str) -> Result<&Definition> {
+        self.report.check()?;
+        self.environments.get(name).ok_or_else(|| {
+            let names: Vec<&str> = self.environments.keys().map(String::as_str).collect();
+            let hint = match nearest(name, names.iter().copied()) {
+                Some(near) => format!("Did you mean {near}?"),
+                None if names.is_empty() => format!(
+                    "Add it to the Compose file: {KEY}: {{{name}: {{env_file: .env.{name}}}}}"
+                ),
+                None => format!("Its environments are: {}", names.join(", ")),
+            };
+            LoadError::message(format!("the project has no environment {name:?}\n{hint}"))
+        })
+    }
+
+    fn production(&self) -> Option<&str> {
+        self.environments
+            .keys()
+            .map(String::as_str)
+            .rfind(|name| is_production(name))
+    }
+
+    /// Returns the environment of a command without `--env`. `stack` is the value of `-p`.
+    pub fn implied(&self, stack: Option<&str>) -> Result<Option<&str>> {
+        if self.has_environments {
+            self.report.check()?;
+        }
+        let Some(stack) = stack else {
+            return Ok(self.production());
+        };
+        match self.owners(stack).first() {
+            Some(owner) if is_production(owner) => Ok(self.production()),
+            Some(owner) => Err(LoadError::message(format!(
+                "the stack {stack} belongs to the environment {owner}, and would get production's settings: pass --env {owner}"
+            ))),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the entry of `x-environments` that claims `stack`.
+    pub fn owner(&self, stack: &str) -> Option<&str> {
+        let owner = self.owners(stack).first().copied();
+        owner.filter(|name| self.environments.contains_key(*name))
+    }
+
+    /// Returns the name of an environment's stack, or a pattern such as `pr-*`.
+    fn pattern(&self, name: &str) -> Result<String> {
+        Ok(match self.environments.get(name) {
+            Some(definition) if !definition.stack.is_empty() => definition.stack.clone(),
+            _ if is_production(name) => self.name()?.to_owned(),
+            _ => format!("{}-{name}", self.name()?),
+        })
+    }
+
+    /// Returns the environments that claim `stack`, production first. A name beats a pattern.
+    fn owners(&self, stack: &str) -> Vec<&str> {
+        let production = self.production().unwrap_or("production");
+        let others = self
+            .environments
+            .keys()
+            .map(String::as_str)
+            .filter(|name| *name != production);
+        let claims = |name: &&str| {
+            self.pattern(name)
+                .is_ok_and(|pattern| fits(&pattern, stack))
+        };
+        let is_exact = |name: &&str| self.pattern(name).is_ok_and(|pattern| pattern == stack);
+
+        let mut owners: Vec<&str> = std::iter::once(production)
+            .chain(others)
+            .filter(claims)
+            .collect();
+        if owners.iter().any(is_exact) {
+            owners.retain(is_exact);
+        }
+        owners
+    }
+
+    /// Returns the stack of the environment `name`. `given` is the value of `-p`.
+    pub fn stack(&self, name: &str, given: Option<&str>) -> Result<String> {
+        let definition = self.definition(name)?;
+        let pattern = &definition.stack;
+        let stack = match given {
+            Some(given) if pattern.is_empty() || fits(pattern, given) => given.to_owned(),
+            Some(given) => {
+                return Err(LoadError::message(format!(
+                    "--project-name {given} conflicts with {KEY}.{name}.stack, which is {pattern}"
+                )));
+            }
+            None if pattern.ends_with('*') => {
+                return Err(LoadError::message(format!(
+                    "the environment {name} has the stacks {pattern}: choose one with --project-name"
+                )));
+            }
+            None => self.pattern(name)?,
+        };
+
+        let owners = self.owners(&stack);
+        let may_share = owners.contains(&name)
+            && (is_production(name) || definition.shared.iter().any(|item| item == "stack"));
+        match owners.iter().find(|owner| **owner != name) {
+            Some(owner) if !may_share => Err(LoadError::message(format!(
+                "the stack {stack} belongs to the environment {owner}: give {name} another one. If they are on different clusters, add stack to {KEY}.{name}.shared"
+            ))),
+            _ => Ok(stack),
+        }
+    }
+
+    /// Returns the files and variables of the environment `name`.
+    pub fn sources(&self, name: &str) -> Sources {
+        self.extend(self.sources.clone(), name)
+    }
+
+    fn extend(&self, mut sources: Sources, name: &str) -> Sources {
+        let definition = self.environments.get(name).cloned().unwrap_or_default();
+        let first = Path::new(&self.sources.compose_file[0]);
+        let beside = |file: &String| first.with_file_name(file).to_string_lossy().into_owned();
+        sources
+            .compose_file
+            .extend(definition.files.iter().map(beside));
+        sources.profile.extend(definition.profiles.iter().cloned());
+
+        if sources.env_file.is_empty() {
+            let default = if is_production(name) {
+                ".env".to_owned()
+            } else {
+                format!(".env.{name}")
+            };
+            let files = definition.env_file.clone().unwrap_or_else(|| vec![default]);
+            let resolve = |file: &String| {
+                absolute(&self.directory, file)
+                    .to_string_lossy()
+                    .into_owned()
+            };
+            sources.env_file = files.iter().map(resolve).collect();
+            sources.env_file_is_optional = definition.env_file.is_none();
+        }
+
+        let production = (!is_production(name)).then(|| {
+            let name = self.production().unwrap_or("production");
+            let base = Sources {
+                is_project: true,
+                ignores_shell: true,
+                profile: vec!["*".to_owned()],
+                ..Sources::files(self.sources.compose_file.clone())
+            };
+            (
+                self.extend(base, name),
+                self.pattern(name).unwrap_or_default(),
+            )
+        });
+        sources.chosen = Some(Box::new(Chosen {
+            name: name.to_owned(),
+            definition,
+            production,
+        }));
+        sources
+    }
+}
+
+fn fits(pattern: &str, stack: &str) -> bool {
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == stack, |prefix| stack.starts_with(prefix))
+}
+
+/// An unknown key is an error, because a misspelled `context` would select another cluster.
+fn definitions(node: &Node) -> Result<BTreeMap<String, Definition>, Faults> {
+    let mut faults = Faults::default();
+    for environment in node.entries() {
+        for entry in environment.value.entries() {
+            let has_variable = entry.value.as_text().is_some_and(|text| text.contains('$'));
+            let message = match entry.key.as_str() {
+                "host" if environment.value.get("context").is_some() => {
+                    "conflicts with context: keep one of them".to_owned()
+                }
+                "context" | "host" | "stack" if has_variable => {
+                    "cannot contain variables".to_owned()
+                }
+                key if KEYS.contains(&key) => continue,
+                _ => format!("is unknown: the keys are {}", KEYS.join(", ")),
+            };
+            faults.add(
+                entry
+                    .fault(message)
+                    .under(&entry.key)
+                    .under(&environment.key),
+            );
+        }
+    }
+
+    let definitions = faults.take(BTreeMap::read(node));
+    faults.or(definitions)
+}
+
+impl Chosen {
+    /// Reads the variables. The project's `.env` is not among them, unless the environment names it.
+    pub(super) fn variables(
+        &self,
+        sources: &Sources,
+        stack: &str,
+        directory: &Path,
+        report: &mut Report,
+    ) -> Environment {
+        let mut environment = Environment::default();
+        environment.ignores_shell = sources.ignores_shell;
+        environment.project_name = Some(stack.to_owned());
+
+        let mut files = Vec::new();
+        for file in &sources.env_file {
+            let mut imported = sources.stored.iter().map(|variable| &variable.spec.file);
+            let is_stored =
+                imported.any(|name| !name.is_empty() && Path::new(file).ends_with(name));
+            if !(sources.env_file_is_optional || is_stored) || Path::new(file).is_file() {
+                environment.add(file, report);
+            }
+            files.extend(std::path::absolute(file));
+        }
+        environment.replacement = Some((directory.join(".env"), files));
+
+        for (name, text) in &self.definition.variables {
+            let mut expansion = Expansion::default();
+            expansion.marks = true;
+            let value = expansion.substitute(text, &|name| environment.get_marked(name));
+            match value {
+                Ok(value) if expansion.unset.is_empty() => environment.set(name, value),
+                _ => report.error(None, format!(
+                    "{KEY}.{}.variables.{name}: uses a variable that is invalid or not set; write $$ for a dollar sign",
+                    self.name
+                )),
+            }
+        }
+        environment
+    }
+}

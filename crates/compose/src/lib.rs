@@ -1,0 +1,381 @@
+//! Loads, checks and merges Compose files.
+//!
+//! The rules are those of the Compose Specification as `docker compose` implements it; `keys.rs` lists how each key is
+//! treated. A file that `docker stack` accepts (docker/cli `cli/compose`, schema 3.13) has the same meaning here.
+
+mod auto_rollback;
+mod check;
+mod command_line;
+mod dotenv;
+mod dotted_names;
+mod environment;
+pub mod environments;
+pub mod error;
+mod fault;
+mod field;
+mod file;
+mod file_variable;
+pub mod input_files;
+mod interpolate;
+pub mod keys;
+mod limits;
+pub mod model;
+pub mod node;
+mod overrides;
+mod project;
+pub mod project_keys;
+mod protect;
+mod pwd;
+mod references;
+mod report;
+mod resets;
+pub mod service_parts;
+pub mod spelling;
+pub mod startup;
+pub mod stored;
+pub mod syntax;
+#[cfg(test)]
+mod tests;
+mod unsupported;
+pub mod values;
+pub mod variables;
+pub mod yaml;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use environment::Environment;
+use field::Field;
+use file::{Document, File};
+use node::Node;
+use shoal_api_types::wire::Variable;
+
+pub use environments::Outline;
+pub use field::Ignored;
+pub use model::{
+    Build, Deploy, DeviceRequest, FileObject, HealthCheck, Network, Project, RestartPolicy,
+    Service, UpdateConfig, Volume,
+};
+pub use project::{load as load_project, load_with_notices};
+pub use report::Report;
+pub use service_parts::{FileUse, Mount, Port};
+pub use startup::{Condition, Hook};
+pub use unsupported::SecurityOption;
+
+use crate::error::{LoadError, Result};
+
+/// The newest file version that `docker stack` supports. `config` shows it for unknown versions.
+const VERSION: &str = "3.13";
+
+/// The variable that holds the name of the stack.
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+/// The files and options that a project is loaded from.
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    /// `-` is standard input.
+    pub compose_file: Vec<String>,
+    pub env_file: Vec<String>,
+    pub profile: Vec<String>,
+    /// Selects the rules of `shoal deploy`.
+    is_project: bool,
+    /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
+    pub keeps_name_variable: bool,
+    /// The entry of `x-environments` that has set these files.
+    chosen: Option<Box<environments::Chosen>>,
+    /// `env_file` is an environment's default, which may be missing.
+    env_file_is_optional: bool,
+    /// The client's variables are meant for another environment.
+    ignores_shell: bool,
+    /// The variables that the cluster stores for the project.
+    pub stored: Vec<Variable>,
+    /// The choice of files is not explained.
+    pub is_quiet: bool,
+}
+
+impl Sources {
+    /// Returns whether a source can be read only once.
+    pub fn has_pipe(&self) -> bool {
+        let is_special = |file: &String| {
+            Path::new(file)
+                .metadata()
+                .is_ok_and(|found| !found.is_file())
+        };
+        let mut files = self.compose_file.iter().chain(&self.env_file);
+        files.any(|file| file == "-" || (file != "/dev/null" && is_special(file)))
+    }
+
+    pub fn files(compose_file: Vec<String>) -> Self {
+        Self {
+            compose_file,
+            ..Self::default()
+        }
+    }
+
+    pub fn of(file: &Path) -> Self {
+        Self::files(vec![file.to_string_lossy().into_owned()])
+    }
+}
+
+/// A project, with the errors and warnings from loading it.
+#[derive(Debug)]
+pub struct Loaded {
+    pub project: Project,
+    /// The name that the first file gives the project.
+    pub name: String,
+    pub report: Report,
+    /// The directory of the first file.
+    pub directory: PathBuf,
+    environment: Environment,
+}
+
+impl Loaded {
+    /// Reads the content of a secret or config that is not external.
+    pub fn content(&self, object: &FileObject) -> Result<Vec<u8>> {
+        if let Some(content) = &object.content {
+            return Ok(content.clone().into_bytes());
+        }
+        if object.environment.is_empty() {
+            return input_files::read_content(&object.file);
+        }
+        let value = self.environment.known(&object.environment);
+        value.map(String::into_bytes).ok_or_else(|| {
+            LoadError::message(format!("variable {} is not set", object.environment))
+        })
+    }
+
+    pub fn stored(&self) -> &[Variable] {
+        &self.environment.stored
+    }
+
+    pub fn stored_mut(&mut self) -> &mut [Variable] {
+        &mut self.environment.stored
+    }
+
+    /// Returns whether an env file gave variables to the Compose files.
+    pub fn has_env_file(&self) -> bool {
+        !self.environment.marked.is_empty()
+    }
+
+    /// Returns the value of a plain stored variable, or else the local one.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        self.environment.known(name)
+    }
+
+    /// Returns a variable from the environment or the env files.
+    pub fn local_variable(&self, name: &str) -> Option<String> {
+        self.environment.get(name)
+    }
+
+    /// Returns `COMPOSE_PROJECT_NAME` from the environment or the env files, if it differs from the
+    /// project's name.
+    pub fn other_name(&self) -> Option<String> {
+        let mut environment = self.environment.clone();
+        environment.project_name = None;
+        environment
+            .get(PROJECT_NAME)
+            .filter(|name| *name != self.name)
+    }
+
+    /// The project as one file.
+    pub fn to_yaml(&self) -> String {
+        let node = self.project.write();
+        let entries = node.entries().iter();
+        let mut entries: Vec<_> = entries.map(|e| (e.key.clone(), e.value.clone())).collect();
+        // Docker shows the section even if it is empty.
+        if self.project.services.0.is_empty() {
+            entries.insert(1, ("services".to_owned(), Node::map([])));
+        }
+        yaml::document(&Node::map(entries))
+    }
+}
+
+/// Returns the default Compose file of the working directory.
+fn default_file() -> Option<&'static str> {
+    let names = [
+        "compose.yaml",
+        "compose.yml",
+        "docker-compose.yaml",
+        "docker-compose.yml",
+    ];
+    names.into_iter().find(|name| Path::new(name).is_file())
+}
+
+/// Returns a hint line that names the default Compose file, or an empty string.
+fn default_file_hint() -> String {
+    default_file().map_or_else(String::new, |name| {
+        format!("\nDid you mean --compose-file {name}?")
+    })
+}
+
+/// Loads the files (`-` is standard input) and merges each over the previous ones. The caller must check the report for
+/// errors. `stack` is the name of the stack, if it is known.
+pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded> {
+    let files = &sources.compose_file;
+    let first = files.first().ok_or_else(|| {
+        LoadError::message(format!(
+            "Specify a Compose file (with --compose-file){}",
+            default_file_hint()
+        ))
+    })?;
+    if first != "-" && !Path::new(first).exists() && !default_file_hint().is_empty() {
+        return Err(LoadError::message(format!(
+            "open {first}: no such file or directory{}",
+            default_file_hint()
+        )));
+    }
+    let here = std::env::current_dir().map_err(LoadError::file("working directory"))?;
+    let directory = match first.as_str() {
+        "-" => here,
+        path => absolute(&here, path)
+            .parent()
+            .map(Path::to_owned)
+            .unwrap_or(here),
+    };
+    let mut report = Report::default();
+    let mut environment = match &sources.chosen {
+        Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),
+        None => Environment::read(&sources.env_file, &directory, &mut report),
+    };
+    environment.stored.clone_from(&sources.stored);
+    if !stack.is_empty() {
+        environment.set_default(PROJECT_NAME, stack);
+        let overrides = sources.is_project && !sources.keeps_name_variable;
+        environment.project_name = overrides.then(|| stack.to_owned());
+    }
+    // Only Unix shells set the variable.
+    if sources.is_project
+        && let Ok(here) = std::env::current_dir()
+    {
+        environment.set_default(pwd::NAME, &here.to_string_lossy());
+    }
+    let is_named_by_files = sources.is_project && environment.get(PROJECT_NAME).is_none();
+    let mut whole = Document::default();
+    for (n, name) in files.iter().enumerate() {
+        let file = File {
+            name,
+            directory: &directory,
+            environment: &environment,
+            interpolates,
+            is_project: sources.is_project,
+            within: &[],
+        };
+        let mut document = file.read(&mut report);
+        if !document.name.is_empty() {
+            environment.set_default(PROJECT_NAME, &document.name);
+            if is_named_by_files && environment.get(PROJECT_NAME).as_ref() != Some(&document.name) {
+                let message = format!(
+                    "is ignored because an earlier file names the project; to use it as Compose does, pass --project-name {}",
+                    document.name
+                );
+                report.warning(name, "name", &message, 0);
+            }
+        }
+        if n == 0 {
+            whole = document;
+            continue;
+        }
+        // Top-level extensions come from the first file only.
+        let extensions = whole.project.extensions.clone();
+        document.merge_into(&mut whole.project, &mut report);
+        whole.project.extensions = extensions;
+    }
+    let mut project = whole.project;
+    version(&mut project.version);
+    let active = environment.profiles(&sources.profile);
+    remove_inactive(&mut project, &active, &mut report);
+    if sources.is_project {
+        report.variables.collect(&mut project, &environment);
+        references::resolve(&mut project, &mut report);
+        dotted_names::rename(&mut project, &mut report);
+    }
+    Ok(Loaded {
+        project,
+        name: whole.name,
+        report,
+        directory,
+        environment,
+    })
+}
+
+/// Loads a file that `shoal migrate` has generated. Its values are taken literally.
+pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
+    let (mut report, mut environment) = (Report::default(), Environment::default());
+    environment.project_name = Some(name.to_owned());
+    let file = File {
+        name,
+        directory: Path::new("/"),
+        environment: &environment,
+        interpolates: false,
+        is_project: true,
+        within: &[],
+    };
+
+    let mut project = file.parse(&format!("{content:#}"), &mut report).project;
+    file.complete(&mut project, &mut report);
+    references::resolve(&mut project, &mut report);
+    dotted_names::rename(&mut project, &mut report);
+    Loaded {
+        project,
+        name: name.to_owned(),
+        report,
+        directory: "/".into(),
+        environment,
+    }
+}
+
+/// Compose treats every version as the newest.
+fn version(version: &mut String) {
+    let minor = version.strip_prefix("3.").map(str::parse::<u8>);
+    if !matches!(minor, Some(Ok(0..=13))) {
+        VERSION.clone_into(version);
+    }
+}
+
+/// Removes the services of inactive profiles, and the secrets and configs that only they use.
+fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report) {
+    let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
+    let before = used_files(project);
+    project.services.0.retain(|name, service| {
+        let stays = service.profiles.is_empty() || service.profiles.iter().any(is_active);
+        if !stays {
+            report.forget(&["services", name, "env_file"]);
+            let profiles = service.profiles.join(", ");
+            report.warning(
+                "profiles",
+                &format!("service {name}"),
+                &format!("is skipped: enable it with --profile {profiles}"),
+                0,
+            );
+        }
+        stays
+    });
+    let after = used_files(project);
+    let files = [&mut project.secrets, &mut project.configs];
+    for ((files, before), after) in files.into_iter().zip(before).zip(after) {
+        files.retain(|name, _| after.contains(name) || !before.contains(name));
+    }
+}
+
+/// Returns the names of the secrets and of the configs that services use.
+fn used_files(project: &Project) -> [BTreeSet<String>; 2] {
+    let (mut secrets, mut configs) = (BTreeSet::new(), BTreeSet::new());
+    for service in project.services.0.values() {
+        secrets.extend(service.secrets.0.iter().map(|file| file.source.clone()));
+        configs.extend(service.configs.0.iter().map(|file| file.source.clone()));
+    }
+    [secrets, configs]
+}
+
+/// Joins `path` to `directory` and resolves `.` and `..`.
+fn absolute(directory: &Path, path: &str) -> PathBuf {
+    path_clean::clean(directory.join(path))
+}
+
+/// Whether the network is not one of the predefined networks of a node.
+pub fn is_user_defined(network: &str) -> bool {
+    !matches!(network, "bridge" | "host" | "none" | "default" | "nat")
+        && !network.starts_with("container:")
+}

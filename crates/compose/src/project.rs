@@ -1,0 +1,103 @@
+//! Finds, names and loads the project of `shoal deploy`, as `docker compose` does.
+
+use std::path::Path;
+
+use super::{Loaded, PROJECT_NAME, Sources, default_file};
+use crate::error::{LoadError, Result};
+
+/// Loads the project, and sets [`Loaded::name`] to the name of its stack. `name` is the name on the command line.
+pub fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
+    load_with_notices(sources, name, drop)
+}
+
+/// Like [`load`], and explains the choice of files through `notify`.
+pub fn load_with_notices(
+    sources: &Sources,
+    name: Option<&str>,
+    notify: fn(String),
+) -> Result<Loaded> {
+    let mut sources = sources.clone();
+    sources.is_project = true;
+    if sources.compose_file.is_empty()
+        && super::file_variable::apply(&mut sources, Path::new(""), default_file(), notify)?
+        && !sources.is_quiet
+    {
+        notify(format!(
+            "COMPOSE_FILE selects {}",
+            sources.compose_file.join(", ")
+        ));
+    }
+    let mut ignored_override = None;
+    // An environment has already chosen the default file, and may have added none.
+    let has_default = sources.chosen.is_some()
+        && default_file().is_some_and(|file| sources.compose_file == [file]);
+    if has_default || sources.compose_file.is_empty() {
+        let file = default_file().ok_or_else(|| {
+            LoadError::message(
+                "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",
+            )
+        })?;
+        let overrides = ["yaml", "yml"].map(|extension| {
+            let stem = file.split('.').next().unwrap_or(file);
+            format!("{stem}.override.{extension}")
+        });
+        if let Some(other) = overrides.iter().find(|name| Path::new(name).is_file()) {
+            ignored_override = Some(format!(
+                "{other} is ignored, because it usually holds development settings. To use it, pass --file {file} --file {other}"
+            ));
+        }
+        sources.compose_file = vec![file.to_owned()];
+    }
+
+    let mut loaded = load_named(&sources, name)?;
+    super::environments::separation::check(&sources, &mut loaded)?;
+    loaded.report.ignored_override = ignored_override;
+    Ok(loaded)
+}
+
+fn load_named(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
+    let mut loaded = super::load(sources, name.unwrap_or_default(), true)?;
+    let name = name.map(str::to_owned);
+    let name = name.or_else(|| loaded.environment.get(PROJECT_NAME));
+    if let Some(name) = name.filter(|name| !name.is_empty()) {
+        loaded.name = name;
+        return Ok(loaded);
+    }
+    let name = name_of(&loaded.directory);
+    if name.is_empty() || sources.compose_file.iter().any(|file| file == "-") {
+        loaded.report.check()?;
+        return Err(LoadError::message(
+            "the project has no name: set name in the Compose file, or pass --project-name NAME",
+        ));
+    }
+    // The files can refer to the name.
+    let mut loaded = super::load(sources, &name, true)?;
+    loaded.name = name;
+    Ok(loaded)
+}
+
+/// Derives a project name from its directory.
+pub(super) fn name_of(directory: &Path) -> String {
+    let name = directory.file_name().unwrap_or_default();
+    let mut name = name.to_string_lossy().to_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    name.trim_start_matches(['-', '_']).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_on_the_command_line_overrides_the_variable() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("compose.yaml");
+        std::fs::write(&file, "services: {a: {image: $COMPOSE_PROJECT_NAME}}").unwrap();
+        std::fs::write(file.with_file_name(".env"), "COMPOSE_PROJECT_NAME=shop").unwrap();
+
+        for (given, expected) in [(None, "shop"), (Some("staging"), "staging")] {
+            let loaded = load(&Sources::of(&file), given).unwrap();
+            assert_eq!(loaded.project.services.0["a"].image, expected);
+        }
+    }
+}

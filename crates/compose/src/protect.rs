@@ -1,0 +1,51 @@
+//! A volume's `x-protect`, which is a boolean or a mapping of options.
+
+use shoal_api_types::wire::Map;
+use shoal_types::spec::Protect;
+
+use super::{
+    fault::Faults,
+    field::Field,
+    node::{Data, Node},
+    values::driver_options,
+};
+
+/// The options, or `None` if the volume requests no protection.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Protection(Option<Map>);
+
+impl Protection {
+    /// Returns the volume labels that carry the options.
+    pub fn labels(&self) -> Map {
+        let Some(options) = &self.0 else {
+            return Map::new();
+        };
+        options
+            .iter()
+            .map(|(option, value)| (format!("{}.{option}", Protect::LABEL), value.clone()))
+            .chain([(Protect::LABEL.to_owned(), "true".to_owned())])
+            .collect()
+    }
+}
+
+impl Field for Protection {
+    fn read(node: &Node) -> Result<Self, Faults> {
+        if !matches!(node.data, Data::Map(_)) {
+            let is_on = bool::read(node)
+                .map_err(|_| node.fault("must be true, false or a mapping such as {copies: 3}"))?;
+            return Ok(Self(is_on.then(Map::new)));
+        }
+
+        let protection = Self(Some(driver_options(node)?));
+        Protect::from_labels(&protection.labels())
+            .map_err(|error| node.fault(format!("is not valid: {error}")))?;
+        Ok(protection)
+    }
+
+    fn write(&self) -> Node {
+        match &self.0 {
+            Some(options) if !options.is_empty() => options.write(),
+            short => short.is_some().write(),
+        }
+    }
+}

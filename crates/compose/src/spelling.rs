@@ -1,0 +1,20 @@
+//! Finds the name that a misspelled word was meant to be.
+
+/// Finds the name that is closest to `typed`, ignoring case. It allows up to two typos, or one in a short word.
+pub fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let most = (typed.chars().count() / 2).min(2);
+    let word = typed.to_lowercase();
+    // On a tie, prefer the name with the fewest letters that were not typed.
+    let others = |name: &str| {
+        name.chars()
+            .filter(|letter| !word.contains(*letter))
+            .count()
+    };
+    let distance = |name: &str| strsim::osa_distance(&word, &name.to_lowercase());
+    names
+        .filter(|name| *name != typed)
+        .map(|name| (distance(name), others(name), name))
+        .filter(|(distance, ..)| *distance <= most)
+        .min()
+        .map(|(.., name)| name)
+}

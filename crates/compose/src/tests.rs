@@ -1,0 +1,458 @@
+//! Tests parsing and merging of Compose files.
+
+use super::*;
+
+fn project(text: &str) -> Project {
+    let mut root = Node::parse(text).unwrap();
+    let _ = check::check(&mut root, false, &mut check::Warnings::default());
+    Project::read(&root).unwrap()
+}
+
+fn faults(text: &str) -> Vec<String> {
+    let mut root = Node::parse(text).unwrap();
+    let mut faults = check::check(&mut root, false, &mut check::Warnings::default());
+    faults.take(Project::read(&root));
+    let faults = faults.sorted().into_iter();
+    faults
+        .map(|fault| format!("{}: {fault}", fault.line))
+        .collect()
+}
+
+fn merged(base: &str, over: &str) -> String {
+    let mut base = project(base);
+    base.merge(project(over));
+    yaml::document(&base.services.write())
+}
+
+#[test]
+fn x_routes_of_another_tool_are_ignored() {
+    for routes in ["{web: /app}", "[{path: /app}]"] {
+        assert!(
+            faults(&format!(
+                "services: {{a: {{image: x, x-routes: {routes}}}}}"
+            ))
+            .is_empty()
+        );
+    }
+}
+
+#[test]
+fn a_later_file_replaces_texts_and_adds_to_lists() {
+    assert_eq!(
+        merged(
+            "services: {a: {image: x, command: [a, b], dns: 1.1.1.1, tty: true, environment: {A: '1', B: '2'}}}",
+            "services: {a: {image: '', command: c, dns: [2.2.2.2], tty: false, environment: [A=, B=3, C]}}",
+        ),
+        "a:\n  command:\n    - c\n  dns:\n    - 1.1.1.1\n    - 2.2.2.2\n  environment:\n    A: \"\"\n    B: \"3\"\n    C: null\n  image: x\n  tty: true\n"
+    );
+}
+
+/// Loads the files from a directory that also contains `e.env`.
+fn loaded(texts: &[&str]) -> Loaded {
+    loaded_as(false, texts)
+}
+
+fn loaded_as(is_project: bool, texts: &[&str]) -> Loaded {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("e.env"), "A=file\nB=file\n").unwrap();
+    let write = |(n, text)| {
+        let file = directory.path().join(format!("{n}.yml"));
+        std::fs::write(&file, text).unwrap();
+        file.to_string_lossy().into_owned()
+    };
+    let sources = Sources {
+        compose_file: texts.iter().enumerate().map(write).collect(),
+        is_project,
+        ..Sources::of(Path::new(""))
+    };
+    let loaded = load(&sources, "", true).unwrap();
+    loaded.report.check().unwrap();
+    loaded
+}
+
+fn of_files(texts: &[&str]) -> String {
+    loaded(texts).to_yaml()
+}
+
+#[test]
+fn a_project_keeps_inherited_aliases_and_a_stack_replaces_them() {
+    let base = "a: {image: x, networks: {default: {aliases: [p, q]}}}";
+    for (is_project, aliases, expected) in [
+        (true, "[q, r]", "p q r"),
+        (true, "[]", "p q"),
+        (true, "!override [r]", "r"),
+        (false, "[q, r]", "q r"),
+    ] {
+        let over = format!("networks: {{default: {{aliases: {aliases}}}}}");
+        let first = format!("services: {{{base}, b: {{extends: a, {over}}}}}");
+        let second = format!("services: {{a: {{{over}}}}}");
+
+        let services = loaded_as(is_project, &[&first, &second]).project.services;
+
+        for name in ["a", "b"] {
+            let network = services.0[name].networks.0["default"].as_ref().unwrap();
+            assert_eq!(network.aliases.join(" "), expected, "{name}: {aliases}");
+        }
+    }
+}
+
+#[test]
+fn a_project_merges_services_as_compose_does() {
+    let twice = "secrets: [{source: p, target: x}, {source: p, target: z}]";
+    for (base, over, expected) in [
+        (twice, "tty: false", Some(twice)),
+        ("secrets: [p]", "secrets: [q]", Some("secrets: [p, q]")),
+        (
+            "secrets: [p]",
+            "secrets: [{source: q, target: /run/secrets/p}]",
+            None,
+        ),
+        ("configs: [p]", "configs: [{source: q, target: /p}]", None),
+        ("devices: ['/dev/x:r']", "devices: ['/dev/y:/dev/x']", None),
+        (
+            "tmpfs: [/u, '/t:size=1m']",
+            "tmpfs: [/t]",
+            Some("tmpfs: [/u, /t]"),
+        ),
+        (
+            "healthcheck: {test: x}",
+            "healthcheck: {disable: true}",
+            None,
+        ),
+        ("user: me, mem_limit: 9m", "user: '', mem_limit: 0", None),
+    ] {
+        let expected = expected.unwrap_or(over);
+        let first = format!("services: {{a: {{image: x, {base}}}, b: {{extends: a, {over}}}}}");
+        let second = format!("services: {{a: {{{over}}}, c: {{image: x, {expected}}}}}");
+
+        let services = loaded_as(true, &[&first, &second]).project.services.0;
+
+        assert_eq!(services["a"], services["c"], "{over}");
+        assert_eq!(services["b"], services["c"], "{over}");
+    }
+}
+
+#[test]
+fn a_project_warns_about_another_name_in_a_later_file() {
+    for (later, warns) in [("name: one", false), ("name: two", true)] {
+        let loaded = loaded_as(true, &["name: one\nservices: {a: {image: x}}", later]);
+
+        let warnings = loaded.report.warnings().concat();
+        assert_eq!(warnings.contains("--project-name"), warns, "{warnings}");
+    }
+}
+
+#[test]
+fn a_project_warns_about_an_include_from_two_directories() {
+    let directory = tempfile::tempdir().unwrap();
+    let other = directory.path().join("other.yaml");
+    std::fs::write(&other, "services: {a: {image: x}}").unwrap();
+    let second = directory.path().join("sub/other.yaml");
+    std::fs::create_dir(directory.path().join("sub")).unwrap();
+    std::fs::copy(&other, &second).unwrap();
+
+    for (option, warns) in [("", true), (", project_directory: .", false)] {
+        let paths = format!("'{}', '{}'", other.display(), second.display());
+        let loaded = loaded_as(true, &[&format!("include: [{{path: [{paths}]{option}}}]")]);
+
+        let warnings = loaded.report.warnings().concat();
+        assert_eq!(warnings.contains("project_directory"), warns, "{warnings}");
+    }
+}
+
+#[test]
+fn a_later_file_can_reset_a_build_option() {
+    let files = [
+        "services: {a: {build: {context: ., target: dev}}}",
+        "services: {a: {build: {target: !reset null}}}",
+    ];
+
+    let services = loaded_as(true, &files).project.services;
+
+    assert_eq!(services.0["a"].build.0.target, "");
+}
+
+#[test]
+fn a_key_that_a_network_loses_is_named() {
+    let files = [
+        "networks: {n: {internal: true}}",
+        "networks: {n: {labels: [a]}}",
+    ];
+    let printed = loaded(&files).report.warnings().join("\n");
+    assert!(
+        printed.contains("internal") && printed.contains("is dropped"),
+        "{printed}"
+    );
+}
+
+#[test]
+fn later_files_and_services_that_extend_replace_and_take_away() {
+    for (base, over, whole) in [
+        (
+            "ports: ['80:80']",
+            "ports: !override ['81:80']",
+            "ports: ['81:80']",
+        ),
+        ("volumes: ['/a:/a']", "volumes: !reset []", ""),
+        (
+            "environment: [A=1, B=2]",
+            "environment: {A: !reset null}",
+            "environment: [B=2]",
+        ),
+        (
+            "labels: {a: b}",
+            "labels: !override {c: 1.10}",
+            "labels: [c=1.10]",
+        ),
+        (
+            "deploy: {replicas: 2, labels: [a]}",
+            "deploy: {labels: !reset {}}",
+            "deploy: {replicas: 2}",
+        ),
+        (
+            "deploy: {replicas: 2}",
+            "deploy: {replicas: !override 3}",
+            "deploy: {replicas: 3}",
+        ),
+        ("read_only: true", "read_only: false", ""),
+        ("command: a", "command: []", ""),
+        (
+            "healthcheck: {test: a, retries: 2}",
+            "healthcheck: {test: b}",
+            "healthcheck: {test: b, retries: 2}",
+        ),
+        (
+            "environment: [A=own]",
+            "env_file: e.env",
+            "env_file: e.env, environment: [A=own, B=file]",
+        ),
+    ] {
+        let file = |fields| format!("services: {{a: {{image: x, {fields}}}}}");
+        assert_eq!(
+            of_files(&[&file(base), &file(over)]),
+            of_files(&[&file(whole)]),
+            "{over}"
+        );
+        assert_eq!(
+            of_files(&[&format!(
+                "services: {{a: {{{base}}}, b: {{extends: a, {over}}}}}"
+            )]),
+            of_files(&[&format!("services: {{a: {{{base}}}, b: {{{whole}}}}}")]),
+            "{over}"
+        );
+    }
+}
+
+#[test]
+fn files_are_one_project() {
+    for (base, over, whole) in [
+        (
+            "services: {a: {image: x}, b: {image: x}}",
+            "services: {b: !reset null}",
+            "services: {a: {image: x}}",
+        ),
+        (
+            "networks: {n: {internal: true}}",
+            "networks: {n: {labels: [a]}}",
+            "networks: {n: {labels: [a]}}",
+        ),
+        (
+            "secrets: {s: {external: true}}",
+            "secrets: {s: {file: /s}}",
+            "secrets: {s: {file: /s}}",
+        ),
+        (
+            "name: p\nservices: {a: {image: $COMPOSE_PROJECT_NAME}}",
+            "services: {a: {user: $COMPOSE_PROJECT_NAME}}",
+            "services: {a: {image: p, user: p}}",
+        ),
+        (
+            "services: {a: {env_file: none, secrets: [s]}}\nsecrets: {s: {file: none}}",
+            "services: {a: {profiles: [dev]}}",
+            "services: {}",
+        ),
+    ] {
+        assert_eq!(of_files(&[base, over]), of_files(&[whole]), "{over}");
+    }
+}
+
+#[test]
+fn a_zero_counts_where_it_says_something() {
+    assert_eq!(
+        merged(
+            "services: {a: {deploy: {replicas: 3, update_config: {parallelism: 2, delay: 3s}}}}",
+            "services: {a: {deploy: {replicas: 0, update_config: {parallelism: 0}}}}",
+        ),
+        "a:\n  deploy:\n    replicas: 0\n    update_config:\n      parallelism: 0\n      delay: 3s\n"
+    );
+}
+
+#[test]
+fn no_port_is_lost_when_two_files_have_some() {
+    let all = merged(
+        "services: {a: {ports: ['53:53/tcp', '53:53/udp', '80', '81']}}",
+        "services: {a: {ports: ['53:5353/udp']}}",
+    );
+    let targets: Vec<&str> = all
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("target: "))
+        .collect();
+    assert_eq!(targets, ["80", "81", "53", "5353"], "{all}");
+}
+
+#[test]
+fn options_of_one_log_driver_are_not_given_to_another() {
+    let base = "services: {a: {logging: {driver: d, options: {a: 1}}}}";
+    let same = merged(base, "services: {a: {logging: {options: {b: 2}}}}");
+    assert!(
+        same.contains("a: \"1\"") && same.contains("b: \"2\""),
+        "{same}"
+    );
+    let other = merged(
+        base,
+        "services: {a: {logging: {driver: e, options: {b: 2}}}}",
+    );
+    assert!(
+        !other.contains("a: \"1\"") && other.contains("driver: e"),
+        "{other}"
+    );
+}
+
+#[test]
+fn mounts_are_told_apart_by_their_source() {
+    let project = project(
+        "services: {a: {volumes: ['/only', 'named:/n:ro,nocopy', './here:/h:rshared', '~/x:/y', 'c:/d']}}",
+    );
+    let mounts = &project.services.0["a"].volumes.0;
+    let shown: Vec<(&str, &str, &str)> = mounts
+        .iter()
+        .map(|mount| (&*mount.kind, &*mount.source, &*mount.target))
+        .collect();
+    let expected = [
+        ("volume", "", "/only"),
+        ("volume", "named", "/n"),
+        ("bind", "./here", "/h"),
+        ("bind", "~/x", "/y"),
+        // A single letter before a colon is a Windows drive.
+        ("volume", "", "c:/d"),
+    ];
+    assert_eq!(shown, expected);
+    assert!(mounts[1].read_only && mounts[1].volume.as_ref().unwrap().no_copy);
+}
+
+#[test]
+fn all_faults_are_found_at_once() {
+    let file = "services:\n  a:\n    image: [x]\n    deploy:\n      replicas: many\n    ports: [1, x, 2:y]\n  b: null\n  c:\n    stop_grace_period: 5\n    depends_on: {a: 1}\nfrob: 1\n";
+    assert_eq!(
+        faults(file),
+        [
+            "3: services.a.image must be a string",
+            "5: services.a.deploy.replicas must be an integer",
+            "6: services.a.ports.1 Does not match format 'ports': invalid containerPort: x",
+            "6: services.a.ports.2 Does not match format 'ports': invalid containerPort: y",
+            "7: services.b must be a mapping",
+            "9: services.c.stop_grace_period Does not match format 'duration': a number with its unit, such as 1m30s",
+            "11: (root) Additional property frob is not allowed",
+        ]
+    );
+}
+
+#[test]
+fn a_value_that_cannot_be_read_hides_no_other_problem() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("a.yml");
+    let text = "services:\n  a:\n    image: [x]\n    tty: maybe\n    env_file: not-there\n";
+    std::fs::write(&file, text).unwrap();
+    let mut report = load(&Sources::of(&file), "", true).unwrap().report;
+    // This error follows from the first one.
+    report.problem(&["services", "a", "image"], "no image specified");
+    let printed = report.check().unwrap_err().to_string();
+    let lines: Vec<&str> = printed.lines().collect();
+    assert_eq!(lines.len(), 3, "{printed}");
+    assert!(
+        lines[0].contains(":3: services.a.image must be a string"),
+        "{printed}"
+    );
+    assert!(
+        lines[1].contains(":4: services.a.tty must be a boolean"),
+        "{printed}"
+    );
+    assert!(
+        lines[2].contains(":5: services.a.env_file: cannot be read"),
+        "{printed}"
+    );
+}
+
+/// Covers the output of `docker compose config` and the short forms that people write.
+#[test]
+fn values_are_taken_in_every_form_that_compose_has() {
+    let file = "
+services:
+  a:
+    image: x
+    command: null
+    depends_on: {b: {condition: service_started, required: true}}
+    deploy: {replicas: '2', resources: {limits: {cpus: 0.5, memory: 67108864, pids: '10'}}}
+    environment: {A: true, B: 1.10, C: 0041, D: , E: 2024-01-01}
+    env_file: [{path: a.env, required: false}, b.env]
+    extra_hosts: {h: [10.0.0.1, '::1']}
+    ports: [{mode: ingress, target: 80, published: '21080', protocol: tcp}]
+    tty: 'true'
+    volumes: [{type: bind, source: /tmp, target: /conf, bind: {create_host_path: true, selinux: z}}]
+    ulimits: {nofile: '1024'}
+  b: {image: y}
+";
+    assert!(faults(file).is_empty(), "{:?}", faults(file));
+    let project = project(file);
+    let a = &project.services.0["a"];
+    let variables: Vec<Option<&str>> = a.environment.0.values().map(Option::as_deref).collect();
+    let typed = [
+        Some("true"),
+        Some("1.10"),
+        Some("0041"),
+        None,
+        Some("2024-01-01"),
+    ];
+    assert_eq!(variables, typed);
+    assert_eq!(a.extra_hosts, ["h:10.0.0.1", "h:::1"]);
+    assert_eq!((a.ports.0[0].published, a.tty), (21080, true));
+    assert!(a.env_file[0].is_optional && !a.env_file[1].is_optional);
+    assert_eq!(a.ulimits["nofile"].hard, 1024);
+}
+
+#[test]
+fn paths_lose_their_dots() {
+    let path = |path| absolute(Path::new("/a/b"), path);
+    assert_eq!(path("./c"), Path::new("/a/b/c"));
+    assert_eq!(path("../c/."), Path::new("/a/c"));
+    assert_eq!(path("/x/../y"), Path::new("/y"));
+}
+
+proptest::proptest! {
+    /// No file makes the reader panic.
+    #[test]
+    fn any_text_is_read_or_refused(
+        text in "(services|networks|ports|image|[-:{}\\[\\] \n&*a-z0-9\"'|>$]){0,40}"
+    ) {
+        if let Ok(mut node) = Node::parse(&text) {
+            let mut warnings = check::Warnings::default();
+            let mut expansion = Default::default();
+            let _ = interpolate::interpolate(&mut node, &|_| None, &mut expansion, &mut warnings);
+            let _ = check::check(&mut node, false, &mut warnings);
+            let _ = Project::read(&node);
+        }
+    }
+}
+
+#[test]
+fn files_that_include_each_other_without_end_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    for n in 0..40 {
+        let text = format!("include: [{0}.yml, {0}.yml]", n + 1);
+        std::fs::write(directory.path().join(format!("{n}.yml")), text).unwrap();
+    }
+    std::fs::write(directory.path().join("40.yml"), "services: {}").unwrap();
+    let loaded = load(&Sources::of(&directory.path().join("0.yml")), "", true).unwrap();
+    let error = loaded.report.check().unwrap_err().to_string();
+    assert!(error.contains("at most 2000 files"), "{error}");
+}

@@ -4,18 +4,42 @@
 //! `SERVICE.anonymous-ID.SLOT.GENERATION`. A task that inherits none starts a new generation, so
 //! data that was left behind is never overwritten or used again.
 
+use std::collections::BTreeMap;
+
 use crate::{
     ServiceId, Timestamp,
-    object::{Task, TaskSlot},
+    object::{Service, Task, TaskSlot},
 };
 
 const MARK: &str = ".anonymous-";
+
+/// The label of a renamed or restored service. It has the [`service_prefix`] of its predecessor.
+pub const INHERITED_LABEL: &str = "shoal-stack.anonymous-volumes";
 
 /// Returns the start of the names of a service's volumes. As in Compose, a service that is removed
 /// and created again gets new ones.
 pub fn service_prefix(name: &str, id: ServiceId) -> String {
     let id = id.as_str();
     format!("{name}{MARK}{}.", &id[id.len() - 6..])
+}
+
+/// Returns the [`service_prefix`] that `name` starts with.
+pub fn prefix_in(name: &str) -> Option<&str> {
+    let prefix = name.get(..name.find(MARK)? + MARK.len() + 7)?;
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    (prefix.ends_with('.') && prefix.chars().all(is_valid)).then_some(prefix)
+}
+
+/// Returns the prefix that a service with these labels uses instead of its own.
+pub fn inherited_prefix(labels: &BTreeMap<String, String>) -> Option<String> {
+    prefix_in(labels.get(INHERITED_LABEL)?).map(str::to_owned)
+}
+
+/// Returns the directory of a slot's volume for the anonymous volume at `target`. `digest` is the
+/// SHA-256 of `target` in hexadecimal. Stored data depends on this name.
+pub fn part(target: &str, digest: &str) -> String {
+    let words = target.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    format!("{:.100}-{digest:.12}", words.trim_matches('-'))
 }
 
 /// Returns the creation time of the volume `name`, if it has the anonymous volumes of a slot.
@@ -25,10 +49,19 @@ pub fn generation(name: &str) -> Option<Timestamp> {
     prefix.contains(MARK).then_some(Timestamp(time))
 }
 
+impl Service {
+    /// Returns the start of the names of the volumes of all slots.
+    pub fn anonymous_prefix(&self) -> String {
+        inherited_prefix(&self.spec.labels)
+            .unwrap_or_else(|| service_prefix(&self.spec.name, self.id))
+    }
+}
+
 impl Task {
     /// Returns the start of the names of all generations of the task's slot.
     pub fn anonymous_prefix(&self) -> String {
-        let service = service_prefix(&self.service_name, self.service);
+        let service = inherited_prefix(&self.service_labels)
+            .unwrap_or_else(|| service_prefix(&self.service_name, self.service));
         match self.slot {
             TaskSlot::Slot(slot) => format!("{service}{}.", slot.0),
             TaskSlot::Node(node) => format!("{service}{node}."),

@@ -73,8 +73,10 @@ impl FeatureLevel {
     pub const STORAGE: Self = Self(8);
     /// Nodes handle one-off tasks, stored variables, previews, maintenance pages and kept logs.
     pub const WORKFLOWS: Self = Self(9);
+    /// Nodes pass anonymous volumes to a renamed service, and keep writes to shipped files.
+    pub const CHANGES: Self = Self(10);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::WORKFLOWS;
+    pub const CURRENT: Self = Self::CHANGES;
 }
 
 impl fmt::Display for FeatureLevel {

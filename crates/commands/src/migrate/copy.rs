@@ -13,7 +13,10 @@ use shoal_api_types::{
     wire::Service,
 };
 use shoal_image_name::digest::Digest;
-use shoal_types::{anonymous::service_prefix, wire::VolumeFrame};
+use shoal_types::{
+    anonymous::{part, service_prefix},
+    wire::VolumeFrame,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter},
     process::ChildStdin,
@@ -61,11 +64,10 @@ pub(super) fn transfers(plan: &Plan, services: &[Service]) -> Result<Vec<Transfe
                 let prefix = prefix
                     .ok_or_else(|| CliError::message(format!("service {service} was removed")))?;
                 // The slot's first generation, and the directory that a node derives for the path.
-                let words = target.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
                 let digest = Digest::of(target.as_bytes());
                 (
                     format!("{prefix}{slot}.{:016x}", 1),
-                    format!("{:.100}-{:.12}", words.trim_matches('-'), digest.hex()),
+                    part(target, digest.hex()),
                 )
             }
         };

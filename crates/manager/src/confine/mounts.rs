@@ -104,7 +104,7 @@ impl Confinement<'_> {
     }
 
     /// Checks the name of a volume. Its node checks the stored label.
-    fn volume_name(self, state: &State, name: &str) -> Checked {
+    pub fn volume_name(self, state: &State, name: &str) -> Checked {
         let needed = Allow::Volume(name.to_owned());
         if name.is_empty() || self.allows(&needed) {
             return Ok(());

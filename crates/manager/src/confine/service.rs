@@ -55,6 +55,9 @@ impl Confinement<'_> {
             self.new_object(state, Kind::Service, name, labels)?;
         }
         self.task(state, task)?;
+        if let Some(prefix) = shoal_types::anonymous::inherited_prefix(labels) {
+            self.volume_name(state, &prefix)?;
+        }
         self.gpus(state, Some(name), task)?;
         for mount in &task.container.mounts {
             self.protection(state, name, mount)?;

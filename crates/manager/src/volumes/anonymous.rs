@@ -9,7 +9,7 @@ use rand::Rng;
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     NodeId, TaskState, Timestamp,
-    anonymous::{generation, service_prefix},
+    anonymous::{generation, inherited_prefix},
     object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim, VolumeCopy},
     spec::{VolumePolicy, stack_of},
 };
@@ -45,9 +45,7 @@ pub(crate) fn are_inherited(state: &State, service: &Service) -> bool {
     if !spec.extensions.compose && stack_of(&spec.labels).is_none() {
         return false;
     }
-    copies(state, &service_prefix(&spec.name, service.id))
-        .next()
-        .is_some()
+    copies(state, &service.anonymous_prefix()).next().is_some()
         || (spec.extensions.compose && state.nodes().any(|node| has_task_volumes(node, service)))
 }
 
@@ -87,7 +85,15 @@ pub(crate) fn last_owner<'a>(
 /// Returns the service whose task uses `volume` for its anonymous volumes, or waits for it.
 pub(super) fn user<'a>(state: &'a State, volume: &Volume) -> Option<&'a Service> {
     generation(&volume.name)?;
-    let service: &Service = state.service_named(volume.body.users.keys().next()?)?;
+    let heir = || {
+        state.services().find(|service| {
+            inherited_prefix(&service.spec.labels)
+                .is_some_and(|prefix| volume.name.starts_with(&prefix))
+        })
+    };
+    let service: &Service = state
+        .service_named(volume.body.users.keys().next()?)
+        .or_else(heir)?;
     let mut wanted = state
         .tasks_of(service.id)
         .filter(|task| task.desired.wants_run());
@@ -122,7 +128,11 @@ impl<'a> Inheritance<'a> {
     fn newest(&self) -> Option<(&'a String, &'a Node)> {
         let prefix = self.task.anonymous_prefix();
         let newest = copies(self.state, &prefix).max_by_key(|(name, _, copy)| (*name, copy.epoch));
-        newest.map(|(name, node, _)| (name, node))
+
+        // A volume that the spec mounts by its name follows the rules of named volumes.
+        newest
+            .filter(|(name, ..)| !mounts::names(self.task).any(|named| named == **name))
+            .map(|(name, node, _)| (name, node))
     }
 
     /// Returns the change that creates the volume's record, if it has none.

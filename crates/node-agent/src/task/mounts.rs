@@ -117,8 +117,7 @@ fn keep_in(name: &str, task: &Task, mount: &mut MountPoint) {
         // The next task must derive the same directory, also after an upgrade.
         let path = target.to_string_lossy();
         let digest = ContainerId::from_random(Sha256::digest(path.as_bytes()).into());
-        let words = path.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-        used.subpath = format!("{:.100}-{}", words.trim_matches('-'), digest.short());
+        used.subpath = shoal_types::anonymous::part(&path, digest.as_str());
 
         name.clone_into(&mut used.name);
         used.anonymous = false;

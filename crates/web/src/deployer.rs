@@ -29,6 +29,8 @@ pub struct RollbackRequest {
     pub number: Option<u64>,
     /// The digest of the plan that the viewer has confirmed.
     pub confirmed: Option<String>,
+    /// The number of hazards that the viewer has accepted.
+    pub accepted: usize,
     /// The viewer is the user who runs this process.
     pub is_local: bool,
 }
@@ -36,6 +38,7 @@ pub struct RollbackRequest {
 #[derive(Debug, Clone, Default)]
 pub struct RollbackPlan {
     pub number: u64,
+    pub hazards: Vec<String>,
     pub lines: Vec<String>,
     /// Identifies the plan and the versions of the services that it was made for.
     pub digest: String,

@@ -136,5 +136,6 @@ fn shown(restore: &Restore) -> RollbackPlan {
         number: restore.record.number,
         digest: Digest::of(text.as_bytes()).hex().to_owned(),
         lines,
+        hazards: Vec::new(),
     }
 }

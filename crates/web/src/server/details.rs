@@ -65,6 +65,7 @@ pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult
         stack: location.name.clone(),
         number: location.number,
         confirmed: None,
+        accepted: 0,
         is_local: false,
     };
     Some(deployer::roll_back(request).await)

@@ -67,7 +67,8 @@ pub(super) async fn perform(
             task.force_update = task.force_update.wrapping_add(1);
             let update = api
                 .update_service(&service)
-                .query("registryAuthFrom", "spec");
+                .query("registryAuthFrom", "spec")
+                .flag("keepImage", true);
             (update, format!("Restarting {}.", service.spec.name))
         }
         Action::Rollback => {
@@ -91,6 +92,9 @@ async fn restore(api: &Client, form: &Fields, is_local: bool) -> Result<String, 
                 .parse()
                 .map_err(|_| InvalidAction::Unknown)?,
         ),
+        accepted: (0..1000)
+            .take_while(|index| !form.get(&format!("accept-{index}")).is_empty())
+            .count(),
         confirmed: Some(form.get("plan").to_owned()),
         is_local,
     };

@@ -161,13 +161,22 @@ fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
             input type="hidden" name="target" value=(stack);
             input type="hidden" name="number" value=(number);
             input type="hidden" name="plan" value=(plan.digest);
+            @if !plan.hazards.is_empty() {
+                h3 { "Hazards" }
+                @for (index, hazard) in plan.hazards.iter().enumerate() {
+                    label.hazard.tinted.bad {
+                        input type="checkbox" name={ "accept-" (index) } required;
+                        span { strong { "Accept: " } (hazard) }
+                    }
+                }
+            }
             @if plan.lines.is_empty() {
                 p { "The services already run this deployment." }
             } @else {
                 h3 { "What will change" }
                 (changes(&plan.lines))
             }
-            p.muted { "Migrations are not undone, and volumes keep their data. The rollback continues if you close this tab." }
+            p.muted { "Migrations are not undone, and no volume is deleted. The rollback continues if you close this tab." }
             div.actions {
                 (widgets::command(&format!("shoal deploy -p {} --rollback {number}", shell_word(stack))))
                 a.button href=(back) { "Cancel" }

@@ -139,6 +139,7 @@ fn sample(text: &str) -> Data {
             subject: text(),
             author: text(),
             is_dirty: true,
+            time: None,
         }),
         is_restorable: true,
         changes: vec![text()],
@@ -161,6 +162,7 @@ fn sample(text: &str) -> Data {
             reverted: vec![text()],
         },
         plan: Some(Ok(crate::RollbackPlan {
+            hazards: vec![text()],
             number: 7,
             lines: vec![text()],
             digest: text(),

@@ -39,7 +39,7 @@ pub(super) fn view(context: &Context) -> Markup {
 pub(super) fn table(context: &Context, paged: bool) -> Markup {
     let rows = context.overview.volumes.iter().map(|volume| {
         let condition = match volume.status {
-            VolumeState::Ready => Condition::Healthy,
+            VolumeState::Ready if !volume.services.is_empty() => Condition::Healthy,
             VolumeState::Moving | VolumeState::Restoring | VolumeState::Converting | VolumeState::Promoting => Condition::Changing,
             VolumeState::Unavailable | VolumeState::Missing | VolumeState::Split => Condition::Failing,
             _ => Condition::Idle,

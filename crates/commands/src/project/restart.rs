@@ -115,7 +115,8 @@ async fn restart(project: &Project<'_>, name: &str, flags: WaitFlags) -> Result 
     output::line(format!("Restarting {}", project.short_name(name)))?;
     let update = api
         .update_service(&service)
-        .query("registryAuthFrom", "spec");
+        .query("registryAuthFrom", "spec")
+        .flag("keepImage", true);
     output::warnings(
         update
             .await

@@ -277,11 +277,23 @@ pub(crate) async fn update(
     let mut warnings = convert::service_warnings(&spec);
     // The name of a token's build may mean another image to an administrator.
     let is_other_namespace = caller.is_admin() && is_token_build(&service.spec);
-    if !rollback
+    // A deployment has chosen its image, and a restart keeps the deployed one.
+    let keeps_image = rollback || backend.lease.is_some() || query.flag("keepImage");
+    if !keeps_image
         && !is_other_namespace
         && let Some(warning) = pin_newest_build(&mut headers, &service.spec.task, &mut spec)
     {
         warnings.get_or_insert_default().push(warning);
+    }
+    // An older client would drop the label, and with it the service's anonymous volumes.
+    if let Some((key, prefix)) = service
+        .spec
+        .labels
+        .get_key_value(shoal_types::anonymous::INHERITED_LABEL)
+    {
+        spec.labels
+            .entry(key.clone())
+            .or_insert_with(|| prefix.clone());
     }
     let mut spec = convert::service_spec(spec, auth, &Resolve(&state))?;
     if spec.name.is_empty() {

@@ -19,6 +19,27 @@ object! {
         records: Vec<DeploymentRecord> = "Records";
         /// Present while a deployment is running or has not finished.
         lease: Option<Lease> = "Lease" omitempty;
+        /// The commit of the last successful deployment.
+        commit: Option<super::DeploymentCommit> = "Commit" omitempty;
+        /// Whether each existing volume of the stack and its records may have files.
+        volumes: Option<std::collections::BTreeMap<String, bool>> = "Volumes";
+        data: Vec<DataEntry> = "Data" omitempty;
+    }
+
+    /// Data that a deployment has detached, or carried over to another name.
+    DataEntry {
+        /// The name of a volume, or a path of the host.
+        source: String = "Source";
+        subpath: String = "Subpath" omitempty;
+        /// The service that last used the data.
+        service: String = "Service";
+        target: String = "Target" omitempty;
+        image: String = "Image" omitempty;
+        /// The mounts, as `SERVICE:TARGET`, that stayed and so do not count as a new use.
+        remaining: Vec<String> = "Remaining" omitempty;
+        /// The volume name in the Compose file that stands for this data.
+        alias: String = "Alias" omitempty;
+        is_accepted: bool = "Accepted" omitempty;
     }
 
     DeploymentRecord {

@@ -51,6 +51,8 @@ object! {
         author: String = "Author";
         /// The project's directory had uncommitted changes.
         is_dirty: bool = "Dirty";
+        /// The time of the commit in seconds since 1970.
+        time: Option<i64> = "Time" omitempty;
     }
 
     MigrationOutput {
@@ -65,6 +67,8 @@ object! {
         /// If it is set, the deployment keeps the commit of the live one.
         cause: String = "Cause" omitempty;
         changes: Vec<String> = "Changes" omitempty;
+        /// The data that the deployment detaches or carries over, or whose detachment it accepts.
+        data: Vec<super::DataEntry> = "Data" omitempty;
     }
 }
 

@@ -155,6 +155,10 @@ object! {
         supports_checks: bool = "SupportsChecks" omitempty;
         /// Whether every node supports protected volumes.
         supports_storage: bool = "SupportsStorage" omitempty;
+        /// Whether every node has feature level 10.
+        supports_changes: bool = "SupportsChanges" omitempty;
+        /// The replaced secrets that would get the content of an earlier deployment.
+        reverted_secrets: Vec<String> = "RevertedSecrets" omitempty;
         groups: Vec<DeployedGroup> = "Groups" omitempty;
         /// The names of the volumes that would start without data.
         empty_volumes: Vec<String> = "EmptyVolumes" omitempty;

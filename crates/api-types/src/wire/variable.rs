@@ -17,6 +17,8 @@ object! {
         value: Option<String> = "Value" omitempty;
         /// The IDs of the stack's ordinary secrets that have the same content.
         copies: Vec<String> = "Copies" omitempty;
+        /// An earlier deployment had this value, and the last one has another.
+        is_reverted: bool = "Reverted" omitempty;
     }
 
     VariableSpec {

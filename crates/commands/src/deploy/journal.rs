@@ -40,6 +40,7 @@ impl Origin<'_> {
         DeploymentDetails {
             commit: self.commit.clone(),
             cause: self.cause.clone(),
+            data: Vec::new(),
             changes: lines.iter().map(|line| mask.change(line)).collect(),
         }
     }
@@ -50,7 +51,12 @@ pub(super) async fn commit(directory: &Path) -> Option<DeploymentCommit> {
     let (log, status) = tokio::join!(
         git(
             directory,
-            &["log", "-1", "--no-show-signature", "--format=%H%n%an%n%s"]
+            &[
+                "log",
+                "-1",
+                "--no-show-signature",
+                "--format=%H%n%ct%n%an%n%s"
+            ]
         ),
         git(directory, &["status", "--porcelain", "--", "."]),
     );
@@ -61,6 +67,7 @@ pub(super) async fn commit(directory: &Path) -> Option<DeploymentCommit> {
         .map(|line| line.chars().take(1000).collect::<String>());
     Some(DeploymentCommit {
         hash: fields.next()?,
+        time: fields.next()?.parse().ok(),
         author: fields.next()?,
         subject: fields.next().unwrap_or_default(),
         is_dirty: status.is_none_or(|changes| !changes.is_empty()),

@@ -155,6 +155,7 @@ fn details(entry: &DeploymentEntry) -> String {
         subject,
         author,
         is_dirty,
+        ..
     }) = &entry.commit
     {
         let changes = if *is_dirty {

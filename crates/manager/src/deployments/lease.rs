@@ -31,6 +31,8 @@ pub enum LeaseRequest {
         /// The client's part of the entry in the history. Older clients send none.
         entry: Option<Box<HistoryEntry>>,
         lifetime: LifetimeRequest,
+        /// Stored before the first change, so that a killed client cannot hide detached data.
+        data: Vec<super::data::Entry>,
     },
     Renew,
     Release(Outcome, Report),
@@ -65,6 +67,7 @@ pub(crate) fn decide(
             restore,
             entry,
             lifetime,
+            data,
         } => {
             let body = LeaseState {
                 holder: holder.clone(),
@@ -87,6 +90,7 @@ pub(crate) fn decide(
             lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
 
             let mut changes = acquire(state, lease, now)?;
+            changes.extend(super::data::update(state, stack, data, id.erase().into()));
             changes.extend(stacks::renew(
                 state,
                 stack,

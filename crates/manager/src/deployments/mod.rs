@@ -9,6 +9,7 @@
 //! until another deployment finishes.
 
 pub mod configs;
+pub mod data;
 mod history;
 mod lease;
 mod records;

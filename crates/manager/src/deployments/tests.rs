@@ -62,6 +62,7 @@ impl Cluster {
                 restore,
                 entry: self.entry.clone().map(Box::new),
                 lifetime: crate::stacks::LifetimeRequest::default(),
+                data: Vec::new(),
             },
         )?;
         Ok(id)

@@ -1,4 +1,4 @@
-//! Deployments that stopped after they had changed a part of their stack.
+//! Deployments that stopped after they had changed a part of their stack, or have detached data.
 
 use shoal_types::object::{LeaseState, kind};
 
@@ -6,8 +6,42 @@ use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
 };
+use crate::deployments::data;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
+    check_leases(findings);
+    check_data(findings);
+}
+
+fn check_data(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    let stacks = state
+        .list::<kind::Config>()
+        .filter_map(|config| data::owner(config));
+    // `stack rm` leaves all volumes behind on purpose.
+    for stack in stacks.filter(|stack| state.services_in_stack(stack).next().is_some()) {
+        let entries = data::entries(state, stack);
+        for entry in entries
+            .iter()
+            .filter(|entry| entry.alias.is_empty() && !entry.is_accepted)
+        {
+            let message = format!(
+                "a deployment has detached this data from {}. To use it again, restore its mount in \
+                 the Compose file, or run shoal deploy --rollback. Otherwise remove it, or accept the change",
+                entry.service
+            );
+            let command = format!(
+                "shoal deploy --project-name {} --accept detach:{}",
+                quoted(stack),
+                quoted(&entry.source)
+            );
+            let finding = findings.add(ProblemKind::DataDetached, &entry.source, &message, command);
+            stack.clone_into(&mut finding.problem.stack);
+        }
+    }
+}
+
+fn check_leases(findings: &mut Findings<'_>) {
     let leases = findings.state.list::<kind::Lease>();
     for lease in leases.filter(|lease| lease.body.is_partial()) {
         let expires_at = lease.meta.updated_at.after(LeaseState::EXPIRY);

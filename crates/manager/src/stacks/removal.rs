@@ -131,6 +131,10 @@ pub(super) fn start(state: &State, stack: &str, id: Id<kind::StackRecord>) -> Ve
     step.remove_all::<kind::Maintenance>(state, stack);
     step.remove_all::<kind::Secret>(state, stack);
     step.remove_all::<kind::Config>(state, stack);
+    if let Some(config) = crate::deployments::data::config(state, stack) {
+        let removal = Change::remove_named(shoal_types::object::Kind::Config, config.id.erase());
+        step.remove(format!("config {}", config.name), removal);
+    }
 
     let body = StackState {
         removal: Some(step.removal),

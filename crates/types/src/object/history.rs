@@ -41,6 +41,9 @@ pub struct SourceCommit {
     pub subject: String,
     pub author: String,
     pub is_dirty: bool,
+    /// The time of the commit in seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

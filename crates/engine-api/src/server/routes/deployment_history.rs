@@ -98,12 +98,7 @@ fn show(entry: HistoryEntry, sees_secrets: bool) -> wire::DeploymentEntry {
         ended_at: entry.ended_at.map(Into::into).unwrap_or_default(),
         user: entry.deployer.user,
         token: entry.deployer.token,
-        commit: entry.commit.map(|commit| wire::DeploymentCommit {
-            hash: commit.hash,
-            subject: commit.subject,
-            author: commit.author,
-            is_dirty: commit.is_dirty,
-        }),
+        commit: entry.commit.map(show_commit),
         cause: entry.cause,
         restored: entry.restored,
         result: match entry.result {
@@ -122,6 +117,25 @@ fn show(entry: HistoryEntry, sees_secrets: bool) -> wire::DeploymentEntry {
     }
 }
 
+/// Returns the commit of the stack's last successful deployment.
+pub(super) fn live_commit(state: &State, stack: &str) -> Option<wire::DeploymentCommit> {
+    let mut entries = deployments::history(state, stack, now()).into_iter();
+    entries
+        .rfind(|entry| entry.result == HistoryResult::Deployed)?
+        .commit
+        .map(show_commit)
+}
+
+fn show_commit(commit: SourceCommit) -> wire::DeploymentCommit {
+    wire::DeploymentCommit {
+        hash: commit.hash,
+        subject: commit.subject,
+        author: commit.author,
+        is_dirty: commit.is_dirty,
+        time: commit.time,
+    }
+}
+
 pub(super) fn entry(details: wire::DeploymentDetails) -> HistoryEntry {
     HistoryEntry {
         commit: details.commit.map(|commit| SourceCommit {
@@ -129,6 +143,7 @@ pub(super) fn entry(details: wire::DeploymentDetails) -> HistoryEntry {
             subject: line(&commit.subject),
             author: line(&commit.author),
             is_dirty: commit.is_dirty,
+            time: commit.time,
         }),
         cause: line(&details.cause),
         changes: head(&details.changes.join("\n"), MAX_CHANGES),

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use http::StatusCode;
 use shoal_manager::{
     State,
-    deployments::{self, LeaseRequest, Outcome, configs},
+    deployments::{self, LeaseRequest, Outcome, configs, data},
 };
 use shoal_types::{
     format::FeatureLevel,
@@ -44,8 +44,22 @@ pub(crate) async fn list(
     admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
 
     let records = deployments::records(&state, stack);
+    let records: Vec<_> = records.iter().filter_map(|record| show(record)).collect();
+    let specs = records.iter().flat_map(|record| &record.services);
+    let containers = specs.flat_map(|spec| &spec.task_template.container_spec);
+    let recorded = containers
+        .flat_map(|container| &container.mounts)
+        .map(|mount| mount.source.clone())
+        .collect();
+
     Ok(Json(wire::Deployments {
-        records: records.iter().filter_map(|record| show(record)).collect(),
+        records,
+        commit: deployment_history::live_commit(&state, stack),
+        volumes: Some(data::volumes(&state, stack, recorded).into_iter().collect()),
+        data: data::entries(&state, stack)
+            .into_iter()
+            .map(show_data)
+            .collect(),
         lease: show_lease(&state, stack),
     }))
 }
@@ -95,6 +109,7 @@ pub(crate) async fn acquire(
     let state = backend.manager()?.basis().await?;
     let request = LeaseRequest::Acquire {
         lifetime: super::stacks::lifetime_request(&state, &caller, spec.lifetime)?,
+        data: data_entries(&state, &caller, &spec)?,
         stack: spec.name,
         holder: Deployer {
             user: spec.user,
@@ -106,6 +121,60 @@ pub(crate) async fn acquire(
     backend.manager()?.change_lease(id, request).await?;
     let id = id.to_string();
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
+}
+
+fn show_data(entry: data::Entry) -> wire::DataEntry {
+    wire::DataEntry {
+        source: entry.source,
+        subpath: entry.subpath,
+        service: entry.service,
+        target: entry.target,
+        image: entry.image,
+        remaining: entry.remaining,
+        alias: entry.alias,
+        is_accepted: entry.is_accepted,
+    }
+}
+
+fn data_entries(
+    state: &State,
+    caller: &Caller,
+    spec: &wire::LeaseSpec,
+) -> ApiResult<Vec<data::Entry>> {
+    const MAX_ENTRY: usize = 4 << 10;
+
+    let mut entries = Vec::new();
+    for entry in spec
+        .details
+        .iter()
+        .flat_map(|details| &details.data)
+        .cloned()
+    {
+        if entries.len() == data::MAX_ENTRIES || json::to_bytes(&entry).len() > MAX_ENTRY {
+            let message = format!(
+                "invalid Data: use at most {} entries of {MAX_ENTRY} bytes",
+                data::MAX_ENTRIES
+            );
+            return Err(ApiError::bad_request(message).with_field("Details.Data"));
+        }
+        // An administrator's next deployment mounts the source in place of the alias.
+        if let Some(confinement) = caller.confinement().filter(|_| !entry.alias.is_empty()) {
+            confinement.volume_name(state, &entry.source)?;
+            confinement.volume_name(state, &entry.alias)?;
+        }
+
+        entries.push(data::Entry {
+            source: entry.source,
+            subpath: entry.subpath,
+            service: entry.service,
+            target: entry.target,
+            image: entry.image,
+            remaining: entry.remaining,
+            alias: entry.alias,
+            is_accepted: entry.is_accepted,
+        });
+    }
+    Ok(entries)
 }
 
 pub(crate) async fn renew(

@@ -53,6 +53,7 @@ pub(super) async fn check(
         supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
         supports_checks: state.supports(shoal_types::format::FeatureLevel::HOSTING),
         supports_storage: state.supports(shoal_types::format::FeatureLevel::STORAGE),
+        supports_changes: state.supports(shoal_types::format::FeatureLevel::CHANGES),
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()
@@ -63,6 +64,15 @@ pub(super) async fn check(
     });
     if found.is_empty() {
         found = problems("Secrets", request.secrets, |spec| {
+            let stack = shoal_types::spec::stack_of(&spec.labels).unwrap_or_default();
+            if caller.sees(&spec.labels)
+                && shoal_manager::deployments::data::is_retired(&state, stack, |old| {
+                    old.name == spec.name && old.body.data == spec.data
+                })
+            {
+                verdict.reverted_secrets.push(spec.name.clone());
+            }
+
             let replaced = &mut verdict.replaced_secrets;
             (
                 spec.name.clone(),

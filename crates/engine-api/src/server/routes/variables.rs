@@ -163,6 +163,10 @@ fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Vari
             secret_name: secret.name.clone(),
             updated_at: convert::updated(&secret.meta),
             is_empty: value.is_empty(),
+            is_reverted: shoal_manager::deployments::data::is_retired(state, stack, |other| {
+                let mut names = other.extensions.variable.iter().map(|other| &other.name);
+                other.body == secret.body && names.any(|name| *name == settings.name)
+            }),
             value: is_readable(&settings, caller).then(|| value.to_owned()),
             copies: copies.map(|other| other.id.to_string()).collect(),
             spec: wire::VariableSpec {

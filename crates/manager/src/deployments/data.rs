@@ -1,0 +1,188 @@
+//! Remembers the data that deployments have detached, or carried over to another name.
+//!
+//! The entries of a stack are in one config without the stack's label. Like the volumes that they
+//! describe, they therefore outlive `stack rm`, and no deploy token can edit them.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    anonymous::prefix_in,
+    object::{Config, ConfigId, File, Kind, NodeState, Secret, kind},
+    spec::{Mount, MountKind, stack_of},
+};
+
+use super::records;
+use crate::volumes::anonymous;
+
+/// The start of the config's name, which the stack's name follows.
+const PREFIX: &str = "shoal.data.";
+/// The most entries of one stack.
+pub const MAX_ENTRIES: usize = 200;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    /// The name of a volume, or a path of the host.
+    pub source: String,
+    pub subpath: String,
+    /// The service that last used the data, where it mounted it, and its image.
+    pub service: String,
+    pub target: String,
+    pub image: String,
+    /// The mounts, as `SERVICE:TARGET`, that stayed and so do not count as a new use.
+    pub remaining: Vec<String>,
+    /// The volume name in the Compose file that stands for this data. Empty for detached data.
+    pub alias: String,
+    pub is_accepted: bool,
+}
+
+impl Entry {
+    fn replaces(&self, other: &Self) -> bool {
+        self.alias == other.alias
+            && (!self.alias.is_empty()
+                || (self.source == other.source && self.subpath == other.subpath))
+    }
+
+    fn exists(&self, state: &State) -> bool {
+        self.source.starts_with('/') || copies(state, &self.source).next().is_some()
+    }
+
+    /// Returns whether the data exists, and no service has mounted it again.
+    pub fn is_detached(&self, state: &State) -> bool {
+        let is_used = state.services().any(|service| {
+            let mounts = &service.spec.task.container.mounts;
+            let target = |mount: &Mount| {
+                mount
+                    .target
+                    .to_string_lossy()
+                    .trim_end_matches('/')
+                    .to_owned()
+            };
+            let is_new = |target: &str| {
+                !self
+                    .remaining
+                    .contains(&format!("{}:{target}", service.spec.name))
+            };
+
+            let mut named = mounts.iter().filter(|mount| source(mount) != Some(""));
+            let inherits = self.source.starts_with(&service.anonymous_prefix())
+                && named.all(|mount| target(mount) != self.target);
+            (inherits && is_new(&self.target))
+                || mounts
+                    .iter()
+                    .any(|mount| source(mount) == Some(&self.source) && is_new(&target(mount)))
+        });
+        self.alias.is_empty() && !is_used && self.exists(state)
+    }
+}
+
+fn source(mount: &Mount) -> Option<&str> {
+    match &mount.kind {
+        MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } => Some(name),
+        MountKind::Bind(bind) => Some(bind.source.to_str()?.trim_end_matches('/')),
+        MountKind::Tmpfs(_) | MountKind::Image { .. } => None,
+    }
+}
+
+/// Returns for each copy of a volume whether it may have files. `name` may be a template.
+fn copies<'a>(state: &'a State, name: &'a str) -> impl Iterator<Item = bool> {
+    let start = name.split("{{").next().unwrap_or(name);
+    anonymous::copies(state, start)
+        .filter(move |(other, ..)| start != name || *other == name)
+        .map(|(_, node, copy)| {
+            !copy.is_empty || copy.has_options || node.status.state != NodeState::Ready
+        })
+}
+
+/// Returns the stack that `config` has the entries of.
+pub(crate) fn owner(config: &Config) -> Option<&str> {
+    config
+        .name
+        .strip_prefix(PREFIX)
+        .filter(|_| stack_of(&config.labels).is_none())
+}
+
+pub(crate) fn config<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Config>> {
+    let config = state.get_by_name::<kind::Config>(&format!("{PREFIX}{stack}"));
+    config.filter(|config| owner(config) == Some(stack))
+}
+
+/// Returns the entries of `stack` that still apply. An alias also outlasts the loss of its volume,
+/// because a backup restores that volume under its own name.
+pub fn entries(state: &State, stack: &str) -> Vec<Entry> {
+    let stored =
+        config(state, stack).and_then(|config| serde_json::from_slice(&config.body.data).ok());
+    let mut entries: Vec<Entry> = stored.unwrap_or_default();
+    entries.retain(|entry| !entry.alias.is_empty() || entry.is_detached(state));
+    entries
+}
+
+/// Returns the change that stores `added`, and drops the entries that no longer apply.
+pub(super) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Option<Change> {
+    let mut all = entries(state, stack);
+    all.retain(|old| !added.iter().any(|new| new.replaces(old)));
+    all.extend_from_slice(added);
+    all.sort_by_key(|entry| (!entry.alias.is_empty(), !entry.is_accepted));
+    all.drain(..all.len().saturating_sub(MAX_ENTRIES));
+
+    let body = File::new(serde_json::json!(all).to_string().as_str());
+    match config(state, stack) {
+        None if all.is_empty() => None,
+        None => Some(Change::create_named(Config::new(
+            id,
+            format!("{PREFIX}{stack}"),
+            body,
+        ))),
+        Some(old) if all.is_empty() => Some(Change::remove_named(Kind::Config, old.id.erase())),
+        Some(old) if old.body == body => None,
+        Some(old) => Some(Change::update_named(
+            old.meta.version,
+            Config {
+                body,
+                ..Config::clone(old)
+            }
+            .into(),
+        )),
+    }
+}
+
+/// Returns the existing volumes among `recorded` and those that the stack uses or has detached, each
+/// with whether it may have files.
+pub fn volumes(state: &State, stack: &str, recorded: BTreeSet<String>) -> Vec<(String, bool)> {
+    let (mut names, mut prefixes) = (recorded, BTreeSet::new());
+    for service in state.services_in_stack(stack) {
+        let mounts = service.spec.task.container.mounts.iter();
+        names.extend(mounts.filter_map(source).map(str::to_owned));
+        prefixes.insert(service.anonymous_prefix());
+    }
+    for entry in entries(state, stack) {
+        prefixes.extend(prefix_in(&entry.source).map(str::to_owned));
+        names.extend([entry.source, entry.alias]);
+    }
+    for prefix in prefixes {
+        names.extend(anonymous::copies(state, &prefix).map(|(name, ..)| name.clone()));
+    }
+
+    let found = names.into_iter().filter_map(|name| {
+        let has_files = copies(state, &name).max()?;
+        Some((name, has_files))
+    });
+    found.collect()
+}
+
+/// Returns whether an earlier deployment of `stack` had a secret that `matches`, and the last one
+/// has none.
+pub fn is_retired(state: &State, stack: &str, matches: impl Fn(&Secret) -> bool) -> bool {
+    let records = records(state, stack);
+    let mut uses = records.iter().rev().map(|record| {
+        let mut secrets = record
+            .body
+            .files
+            .iter()
+            .filter_map(|id| state.get::<kind::Secret>((*id).into()));
+        secrets.any(|secret| matches(secret))
+    });
+    uses.next() == Some(false) && uses.any(|is_used| is_used)
+}

@@ -44,27 +44,45 @@ pub(super) struct ParseError {
 
 /// Parses a file. Values may refer to earlier variables and to those of `lookup`.
 pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
-    parse_into(Variables::default(), text, lookup)
+    parse_with(text, Scope::after(lookup), false)
 }
 
 /// Like [`parse`], with [marks](crate::variables::text) in the values.
 pub(super) fn parse_marked(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
-    let mut variables = Variables::default();
-    variables.expansion.marks = true;
-    parse_into(variables, text, lookup)
+    parse_with(text, Scope::after(lookup), true)
 }
 
-fn parse_into(
-    mut variables: Variables,
+/// The variables from outside a file that its values may refer to.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    /// These take precedence over the file's own variables.
+    pub(super) overrides: Lookup<'a>,
+    pub(super) defaults: Lookup<'a>,
+}
+
+impl<'a> Scope<'a> {
+    fn after(defaults: Lookup<'a>) -> Self {
+        Self {
+            overrides: &|_| None,
+            defaults,
+        }
+    }
+}
+
+pub(super) fn parse_with(
     text: &str,
-    lookup: Lookup<'_>,
+    scope: Scope<'_>,
+    marks: bool,
 ) -> Result<Variables, ParseError> {
+    let mut variables = Variables::default();
+    variables.expansion.marks = marks;
+
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let statement = rest;
         rest = match statement.strip_prefix('#') {
             Some(comment) => after_line(comment),
-            None => variables.read(statement, lookup).map_err(|why| {
+            None => variables.read(statement, scope).map_err(|why| {
                 let line = text[..text.len() - statement.len()].matches('\n').count() + 1;
                 ParseError {
                     line,
@@ -79,7 +97,7 @@ fn parse_into(
 
 impl Variables {
     /// Parses the variable at the start of `text` and returns the remaining text.
-    fn read<'a>(&mut self, text: &'a str, lookup: Lookup<'_>) -> Result<&'a str, SyntaxError> {
+    fn read<'a>(&mut self, text: &'a str, scope: Scope<'_>) -> Result<&'a str, SyntaxError> {
         let blank = [' ', '\t'];
         let text = match text.strip_prefix("export") {
             Some(rest) if rest.starts_with(blank) => rest.trim_start_matches(blank),
@@ -92,16 +110,16 @@ impl Variables {
             return Ok(rest);
         };
         let name = checked(name.trim_end())?;
-        let rest = rest.trim_start_matches(blank);
-        let (value, rest) = match rest.chars().next() {
-            Some('\'') => quoted(&rest[1..], '\'')?,
+        let start = rest.trim_start_matches(blank);
+        let (value, rest) = match start.chars().next() {
+            Some('\'') => quoted(&start[1..], '\'')?,
             Some('"') => {
-                let (value, rest) = quoted(&rest[1..], '"')?;
-                (self.expand(&escaped(&value), lookup)?, rest)
+                let (value, rest) = quoted(&start[1..], '"')?;
+                (self.expand(&escaped(&value), scope)?, rest)
             }
             _ => {
                 let line = &rest[..rest.find('\n').unwrap_or(rest.len())];
-                let value = self.expand(without_comment(line), lookup)?;
+                let value = self.expand(without_comment(line).trim_start(), scope)?;
                 (value, &rest[line.len()..])
             }
         };
@@ -115,11 +133,12 @@ impl Variables {
     }
 
     /// Expands variables. A dollar sign that starts no variable is kept, because passwords often contain one.
-    fn expand(&mut self, value: &str, lookup: Lookup<'_>) -> Result<String, SyntaxError> {
+    fn expand(&mut self, value: &str, scope: Scope<'_>) -> Result<String, SyntaxError> {
         let (all, index) = (&self.all, &self.index);
         let known = |name: &str| {
-            let own = index.get(name).and_then(|at| all[*at].1.clone());
-            own.or_else(|| lookup(name))
+            (scope.overrides)(name)
+                .or_else(|| all[*index.get(name)?].1.clone())
+                .or_else(|| (scope.defaults)(name))
         };
         let result = self.expansion.substitute(value, &known);
         let mut unset = std::mem::take(&mut self.expansion.unset);
@@ -143,9 +162,9 @@ fn checked(name: &str) -> Result<String, SyntaxError> {
     }
 }
 
-/// Strips a comment, which starts with a `#` at the beginning or after whitespace.
+/// Strips a comment, which starts with a `#` after whitespace.
 fn without_comment(line: &str) -> &str {
-    let is_comment = |(at, _): &(usize, &str)| *at == 0 || line[..*at].ends_with([' ', '\t']);
+    let is_comment = |(at, _): &(usize, &str)| line[..*at].ends_with([' ', '\t']);
     let end = line.match_indices('#').find(is_comment);
     line[..end.map_or(line.len(), |(at, _)| at)].trim_end()
 }
@@ -191,6 +210,22 @@ fn escaped(text: &str) -> String {
             continue;
         }
         match chars.next() {
+            Some('a') => out.push('\x07'),
+            Some('b') => out.push('\x08'),
+            Some('f') => out.push('\x0c'),
+            Some('v') => out.push('\x0b'),
+            Some('0') => {
+                let digits = chars
+                    .as_str()
+                    .get(..3)
+                    .filter(|digits| !digits.starts_with('+'));
+                let code = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
+                // Without three octal digits, Compose drops the zero.
+                out.push(code.map_or('\\', char::from));
+                if code.is_some() {
+                    chars.nth(2);
+                }
+            }
             Some('n') => out.push('\n'),
             Some('r') => out.push('\r'),
             Some('t') => out.push('\t'),
@@ -230,6 +265,8 @@ mod tests {
             ("A", "(none)"),
             ("A=b # c", "b"),
             ("A=b#c", "b#c"),
+            ("A=#fff", "#fff"),
+            ("A=${OUTSIDE:-/{id}}", "out"),
             ("A= # c", ""),
             ("A=\"b # c\" # d", "b # c"),
             ("A='b $OUTSIDE \\n'", "b $OUTSIDE \\n"),

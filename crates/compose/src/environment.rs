@@ -108,14 +108,16 @@ impl Environment {
         match input_files::read(name) {
             Ok(text) => {
                 report.pwd_variables.extend(super::pwd::variables(&text));
-                let marked = dotenv::parse_marked(&text, &|name| self.get_marked(name));
-                let marked = marked.unwrap_or_default().all.into_iter();
-                self.marked
-                    .extend(marked.filter_map(|(name, value)| Some((name, value?))));
-
-                let variables = self.parse(name, &text, None, report).into_iter();
-                self.variables
-                    .extend(variables.filter_map(|(name, value)| Some((name, value?))));
+                let scope = dotenv::Scope {
+                    overrides: &|name| self.outside(name),
+                    defaults: &|name| self.get_marked(name),
+                };
+                let parsed = reported(name, dotenv::parse_with(&text, scope, true), report);
+                for (name, marked) in parsed {
+                    let Some(marked) = marked else { continue };
+                    self.variables.insert(name.clone(), split(&marked).0);
+                    self.marked.insert(name, marked);
+                }
             }
             Err(error) => report.error(None, error),
         }
@@ -128,20 +130,30 @@ impl Environment {
         name: &str,
         text: &str,
         service: Option<&str>,
+        around: &mut ServiceVariables,
         report: &mut Report,
     ) -> Vec<Variable> {
-        let parsed = match service {
-            Some(service) => dotenv::parse_marked(text, &|name| self.for_service(service, name)),
-            None => dotenv::parse(text, &|name| self.known(name)),
+        let of_project = |name: &str| match service {
+            Some(service) => self.for_service(service, name),
+            None => self.known(name),
         };
-        let variables = parsed.unwrap_or_else(|error| {
-            report.error(Some((name, error.line)), error.why);
-            dotenv::Variables::default()
-        });
-        for unset in variables.unset {
-            report.warning(name, &unset, UNSET, 0);
-        }
-        variables.all
+        let scope = dotenv::Scope {
+            overrides: &|name| of_project(name).or_else(|| around.written.get(name)?.clone()),
+            defaults: &|name| around.listed.get(name)?.clone(),
+        };
+
+        let variables = reported(
+            name,
+            dotenv::parse_with(text, scope, service.is_some()),
+            report,
+        );
+        around.listed.extend(
+            variables
+                .iter()
+                .filter(|(_, value)| value.is_some())
+                .cloned(),
+        );
+        variables
     }
 
     /// Returns the given profiles, or else those of `COMPOSE_PROFILES`.
@@ -187,12 +199,42 @@ impl Environment {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
+        self.outside(name)
+            .or_else(|| self.variables.get(name).cloned())
+    }
+
+    /// Returns a value from the command line or the shell.
+    fn outside(&self, name: &str) -> Option<String> {
         if name == super::PROJECT_NAME && self.project_name.is_some() {
             return self.project_name.clone();
         }
         std::env::var(name)
             .ok()
             .filter(|_| !self.ignores_shell || name == "HOME")
-            .or_else(|| self.variables.get(name).cloned())
     }
+}
+
+/// The variables of a service that its env files may refer to.
+#[derive(Default)]
+pub(super) struct ServiceVariables {
+    /// The entries of `environment`.
+    pub(super) written: BTreeMap<String, Option<String>>,
+    /// The entries of the files that have been read.
+    pub(super) listed: BTreeMap<String, Option<String>>,
+}
+
+/// Adds the error or the warnings of the env file `name` to `report`, and returns its variables.
+fn reported(
+    name: &str,
+    parsed: Result<dotenv::Variables, dotenv::ParseError>,
+    report: &mut Report,
+) -> Vec<Variable> {
+    let variables = parsed.unwrap_or_else(|error| {
+        report.error(Some((name, error.line)), error.why);
+        dotenv::Variables::default()
+    });
+    for unset in variables.unset {
+        report.warning(name, &unset, UNSET, 0);
+    }
+    variables.all
 }

@@ -9,7 +9,7 @@ use super::{
     absolute,
     check::{Warnings, check},
     dotenv,
-    environment::Environment,
+    environment::{Environment, ServiceVariables},
     fault::Faults,
     field::Field,
     interpolate::{Expansion, interpolate},
@@ -230,10 +230,14 @@ impl File<'_> {
     fn complete_service(&self, path: &[&str; 2], service: &mut Service, report: &mut Report) {
         let own = std::mem::take(&mut service.environment.0);
         let mut variables = BTreeMap::new();
+        let mut around = ServiceVariables {
+            written: own,
+            listed: BTreeMap::new(),
+        };
         for file in &service.env_file {
-            variables.extend(self.env_file(path[1], file, report));
+            variables.extend(self.env_file(path[1], file, &mut around, report));
         }
-        variables.extend(own);
+        variables.extend(around.written);
         let hooks = service.pre_start.iter_mut();
         let of_hooks = hooks.flat_map(|hook| &mut hook.environment.0);
         for (name, value) in variables.iter_mut().chain(of_hooks) {
@@ -244,9 +248,15 @@ impl File<'_> {
             }
         }
         service.environment.0 = variables;
-        let mut labels = BTreeMap::new();
+        let (mut labels, mut around) = (BTreeMap::new(), ServiceVariables::default());
         for file in std::mem::take(&mut service.label_file) {
-            let given = self.list_file(&[path[0], path[1], "label_file"], &file, None, report);
+            let given = self.list_file(
+                &[path[0], path[1], "label_file"],
+                &file,
+                None,
+                &mut around,
+                report,
+            );
             let given = given.into_iter();
             labels.extend(given.map(|(name, value)| (name, value.unwrap_or_default())));
         }
@@ -263,6 +273,7 @@ impl File<'_> {
         &self,
         service: &str,
         written: &ListFile,
+        around: &mut ServiceVariables,
         report: &mut Report,
     ) -> Vec<dotenv::Variable> {
         let (environment, mut files) = (self.environment, vec![written.clone()]);
@@ -281,7 +292,7 @@ impl File<'_> {
                 ["services", service, "env_file"],
                 self.is_project.then_some(service),
             );
-            for (name, value) in self.list_file(&path, file, marks, report) {
+            for (name, value) in self.list_file(&path, file, marks, around, report) {
                 let value = if self.is_project {
                     let value = value.or_else(|| environment.passed(service, &name));
                     value.map(|value| stored::listed(&written.path, &value))
@@ -300,6 +311,7 @@ impl File<'_> {
         path: &[&str],
         file: &ListFile,
         service: Option<&str>,
+        around: &mut ServiceVariables,
         report: &mut Report,
     ) -> Vec<dotenv::Variable> {
         let name = self.absolute(&file.path);
@@ -322,7 +334,8 @@ impl File<'_> {
                 .variables
                 .add_label_file(owner, &text, self.environment);
         }
-        self.environment.parse(&file.path, &text, service, report)
+        self.environment
+            .parse(&file.path, &text, service, around, report)
     }
 
     fn complete_mount(&self, path: &[&str], mount: &mut Mount, report: &mut Report) {

@@ -75,6 +75,8 @@ pub(super) struct Expansion {
     pub(super) unset: Vec<String>,
     /// Bytes of all values that were looked up.
     inserted: usize,
+    /// The number of variables around the text that is being expanded.
+    depth: usize,
     /// Each value is enclosed in [marks](crate::variables::text).
     pub(super) marks: bool,
 }
@@ -101,7 +103,7 @@ impl Expansion {
             }
             let inner = after.strip_prefix('{');
             let (expression, after) = match inner {
-                Some(inner) => inner.split_at(end_of_braces(inner)?),
+                Some(inner) => inner.split_at(end_of_braces(inner).ok_or(ExpandError::Template)?),
                 None => after.split_at(end_of_name(after)),
             };
             rest = if inner.is_some() { &after[1..] } else { after };
@@ -109,7 +111,17 @@ impl Expansion {
             if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
                 return Err(ExpandError::Template);
             }
-            let mut expanded = value(name, operation, lookup, self)?;
+            if self.depth == MAX_NESTING {
+                return Err(ExpandError::Limit(format!(
+                    "has variables nested more than {MAX_NESTING} levels deep"
+                )));
+            }
+
+            self.depth += 1;
+            let expanded = value(name, operation, lookup, self);
+            self.depth -= 1;
+
+            let mut expanded = expanded?;
             if self.marks {
                 expanded = Expression::new(name, operation).mark(&expanded);
             }
@@ -125,27 +137,27 @@ fn end_of_name(text: &str) -> usize {
     text.find(|c| !is_part(c)).unwrap_or(text.len())
 }
 
-/// Finds the brace that closes the one before `text`, skipping nested variables.
-fn end_of_braces(text: &str) -> Result<usize, ExpandError> {
-    let mut open = 1;
-    let mut before = ' ';
-    for (at, c) in text.char_indices() {
-        match c {
-            '}' => open -= 1,
-            '{' if before == '$' => open += 1,
+/// Finds the brace that closes the one before `text`. If the braces do not balance, Compose takes
+/// the last one of the line.
+fn end_of_braces(text: &str) -> Option<usize> {
+    let (mut open, mut last, mut is_skipped) = (1_usize, None, false);
+    for (at, byte) in text.bytes().enumerate() {
+        match byte {
+            b'\n' if last.is_some() => break,
+            b'}' => last = Some(at),
             _ => {}
         }
-        if open == 0 {
-            return Ok(at);
+
+        // Compose does not count the character after an opening brace, as in `{}` or `{{`.
+        match byte {
+            _ if is_skipped => is_skipped = false,
+            b'{' => (open, is_skipped) = (open + 1, true),
+            b'}' if open == 1 => break,
+            b'}' => open -= 1,
+            _ => {}
         }
-        if open > MAX_NESTING {
-            return Err(ExpandError::Limit(format!(
-                "has variables nested more than {MAX_NESTING} levels deep"
-            )));
-        }
-        before = c;
     }
-    Err(ExpandError::Template)
+    last
 }
 
 fn value(
@@ -214,6 +226,12 @@ mod tests {
             ("${NO:-${EMPTY:-x${A}}}y", "xay"),
             ("${A:+on}${EMPTY:+on}${EMPTY+set}${NO+set}", "onset"),
             ("${NO:-{}}", "{}"),
+            ("${A:-{}}", "a"),
+            ("${A:-http://h/{id}}/x", "a/x"),
+            ("${NO:-(uid={user})}", "(uid={user})"),
+            ("${NO:-{x}\n}", "{x\n}"),
+            ("${NO:-x\ny}", "x\ny"),
+            ("${A:-${NO?unused}}", "a"),
         ] {
             let replaced_now = Expansion::default().substitute(text, &env);
             assert_eq!(replaced_now.as_deref(), Ok(replaced), "{text}");

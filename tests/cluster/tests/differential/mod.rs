@@ -6,6 +6,7 @@ mod cases;
 mod facts;
 mod inspect;
 mod intended;
+mod interpolation;
 mod lan;
 mod machine;
 mod mounts;

@@ -2,15 +2,14 @@
 
 use clap::Args;
 use futures_util::future::join_all;
-use jiff::{Timestamp, tz::TimeZone};
 use shoal_api_types::wire::AuditEntry;
 
 use crate::{
     error::{CliError, Result},
-    logs::point_in_time,
     opts::{self, Filter, TableFormat},
     output::{self, Columns, Row, human, printable, table},
     session::Session,
+    time::{Clock, Range, display_zone},
 };
 
 #[derive(Debug, Args)]
@@ -50,9 +49,10 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(crate) async fn run(session: &Session, args: AuditArgs) -> Result {
-    let (api, now) = (&session.api, Timestamp::now());
-    let since = point_in_time(&args.since, now, "since")?;
-    let until = point_in_time(&args.until, now, "until")?;
+    let range = Range::parse(&Clock::system(), &args.since, &args.until, false)?;
+    range.explain();
+
+    let (api, since, until) = (&session.api, range.since(), range.until());
     let filters = opts::filters(&args.filter);
     let read = |node: &str| {
         let call = api.audit(node, args.tail).filters(&filters);
@@ -111,7 +111,7 @@ fn row(entry: &AuditEntry) -> Row {
         400.. => "failed",
         _ => "ok",
     };
-    let show = |time| human::with_offset(time, TimeZone::system(), "%Y-%m-%dT%H:%M:%S");
+    let show = |time| human::with_offset(time, display_zone(), "%Y-%m-%dT%H:%M:%S");
     Row::default()
         .with("Time", entry.time.to_jiff().map(show).unwrap_or_default())
         .with("Caller", caller)

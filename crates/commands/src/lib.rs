@@ -32,7 +32,6 @@ mod inspect;
 mod json;
 mod log_search;
 mod login;
-mod logs;
 #[cfg(target_os = "linux")]
 mod manifest;
 mod manual;
@@ -60,6 +59,7 @@ mod suggest;
 mod swarm;
 mod system;
 mod template;
+mod time;
 mod token;
 mod top;
 mod volume;

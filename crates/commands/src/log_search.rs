@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     error::{CliError, Result},
-    logs::point_in_time,
     output::{self, printable},
+    time::{Clock, Range},
 };
 
 /// Longer than an election or a daemon's restart.
@@ -43,20 +43,17 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    pub(crate) fn search(&self) -> Result<LogSearch> {
-        let now = Timestamp::now();
-        let time = |text: &str, flag: &str| {
-            point_in_time(text, now, flag).or_else(|error| {
-                // Docker's durations have no days.
-                let ago = shoal_types::units::interval(text).ok_or(error)?;
-                point_in_time(&format!("{}s", ago.as_secs()), now, flag)
-            })
-        };
+    pub(crate) fn range(&self, follows: bool) -> Result<Range> {
+        Range::parse(&Clock::system(), &self.since, &self.until, follows).inspect(Range::explain)
+    }
+
+    pub(crate) fn search(&self, follows: bool) -> Result<LogSearch> {
+        let range = self.range(follows)?;
         let tail = (self.tail != "all").then(|| self.tail.parse()).transpose();
 
         Ok(LogSearch {
-            since: time(&self.since, "since")?,
-            until: time(&self.until, "until")?,
+            since: range.since(),
+            until: range.until(),
             tail: tail.map_err(|_| {
                 CliError::message(format!(
                     "invalid --tail {:?}: use a number or all",

@@ -7,18 +7,35 @@ use shoal_api_types::client::Filters;
 
 use crate::{
     error::{CliError, Result},
-    opts::{self, Filter},
+    opts::{self, BadValue, Filter},
     output,
+    time::{Clock, Notation, TimeError},
 };
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct PruneFlags {
     /// Only remove objects that match a filter (format: "name=value")
-    #[arg(long, value_name = "filter")]
+    #[arg(long, value_name = "filter", value_parser = filter)]
     pub(crate) filter: Vec<Filter>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
+}
+
+/// Converts the time of `until`, which the daemon would read in its own time zone.
+fn filter(text: &str) -> Result<Filter, BadValue> {
+    let Some(until) = text.strip_prefix("until=") else {
+        return text.parse();
+    };
+    match Clock::system().parse(until) {
+        Ok(time) if matches!(time.notation, Notation::Date | Notation::TimeOfDay) => {
+            output::note(format!("until is {time}"));
+            format!("until={}", time.to_query()).parse()
+        }
+        Err(TimeError::Zone(message)) => Err(BadValue::new(message)),
+        // Ages are relative to the daemon's clock.
+        _ => text.parse(),
+    }
 }
 
 impl PruneFlags {

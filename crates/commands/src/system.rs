@@ -21,10 +21,11 @@ pub(crate) use self::{
 };
 use crate::{
     error::{CliError, Result},
-    inspect, logs,
+    inspect,
     opts::{self, Filter, ObjectFormat},
     output::{self, human},
     session::Session,
+    time::{Clock, Range, display_zone},
 };
 
 #[derive(Debug, Subcommand)]
@@ -76,10 +77,12 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
         "json" => Some(inspect::parse("{{json .}}")?),
         format => Some(inspect::parse(format)?),
     };
-    let now = Timestamp::now();
+    let range = Range::parse(&Clock::system(), &args.since, &args.until, true)?;
+    range.explain();
+
     let options = EventOptions {
-        since: logs::point_in_time(&args.since, now, "since")?,
-        until: logs::point_in_time(&args.until, now, "until")?,
+        since: range.since(),
+        until: range.until(),
         filters: with_node_ids(&session.api, opts::filters(&args.filter)).await,
         after: args.after.clone(),
     };
@@ -96,7 +99,7 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
                 let attributes = &mut event.actor.attributes;
                 attributes.insert("cursor".to_owned(), event.cursor.clone());
             }
-            output::line(event_line(&event, TimeZone::system()))?;
+            output::line(event_line(&event, display_zone()))?;
         }
     }
     Ok(())

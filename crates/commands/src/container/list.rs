@@ -1,7 +1,7 @@
 //! `shoal ps`: lists the containers of the daemon's node.
 
 use clap::Args;
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::Timestamp;
 use shoal_api_types::wire::{ContainerSummary, PortSummary};
 
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
     },
     output::{Columns, Row, human, table},
     session::Session,
+    time::display_zone,
 };
 
 #[derive(Debug, Args)]
@@ -126,7 +127,7 @@ pub(crate) fn row(container: &ContainerSummary, truncate: bool, now: Timestamp) 
         .with("Names", names.join(","))
         .with("Image", image(container, truncate))
         .with("Command", format!("{command:?}"))
-        .with("CreatedAt", human::go_time(created, TimeZone::system()))
+        .with("CreatedAt", human::go_time(created, display_zone()))
         .with("RunningFor", human::ago(created, now))
         .with("Ports", ports(&container.ports))
         .with("State", &container.state)

@@ -1,11 +1,16 @@
 //! `shoal logs`.
 
+use std::io::{self, IsTerminal as _};
+
 use clap::Args;
-use jiff::Timestamp;
 use shoal_api_types::client::LogOptions;
 
 use super::{find, relay::Output};
-use crate::{error::Result, logs::point_in_time, session::Session};
+use crate::{
+    error::Result,
+    session::Session,
+    time::{Clock, Range},
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
@@ -32,15 +37,21 @@ pub(crate) struct LogsArgs {
 }
 
 pub(super) async fn logs(session: &Session, args: &LogsArgs) -> Result {
-    let (api, now) = (&session.api, Timestamp::now());
+    let range = Range::parse(&Clock::system(), &args.since, &args.until, args.follow)?;
+    // A program would take the note for the container's output.
+    if io::stderr().is_terminal() {
+        range.explain();
+    }
+
+    let api = &session.api;
     let options = LogOptions {
         stdout: true,
         stderr: true,
         follow: args.follow,
         timestamps: args.timestamps,
         details: args.details,
-        since: point_in_time(&args.since, now, "since")?,
-        until: point_in_time(&args.until, now, "until")?,
+        since: range.since(),
+        until: range.until(),
         tail: args.tail.clone(),
     };
     let logs = find::or_task(api, &args.container, |container| {

@@ -1,13 +1,14 @@
 //! `shoal image history`.
 
 use clap::Args;
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::Timestamp;
 
 use crate::{
     error::Result,
     opts::TableFormat,
     output::{Columns, Row, human, table},
     session::Session,
+    time::display_zone,
 };
 
 #[derive(Debug, Args)]
@@ -57,7 +58,7 @@ pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result {
         .map(|layer| {
             let created = human::unix(layer.created);
             let at = created.map_or_else(String::new, |time| {
-                human::with_offset(time, TimeZone::system(), "%Y-%m-%dT%H:%M:%S")
+                human::with_offset(time, display_zone(), "%Y-%m-%dT%H:%M:%S")
             });
             let since = match layer.created {
                 _ if !readable => at.clone(),

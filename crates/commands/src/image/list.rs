@@ -1,7 +1,7 @@
 //! `shoal image ls`.
 
 use clap::Args;
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::Timestamp;
 use shoal_api_types::wire::ImageSummary;
 
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
     opts::{self, reference::Reference},
     output::{Columns, Row, human, table},
     session::Session,
+    time::display_zone,
 };
 
 #[derive(Debug, Args)]
@@ -147,7 +148,7 @@ fn row(
         .with("Tag", tag)
         .with("Digest", digest)
         .with("CreatedSince", human::ago(created, now))
-        .with("CreatedAt", human::go_time(created, TimeZone::system()))
+        .with("CreatedAt", human::go_time(created, display_zone()))
         .with("Size", human::size(size.max(0), 3))
         .with(
             "Containers",

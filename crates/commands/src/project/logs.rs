@@ -38,7 +38,7 @@ pub(super) async fn run(project: &Project<'_>, args: &LogsArgs) -> Result {
         services: args.services.clone(),
         replica: args.index.map(|n| n.to_string()).unwrap_or_default(),
         follow: args.follow,
-        ..args.filter.search()?
+        ..args.filter.search(args.follow)?
     };
 
     let mut width = 0;

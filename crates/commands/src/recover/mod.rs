@@ -7,7 +7,7 @@ mod wait;
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use futures_util::FutureExt as _;
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters},
     wire::{RecoveryPlan, RecoveryRequest, Time},
@@ -22,13 +22,14 @@ use crate::{
     output::{self, human, printable::one_line},
     session::Session,
     stack::retry::retry,
+    time::{Clock, TimeError, TypedTime},
 };
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArgs {
-    /// Ignore backups after this time (e.g. "2026-01-02T13:23:00Z")
+    /// Ignore backups after this time (e.g. "2026-01-02T13:23" or "2h")
     #[arg(long, value_name = "string", value_parser = parse_time)]
-    at: Option<Time>,
+    at: Option<TypedTime>,
     /// Rehearse without backups, alerts, schedules, certificate orders or outbound traffic
     #[arg(long)]
     drill: bool,
@@ -47,21 +48,14 @@ pub(crate) struct RecoverArgs {
     servers: ServerArgs,
 }
 
-/// A relative time is not accepted, because a repeated run would mean another one.
-fn parse_time(text: &str) -> std::result::Result<Time, String> {
-    let local = || {
-        text.parse::<DateTime>()
-            .ok()?
-            .to_zoned(TimeZone::system())
-            .ok()
-    };
-    let time = text
-        .parse::<Timestamp>()
-        .ok()
-        .or_else(|| Some(local()?.timestamp()));
-    let nanos = time.and_then(|time| i64::try_from(time.as_nanosecond()).ok());
-    let nanos = nanos.ok_or("expected a date and a time, such as 2026-01-02T13:23:00Z")?;
-    Ok(Time(Some(shoal_types::Timestamp(nanos))))
+/// Ages count from a whole second, so that the printed time selects the same backups.
+fn parse_time(text: &str) -> Result<TypedTime, TimeError> {
+    let mut clock = Clock::system();
+    clock.now = Timestamp::from_second(clock.now.as_second()).unwrap_or(clock.now);
+
+    let time = clock.parse(text)?;
+    time.to_wire()?;
+    Ok(time)
 }
 
 pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
@@ -69,9 +63,16 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
     RecoveryFile::parse(text.as_bytes())
         .map_err(|error| CliError::message(format!("{}: {error}", args.file.display())))?;
 
+    if let Some(time) = &args.at {
+        output::note(format!(
+            "--at is {time}. To continue this recovery later, pass --at {}",
+            time.at.timestamp()
+        ));
+    }
+
     let request = &RecoveryRequest {
         recovery_file: Sensitive(text),
-        at: args.at,
+        at: args.at.as_ref().and_then(|time| time.to_wire().ok()),
         check_only: false,
         drill: args.drill,
     };
@@ -205,11 +206,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_absolute_times_select_a_backup() {
+    fn times_and_ages_select_a_backup() {
         let time = parse_time("2026-01-02T13:23:00+01:00").unwrap();
-        assert_eq!(time.to_string(), "2026-01-02T12:23:00Z");
-        assert!(parse_time("2026-01-02 13:23").is_ok());
-        for text in ["", "2h", "0001-01-01T00:00:00Z"] {
+        assert_eq!(time.to_wire().unwrap().to_string(), "2026-01-02T12:23:00Z");
+        assert!(parse_time("2h").is_ok());
+        for text in ["", "30", "0001-01-01T00:00:00Z"] {
             assert!(parse_time(text).is_err(), "{text}");
         }
     }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters, LogOptions, LogSearch},
     percent,
@@ -14,7 +13,6 @@ use shoal_api_types::{
 use crate::{
     error::{CliError, Result},
     log_search::{self, Filter, Format},
-    logs,
     output::{self, human},
     session::Session,
 };
@@ -115,7 +113,7 @@ pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
         follow: args.follow,
         timestamps: args.timestamps,
         details: args.details || !args.raw,
-        since: logs::point_in_time(&args.filter.since, Timestamp::now(), "since")?,
+        since: args.filter.range(args.follow)?.since(),
         until: String::new(),
         tail: args.filter.tail.clone(),
     };
@@ -157,7 +155,7 @@ async fn search(api: &Client, args: &LogsArgs, service_id: &str, task: Option<St
         service_id: service_id.to_owned(),
         task: task.unwrap_or_default(),
         follow: args.follow,
-        ..args.filter.search()?
+        ..args.filter.search(args.follow)?
     };
 
     let mut prefix = |entry: &LogEntry| {

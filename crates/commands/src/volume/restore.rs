@@ -4,19 +4,19 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::Client,
-    wire::{RestorePlan, RestoreRequest, Time},
+    wire::{RestorePlan, RestoreRequest},
 };
 use shoal_types::wire::SnapshotKind;
 
 use crate::{
     error::{CliError, Result},
-    logs::point_in_time,
     output::{
         self, human,
         progress::{Board, Fraction, POLL},
     },
     service::node_id,
     stack::retry::retry,
+    time::{Clock, TimeError, TypedTime, display_zone},
 };
 
 #[derive(Debug, Args)]
@@ -57,8 +57,14 @@ pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
     }
 
     let from = args.from.clone().unwrap_or_default();
+    let invalid = |error| CliError::message(format!("invalid value for --from: {error}"));
+    let time = as_time(&from, &Clock::system()).map_err(invalid)?;
     let request = RestoreRequest {
-        at: as_time(&from, Timestamp::now()),
+        at: time
+            .as_ref()
+            .map(TypedTime::to_wire)
+            .transpose()
+            .map_err(invalid)?,
         from,
         target: args.target.clone().unwrap_or_default(),
         replace: args.replace,
@@ -71,6 +77,9 @@ pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
         .restore_volume(&args.volume, &request, args.dry_run)
         .await?;
     if args.dry_run || !args.quiet {
+        if let Some(time) = time.filter(|_| plan.snapshot != request.from) {
+            output::note(format!("--from is {time}"));
+        }
         describe(&plan, args.dry_run)?;
     }
     if args.dry_run || args.detach {
@@ -81,16 +90,17 @@ pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
 }
 
 /// Parses a date or an age. Digits alone are part of a backup's ID, so a wrong ID is an error.
-fn as_time(text: &str, now: Timestamp) -> Option<Time> {
+fn as_time(text: &str, clock: &Clock) -> Result<Option<TypedTime>, TimeError> {
     // The same holds for generated snapshot names, which start with a date without hyphens.
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    if !(1..=4).contains(&digits) || text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        return None;
+    if digits > 4 || text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
+        return Ok(None);
     }
 
-    let unix = point_in_time(text, now, "from").ok()?;
-    let nanos = unix.replace('.', "").parse().ok()?;
-    Some(Time(Some(shoal_types::Timestamp(nanos))))
+    match clock.parse(text) {
+        Err(TimeError::Syntax(_)) => Ok(None),
+        time => time.map(Some),
+    }
 }
 
 fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
@@ -98,8 +108,13 @@ fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
         "" => format!("snapshot {}", plan.snapshot),
         id => format!("backup {}", human::short_id(id)),
     };
+    let taken = plan
+        .created
+        .to_jiff()
+        .unwrap_or_default()
+        .to_zoned(display_zone());
     output::line(format!(
-        "{} {} on {} from {source}, taken {}",
+        "{} {} on {} from {source}, taken {} ({})",
         if is_dry_run {
             "Would restore"
         } else {
@@ -107,7 +122,8 @@ fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
         },
         plan.volume,
         plan.node.hostname,
-        human::ago(plan.created.to_jiff(), Timestamp::now()).to_lowercase()
+        human::ago(plan.created.to_jiff(), Timestamp::now()).to_lowercase(),
+        taken.strftime("%F %T %:z")
     ))?;
 
     for (title, names) in [
@@ -181,7 +197,12 @@ mod tests {
     #[test]
     fn ids_and_snapshot_names_are_not_times() {
         let now = Timestamp::from_second(10_000).unwrap();
-        let seconds = |text| Some(as_time(text, now)?.to_jiff()?.as_second());
+        let clock = Clock {
+            now,
+            zone: Err("unknown".to_owned()),
+        };
+        let seconds = |text| Some(as_time(text, &clock).unwrap()?.at.timestamp().as_second());
+        assert!(as_time("2026-01-02 13:23", &clock).is_err());
         assert_eq!(seconds("2h"), Some(2800));
         assert_eq!(seconds("1970-01-01T00:01:00Z"), Some(60));
         for text in [
@@ -192,7 +213,7 @@ mod tests {
             "20260102T132300Z",
             "12ab34cd",
             "latest",
-            "-1h",
+            "2026-01-02-upgrade",
         ] {
             assert_eq!(seconds(text), None, "{text}");
         }

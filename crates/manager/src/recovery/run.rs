@@ -70,7 +70,7 @@ impl RecoveryRequest {
                 "the servers run a recovered swarm, not a drill"
             }
             Some(known) if known.at != self.at => {
-                "the servers were recovered with another value of --at"
+                "the servers were recovered with another value of --at (repeat the exact time that the first run printed)"
             }
             Some(known) if known.is_drill && is_old(state, now) => {
                 "the servers run an earlier drill, which says nothing about today's backups"

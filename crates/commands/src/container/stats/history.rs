@@ -9,6 +9,7 @@ use crate::{
     container::find,
     error::{CliError, Result},
     output::{self, Columns, Row, human, table},
+    time::display_zone,
 };
 
 const COLUMNS: Columns = Columns {
@@ -43,7 +44,7 @@ pub(super) async fn run(api: &Client, names: &[String], period: Period, format: 
             history => history?,
         }
     };
-    let zone = TimeZone::system();
+    let zone = display_zone();
     let rows: Vec<Row> = history
         .points
         .iter()

@@ -18,7 +18,7 @@ pub(crate) struct PruneFlags {
     #[arg(long, value_name = "filter", value_parser = filter)]
     pub(crate) filter: Vec<Filter>,
     /// Do not prompt for confirmation
-    #[arg(short, long)]
+    #[arg(short, long, alias = "yes", short_alias = 'y')]
     pub(crate) force: bool,
 }
 

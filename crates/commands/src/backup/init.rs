@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -19,6 +19,7 @@ use shoal_types::{
 use crate::{
     error::{CliError, Result},
     input_files,
+    opts::Confirmation,
     output::{self, Columns, Row, human, table},
     platform,
     stack::retry::retry,
@@ -35,6 +36,7 @@ const PROJECT_FILES: [&str; 6] = [
 ];
 
 #[derive(Debug, Args)]
+#[command(mut_arg("yes", |arg| arg.help("Do not prompt for confirmation, even if the target has backups of another cluster")))]
 pub(crate) struct InitArgs {
     /// File with the CA certificates of an S3 or REST server
     #[arg(long, value_name = "string")]
@@ -51,9 +53,8 @@ pub(crate) struct InitArgs {
     /// File with the private key for an SFTP server
     #[arg(long, value_name = "string")]
     ssh_key: Option<PathBuf>,
-    /// Do not prompt for confirmation, even if the target has backups of another cluster
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[arg(
         value_name = "TARGET",
         help = "s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, rest:https://HOST/PATH or a \
@@ -82,7 +83,7 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
     file.validate().map_err(CliError::message)?;
 
     let preview = api.prepare_backups(&setup(&file, args)).await?;
-    if preview.has_other_cluster && !args.yes {
+    if preview.has_other_cluster && !args.confirmation.yes {
         return Err(CliError::message(
             "the target has the backups of another cluster: bring it back with \"shoal recover\". \
              With --yes, this cluster's backups become the newest ones instead",
@@ -95,9 +96,11 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
         file.target.host_keys = preview.host_keys;
     }
     print_preview(&preview.overview)?;
-    let asks = !args.yes && io::stdin().is_terminal();
-    if asks && !output::confirm("Turn on these backups?")? {
-        return Err(CliError::message("the backup settings were not changed"));
+    if args.confirmation.is_interactive() {
+        args.confirmation.ask(
+            "Turn on these backups?",
+            "The backup settings were not changed",
+        )?;
     }
 
     if existing.is_none() {

@@ -12,6 +12,7 @@ use shoal_api_types::{
 
 use crate::{
     error::{CliError, Result},
+    opts::Confirmation,
     output::{
         self, human,
         progress::{self, Board},
@@ -42,7 +43,9 @@ pub(crate) struct RemoveArgs {
     /// Remove all backups of the volume
     #[arg(short, long, conflicts_with = "ids")]
     all: bool,
-    /// Do not prompt for confirmation
+    #[command(flatten)]
+    confirmation: Confirmation,
+    /// The same as --yes
     #[arg(short, long)]
     force: bool,
     #[arg(value_name = "VOLUME")]
@@ -92,14 +95,16 @@ pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
 async fn remove(api: &Client, args: RemoveArgs) -> Result {
     let RemoveArgs {
         all,
+        confirmation,
         force,
         name,
         ids,
     } = args;
-    if all && !force && !output::confirm(&format!("Remove all backups of {name}?"))? {
-        return Err(CliError::message(
-            "no backups were removed: confirm, or use --force",
-        ));
+    if all && !force {
+        confirmation.ask(
+            &format!("Remove all backups of {name}?"),
+            "No backups were removed",
+        )?;
     }
 
     // One request sees only the newest few thousand backups.

@@ -86,7 +86,6 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("--last", &["tail"]),
     ("--add-host", &["host", "host-add"]),
     ("--scale", &["replicas"]),
-    ("--dry-run", &["plan"]),
     ("-o", &["format"]),
     ("--output", &["format"]),
     ("-e", &["env-add"]),
@@ -243,7 +242,6 @@ fn flag_advice(path: &str, word: &str) -> Option<&'static str> {
         ("stop" | "kill" | "rm", "-a" | "--all") => {
             "To select all containers, use: $(shoal ps --all --quiet)"
         }
-        (command, "-y" | "--yes") if command.ends_with("prune") => "Did you mean --force?",
         ("service update", "--host") => return None,
         (_, "--context") => "This flag goes before the command: shoal --context NAME COMMAND",
         (_, "-H" | "--host") => "This flag goes before the command: shoal --host ADDRESS COMMAND",
@@ -383,11 +381,9 @@ mod tests {
             ("remove a", "rm"),
             ("service describe a", "inspect"),
             ("df", "system df"),
-            ("stack deploy --dry-run a", "--plan"),
             ("PS", "ps"),
             ("sp", "ps"),
             ("service update --host db:10.0.0.5 a", "--host-add"),
-            ("volume prune -y", "--force"),
             ("run --environment A=1 a", "--env"),
             ("service create --global a", "--mode global"),
             ("stack deploy --detach false -c f a", "--detach=false"),

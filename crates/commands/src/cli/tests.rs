@@ -214,3 +214,22 @@ fn usage_lines_are_generated_from_the_arguments() {
         assert_eq!(super::usage(command), format!("shoal {path} {arguments}"));
     }
 }
+
+#[test]
+fn previews_and_confirmations_have_the_same_flags_in_every_command() {
+    let root = super::shape::command(std::convert::identity);
+    let (mut commands, mut previews) = (vec![&root], 0);
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands());
+        let usage = super::shape::usage(command);
+        let id = |flag| super::shape::find_flag(command, flag).map(clap::Arg::get_id);
+
+        assert_eq!(id("--plan"), id("--dry-run"), "{usage}");
+        previews += usize::from(id("--plan").is_some());
+
+        let mut helps = command.get_arguments().filter_map(clap::Arg::get_help);
+        let asks = helps.any(|help| help.to_string().contains("confirmation"));
+        assert_eq!(id("--yes").is_some(), asks, "{usage}");
+    }
+    assert!(previews >= 7);
+}

@@ -48,8 +48,6 @@ pub(crate) mod urls;
 pub(crate) mod variables;
 mod watch;
 
-use std::io::{self, IsTerminal as _};
-
 use clap::Args;
 use futures_util::FutureExt as _;
 
@@ -64,6 +62,7 @@ use self::{
 use crate::{
     build,
     error::{CliError, Result},
+    opts::Consent,
     output,
     session::Session,
     stack::{
@@ -83,6 +82,7 @@ use crate::{
     .visible_short_alias('f')
     .visible_alias("file")
     .help("Path to a Compose file, or \"-\" to read from stdin (default \"compose.yaml\")")))]
+#[command(mut_arg("plan", |arg| arg.help("Build the images and show the planned changes without applying them")))]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
     pub(crate) sources: compose::SourceArgs,
@@ -101,9 +101,8 @@ pub(crate) struct DeployArgs {
     /// Do not wait for certificates, and do not look up or request the URLs
     #[arg(long)]
     no_check: bool,
-    /// Build the images and show the planned changes without applying them
-    #[arg(long)]
-    plan: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Name of the stack (default: name in the Compose file, or else the name of its directory)
     #[arg(short, long, value_name = "string")]
     pub(crate) project_name: Option<String>,
@@ -126,9 +125,6 @@ pub(crate) struct DeployArgs {
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    yes: bool,
 }
 
 pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
@@ -389,15 +385,8 @@ fn confirm(session: &Session, args: &DeployArgs, stack: &str, plan: &[String]) -
     let place = format!("{stack} on {}", session.api.endpoint());
     if plan.is_empty() {
         output::line(format!("No changes to {place}"))?;
-        return Ok(!args.plan);
+        return Ok(!args.consent.preview.plan);
     }
     output::line(format!("\nPlan for {place}:\n  {}\n", plan.join("\n  ")))?;
-    if args.plan || args.yes || output::confirm("Apply this plan?")? {
-        return Ok(!args.plan);
-    }
-    Err(CliError::message(if io::stdin().is_terminal() {
-        "Nothing was deployed."
-    } else {
-        "\nNothing was deployed, because there was no confirmation. Pass --yes to skip the prompt."
-    }))
+    args.consent.applies("Nothing was deployed")
 }

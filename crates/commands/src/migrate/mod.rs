@@ -39,6 +39,7 @@ use self::{
 use crate::{
     deploy::adopt,
     error::{CliError, Result},
+    opts::Consent,
     output::{self, printable},
     remote::address::SshAddress,
     session::Session,
@@ -61,9 +62,8 @@ pub(crate) struct MigrateArgs {
     /// Node that receives the data (default: the manager that you are connected to)
     #[arg(long, value_name = "string")]
     node: Option<String>,
-    /// Show the plan without applying it
-    #[arg(long)]
-    plan: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// URL or directory of the release with that program (default: this client's release)
     #[arg(long, value_name = "string", conflicts_with = "binary")]
     release: Option<String>,
@@ -73,9 +73,6 @@ pub(crate) struct MigrateArgs {
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    yes: bool,
     #[arg(value_name = "ssh://HOST")]
     source: String,
     #[arg(value_name = "PROJECT")]
@@ -168,7 +165,7 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
             execute(&target, &host, args, plan, None).await?;
         }
     }
-    if !args.plan {
+    if !args.consent.preview.plan {
         host.remove_helper().await;
     }
     Ok(())
@@ -312,12 +309,7 @@ fn refuse<'a>(problems: impl Iterator<Item = &'a String>) -> Result {
 
 /// Returns whether to apply the plan. Fails if the user declines.
 fn confirm(args: &MigrateArgs) -> Result<bool> {
-    if args.plan || args.yes || output::confirm("Apply this plan?")? {
-        return Ok(!args.plan);
-    }
-    Err(CliError::message(
-        "The plan was not applied. Pass --yes to skip the prompt.",
-    ))
+    args.consent.applies("The plan was not applied")
 }
 
 /// The error omits the value, which may be a secret.

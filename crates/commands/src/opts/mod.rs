@@ -1,5 +1,6 @@
 //! Parsers for flag values. Each one returns the validated value, or Docker's error message.
 
+mod consent;
 pub(crate) mod device;
 pub(crate) mod file_reference;
 pub(crate) mod filter;
@@ -19,6 +20,7 @@ pub use shoal_compose::syntax::BadValue;
 use shoal_compose::syntax::split_sign;
 pub(crate) use shoal_compose::syntax::{csv, duration, port, shell_words, size};
 
+pub(crate) use consent::{Confirmation, Consent, Preview};
 pub(crate) use device::Device;
 pub use duration::GoDuration;
 pub(crate) use duration::PositiveDuration;

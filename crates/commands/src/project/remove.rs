@@ -1,12 +1,11 @@
 //! `shoal project rm`: removes the project from every node, after confirmation.
 
-use std::io::{self, IsTerminal as _};
-
 use clap::Args;
 
 use super::Project;
 use crate::{
-    error::{CliError, Result},
+    error::Result,
+    opts::Confirmation,
     output,
     stack::{self, purge},
 };
@@ -16,9 +15,8 @@ pub(super) struct RemoveArgs {
     /// Also delete the project's volumes and stored variables, on every node
     #[arg(short, long)]
     volumes: bool,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     /// The same as --yes
     #[arg(short, long)]
     force: bool,
@@ -40,7 +38,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     }
 
     // A script may repeat an interrupted removal, which can have left networks and secrets.
-    let is_confirmed = args.yes || args.force;
+    let is_confirmed = args.confirmation.yes || args.force;
     if lines.is_empty() && !is_confirmed {
         return Err(project.not_deployed());
     }
@@ -48,7 +46,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     let (rest, question) = if args.volumes {
         (
             "delete its stored variables, logs and images",
-            format!("Remove {name} and delete its data? This cannot be undone."),
+            purge::question(name),
         )
     } else {
         (
@@ -63,12 +61,8 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
             lines.join("\n  ")
         ))?;
     }
-    if !is_confirmed && !output::confirm(&question)? {
-        return Err(CliError::message(if io::stdin().is_terminal() {
-            "Nothing was removed."
-        } else {
-            "\nNothing was removed, because there was no confirmation. Pass --yes to skip the prompt."
-        }));
+    if !is_confirmed {
+        args.confirmation.ask(&question, "Nothing was removed")?;
     }
 
     if args.volumes {

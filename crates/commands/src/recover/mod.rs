@@ -19,6 +19,7 @@ use crate::{
     error::{CliError, Result},
     input_files,
     node::add::{self, ServerArgs},
+    opts::Confirmation,
     output::{self, human, printable::one_line},
     session::Session,
     stack::retry::retry,
@@ -39,9 +40,8 @@ pub(crate) struct RecoverArgs {
     /// Seconds to wait for the services after the volumes are restored
     #[arg(long, value_name = "int", default_value_t = 300)]
     timeout: u32,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[arg(value_name = "RECOVERY_FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -81,14 +81,11 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
 }
 
 async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> Result {
-    if !args.yes {
+    if !args.confirmation.yes {
         output::note("Reading the backups");
         print_plan(&api.recover(request, true).await?, args.drill)?;
-        if !output::confirm("Apply this plan?")? {
-            return Err(CliError::message(
-                "The plan was not applied, because there was no confirmation. Pass --yes to skip the prompt.",
-            ));
-        }
+        args.confirmation
+            .ask("Apply this plan?", "The plan was not applied")?;
     }
 
     output::note("Loading the images, secrets and services");
@@ -98,7 +95,7 @@ async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> 
         .await
         .map_err(unfinished)?;
     // Each plan opens every repository, so none is computed only to be shown.
-    if args.yes {
+    if args.confirmation.yes {
         print_plan(&plan, args.drill)?;
     }
     let timeout = Duration::from_secs(args.timeout.into());

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
+    opts::Preview,
     output, router,
     session::{Session, concurrently},
 };
@@ -32,9 +33,8 @@ pub(crate) struct DeployArgs {
     /// Exit without waiting for the services to reach their desired state (default true)
     #[arg(short, long, value_name = "bool")]
     detach: Option<bool>,
-    /// Show the planned changes without applying them
-    #[arg(long)]
-    plan: bool,
+    #[command(flatten)]
+    preview: Preview,
     /// Remove the stack's services that are no longer in the Compose files
     #[arg(long)]
     prune: bool,
@@ -109,7 +109,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         .check(&existing, &outside)
         .and_then(|()| Ok(loaded.report.check()?));
     // With `--plan`, the objections follow the plan.
-    if checked.is_err() && !args.plan {
+    if checked.is_err() && !args.preview.plan {
         return checked;
     }
 
@@ -117,7 +117,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         session,
         api: &session.api,
         // As in earlier releases, `--plan` contacts no registry.
-        resolve_image: if args.plan {
+        resolve_image: if args.preview.plan {
             "never"
         } else {
             &args.resolve_image
@@ -130,7 +130,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         .await?;
     let (desired, detach) = (&deployment.desired, args.detach.unwrap_or(true));
     let plan = plan::plan(desired, &existing, Mode::Stack { detach }, args.prune);
-    if args.plan {
+    if args.preview.plan {
         match plan.lines().as_slice() {
             [] => output::line("Nothing would change.")?,
             lines => output::line(lines.join("\n"))?,

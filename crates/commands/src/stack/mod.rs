@@ -39,7 +39,7 @@ use self::{
 use crate::{
     error::{CliError, Result},
     names::NAMESPACE,
-    opts::{self, ListArgs, TableFormat},
+    opts::{self, Confirmation, ListArgs, TableFormat},
     output::{self, Columns, Row, human, progress, table},
     service::{self, TaskListArgs},
     session::Session,
@@ -97,6 +97,8 @@ pub(crate) struct RemoveArgs {
     /// Also delete the stack's volumes, variables, logs and images on every node, and wait for that
     #[arg(short, long)]
     volumes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[arg(required = true, value_name = "STACK")]
     stacks: Vec<String>,
 }
@@ -221,6 +223,7 @@ pub(crate) async fn remove_and_wait(session: &Session, stack: &str) -> Result {
     let args = RemoveArgs {
         detach: Some(false),
         volumes: false,
+        confirmation: Confirmation::default(),
         stacks: vec![stack.to_owned()],
     };
     rm(session, &args).await
@@ -229,6 +232,21 @@ pub(crate) async fn remove_and_wait(session: &Session, stack: &str) -> Result {
 async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     for stack in &args.stacks {
         Stack::checked(stack)?;
+    }
+
+    // A script that captures the output may still have its user's terminal as input.
+    if args.volumes && args.confirmation.is_interactive() && output::is_terminal() {
+        for stack in &args.stacks {
+            let mut lines = purge::preview(session, stack).await?;
+            lines.push("remove its services, variables, logs and images".to_owned());
+            output::line(format!(
+                "Plan for {stack} on {}:\n  {}\n",
+                session.api.endpoint(),
+                lines.join("\n  ")
+            ))?;
+            args.confirmation
+                .ask(&purge::question(stack), "Nothing was removed")?;
+        }
     }
     if args.volumes {
         let mut errors = Vec::new();

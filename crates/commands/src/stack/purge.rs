@@ -32,6 +32,10 @@ pub(crate) async fn preview(session: &Session, stack: &str) -> Result<Vec<String
     Ok(deleted.chain(kept).collect())
 }
 
+pub(crate) fn question(stack: &str) -> String {
+    format!("Remove {stack} and delete its data? This cannot be undone.")
+}
+
 /// Removes the stack, and waits for all nodes that are up.
 pub(crate) async fn run(session: &Session, stack: &str) -> Result {
     let api = session.api.clone().with_stack(stack);

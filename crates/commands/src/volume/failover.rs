@@ -5,22 +5,20 @@ use shoal_api_types::wire::{VolumeFailover, VolumeState};
 
 use crate::{
     error::{CliError, Result},
+    opts::{Consent, Preview},
     output::{self, human, progress::POLL},
     service::node_id,
     session::Session,
 };
 
 #[derive(Debug, Args)]
+#[command(mut_arg("plan", |arg| Preview::as_dry_run(arg).help("Show the replica and the time of its data, and change nothing")))]
 pub(crate) struct FailoverArgs {
-    /// Show the replica and the time of its data, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Fail over even if the home is up, for example because its copy is damaged
     #[arg(long)]
     force: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
     #[arg(value_name = "VOLUME")]
     volume: String,
     /// The new home (default: the replica with the newest data)
@@ -37,14 +35,12 @@ pub(super) async fn run(session: &Session, args: &FailoverArgs) -> Result {
 
     let plan = api.plan_failover(name, &node, args.force).await?;
     output::line(describe(&plan))?;
-    if args.dry_run {
+    if args.consent.preview.plan {
         return Ok(());
     }
-    if !args.yes && !output::confirm("Fail over?")? {
-        return Err(CliError::message(
-            "\nNothing was changed, because there was no confirmation. Pass --yes to skip the prompt.",
-        ));
-    }
+    args.consent
+        .confirmation
+        .ask("Fail over?", "Nothing was changed")?;
 
     let done = api.fail_over_volume(name, &plan, args.force).await?;
     if plan.fenced && !done.fenced {

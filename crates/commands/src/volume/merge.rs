@@ -14,6 +14,7 @@ use tokio_util::io::StreamReader;
 use super::archive::REPORT_TIMEOUT;
 use crate::{
     error::{CliError, Result},
+    opts::Preview,
     output::{self, progress::POLL},
 };
 
@@ -21,10 +22,10 @@ use crate::{
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Args)]
+#[command(mut_arg("plan", |arg| Preview::as_dry_run(arg).help("Compare each copy with the home's, and change nothing")))]
 pub(crate) struct MergeArgs {
-    /// Compare each copy with the home's, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    preview: Preview,
     /// Merge even if databases conflict; the volume keeps the home's
     #[arg(short, long)]
     force: bool,
@@ -33,12 +34,12 @@ pub(crate) struct MergeArgs {
 }
 
 pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
-    if !args.dry_run && !args.force {
+    if !args.preview.plan && !args.force {
         refuse_databases(api, &args.volume).await?;
     }
 
     let mut errors = Vec::new();
-    for plan in api.gather_volume(&args.volume, args.dry_run).await? {
+    for plan in api.gather_volume(&args.volume, args.preview.plan).await? {
         let (name, home) = (&plan.name, &plan.home.hostname);
         if plan.sources.is_empty() {
             output::line(format!(
@@ -47,14 +48,14 @@ pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
             continue;
         }
 
-        let verb = if args.dry_run {
+        let verb = if args.preview.plan {
             "Would merge"
         } else {
             "Merging"
         };
         output::line(format!("{verb} volume {name} on {home}"))?;
         for source in &plan.sources {
-            let result = if args.dry_run {
+            let result = if args.preview.plan {
                 compare(api, &plan, source)
                     .await
                     .and_then(|merged| print(source, &merged))

@@ -10,6 +10,7 @@ use shoal_types::wire::SnapshotKind;
 
 use crate::{
     error::{CliError, Result},
+    opts::Preview,
     output::{
         self, human,
         progress::{Board, Fraction, POLL},
@@ -20,19 +21,19 @@ use crate::{
 };
 
 #[derive(Debug, Args)]
+#[command(mut_arg("plan", |arg| Preview::as_dry_run(arg).help("Show what would be restored, and change nothing")))]
 pub(crate) struct RestoreArgs {
     /// Restore into a new volume with this name
     #[arg(long = "as", value_name = "string", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     target: Option<String>,
     /// Cancel the restore that is in progress
-    #[arg(long, conflicts_with_all = ["from", "target", "node", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["from", "target", "node", "plan"])]
     cancel: bool,
     /// Exit without waiting for the restore to finish
     #[arg(short, long)]
     detach: bool,
-    /// Show what would be restored, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    preview: Preview,
     /// A snapshot, a backup ID, "latest" for the newest backup, or a time (e.g. "2026-01-02T13:23" or "2h")
     #[arg(long, value_name = "string", required_unless_present = "cancel")]
     from: Option<String>,
@@ -74,15 +75,15 @@ pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
         },
     };
     let plan = api
-        .restore_volume(&args.volume, &request, args.dry_run)
+        .restore_volume(&args.volume, &request, args.preview.plan)
         .await?;
-    if args.dry_run || !args.quiet {
+    if args.preview.plan || !args.quiet {
         if let Some(time) = time.filter(|_| plan.snapshot != request.from) {
             output::note(format!("--from is {time}"));
         }
-        describe(&plan, args.dry_run)?;
+        describe(&plan, args.preview.plan)?;
     }
-    if args.dry_run || args.detach {
+    if args.preview.plan || args.detach {
         return Ok(());
     }
 

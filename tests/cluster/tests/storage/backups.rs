@@ -53,7 +53,7 @@ fn the_cli_can_manage_the_backups_of_a_volume() {
     refused(&try_shoal(host, "backup run"), "backups are off");
     refused(
         &try_shoal(host, "backup rm --all data"),
-        "no backups were removed",
+        "No backups were removed",
     );
     refused(&try_shoal(host, "backup ls ..data"), "invalid name");
     contains_all(&shoal(host, "backup rm --all --force data"), &[id]);

@@ -23,7 +23,7 @@ use self::{
 };
 use crate::{
     error::{CliError, Result},
-    opts::{BadValue, GoDuration},
+    opts::{BadValue, Consent, GoDuration},
     output::{self, printable::one_line},
     session::Session,
     stack::retry::retry,
@@ -36,6 +36,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(45);
 const STABLE_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("plan", |arg| arg.help("Check the servers and show the plan without rebooting")))]
 pub(crate) struct RebootArgs {
     /// Reboot every node of the swarm
     #[arg(short, long)]
@@ -43,15 +44,11 @@ pub(crate) struct RebootArgs {
     /// Reboot a manager even if the swarm has no quorum without it
     #[arg(short, long)]
     force: bool,
-    /// Check the servers and show the plan without rebooting
-    #[arg(long)]
-    plan: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Time to wait for each server and its services
     #[arg(long, value_name = "duration", default_value = "10m", value_parser = parse_timeout)]
     timeout: Duration,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
-    yes: bool,
     #[arg(value_name = "NODE|USER@HOST")]
     nodes: Vec<String>,
 }
@@ -136,12 +133,7 @@ fn confirm(args: &RebootArgs, view: &View, servers: &[Server]) -> Result<bool> {
     }
     output::line("")?;
 
-    if args.plan || args.yes || output::confirm("Apply this plan?")? {
-        return Ok(!args.plan);
-    }
-    Err(CliError::message(
-        "Nothing was rebooted. Pass --yes to skip the prompt.",
-    ))
+    args.consent.applies("Nothing was rebooted")
 }
 
 async fn reboot(api: &Client, args: &RebootArgs, before: &View, server: &Server) -> Result {

@@ -24,7 +24,7 @@ use crate::{
 const RENEWAL: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between attempts to acquire a lease.
-pub(super) const POLL: Duration = Duration::from_secs(1);
+pub(crate) const POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Lease<'a> {
     api: &'a Client,
@@ -148,7 +148,7 @@ async fn create(api: &Client, spec: &LeaseSpec) -> Result<String> {
 }
 
 /// Fails if another deployment has renewed `lease` since it had the version `first`.
-pub(super) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack: &str) -> Result {
+pub(crate) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack: &str) -> Result {
     let holder = &lease.holder;
     if first.is_none() {
         output::note(format!(

@@ -19,7 +19,7 @@ mod images;
 mod isolation;
 mod journal;
 mod labels;
-mod lease;
+pub(crate) mod lease;
 mod migrations;
 mod notes;
 pub(crate) mod one_shot;

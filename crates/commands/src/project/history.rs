@@ -13,6 +13,9 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
+    /// Stop reporting an unfinished deployment, and leave the services as they are
+    #[arg(long, conflicts_with = "number")]
+    dismiss: bool,
     #[command(flatten)]
     format: TableFormat,
     /// Show this deployment's changes and migration output
@@ -47,6 +50,10 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
+    if args.dismiss {
+        return super::dismiss::run(project).await;
+    }
+
     let name = &project.name;
     let history = match project.session.api.deployment_history(name).await {
         Err(error) if error.is_not_found() => {
@@ -82,7 +89,7 @@ pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
 
     if history.is_partial {
         output::note(
-            "WARNING: a deployment has not finished, so the services may run different versions",
+            "WARNING: a deployment has not finished, so the services may run different versions. If you have repaired them, pass --dismiss",
         );
     }
     if !history.modified.is_empty() {

@@ -1,6 +1,7 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
 mod cluster;
+mod dismiss;
 mod env;
 mod exec;
 mod forward;

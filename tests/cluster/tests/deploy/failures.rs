@@ -66,6 +66,18 @@ fn a_cancelled_deployment_is_reported_as_unfinished() {
     });
     assert_eq!(services(), "app_web\n");
 
+    let mut client = spawn(&project, &host.socket());
+    wait_for("the new service", services, |names| {
+        names.contains("app_new")
+    });
+    let dismiss = "project -p app history --dismiss";
+    contains_all(&try_shoal(host, dismiss).stderr, &["is deploying app now"]);
+    cluster_tests::send(client.id(), Signal::SIGTERM);
+    client.wait().unwrap();
+    contains_all(&shoal(host, dismiss), &["Dismissed"]);
+    contains_all(&shoal(host, dismiss), &["no unfinished deployment"]);
+    contains_all(&services(), &["app_new"]);
+
     shoal(host, "stack rm app");
     assert_eq!(
         host.api("GET", "/swarm/deployments?stack=app", None),

@@ -11,7 +11,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     SecretId, ServiceId,
     object::{Secret, Sensitive, kind},
-    spec::{STACK_LABEL, ServiceSpec, check_name, stack_of},
+    spec::{STACK_LABEL, ServiceSpec, check_reference, stack_of},
     variable::{self, MAX_NAME, MAX_VALUE, MAX_VARIABLES, Variable},
 };
 
@@ -181,7 +181,7 @@ fn check(variable: &Variable, action: &Action) -> Result<(), ControlError> {
                 "a variable's name must have 1 to {MAX_NAME} letters, digits or characters of \"_.-[]\""
             ),
         )
-    } else if !service.is_empty() && check_name(service).is_err() {
+    } else if !service.is_empty() && check_reference(service).is_err() {
         (
             "Service",
             format!("the service of {name} has an invalid name"),

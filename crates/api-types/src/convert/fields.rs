@@ -1,10 +1,10 @@
 //! Checks and conversions of single fields, shared by all kinds of objects.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_types::{
     object::Meta,
-    spec::{ServiceMode, check_name},
+    spec::{ServiceMode, check_name_in, stack_of},
 };
 
 use super::error::{Result, SpecError};
@@ -46,8 +46,9 @@ pub fn updated(meta: &Meta) -> Time {
 }
 
 /// Checks the name of a service or network.
-pub fn dns_name(name: &str, field: &str) -> Result<()> {
-    check_name(name).map_err(|error| SpecError::invalid(field, error.to_string()))
+pub fn dns_name(name: &str, labels: &BTreeMap<String, String>) -> Result<()> {
+    check_name_in(stack_of(labels), name)
+        .map_err(|error| SpecError::invalid("Name", error.to_string()))
 }
 
 /// Converts to Go's `int64`, saturating.

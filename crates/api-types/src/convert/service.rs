@@ -38,7 +38,7 @@ pub fn service_spec(
 ) -> Result<ServiceSpec> {
     let sent = spec.clone();
     if !spec.name.is_empty() {
-        dns_name(&spec.name, "Name")?;
+        dns_name(&spec.name, &spec.labels)?;
     }
     let mode = mode(&spec.mode)?;
     let job = is_job(mode);

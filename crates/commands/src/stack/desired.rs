@@ -7,7 +7,7 @@ use shoal_api_types::{
     convert::{kept_spec, options},
     wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
 };
-use shoal_types::spec::{Constraint, Route, check_name};
+use shoal_types::spec::{Constraint, Route, check_name_in};
 
 use super::{
     compose::{Condition, FileObject, Ignored, Loaded, Project, Service},
@@ -312,7 +312,8 @@ fn check_steps(
             return Err(format!("needs the name {job} for a job; rename that service").into());
         }
         let job = stack.scope(&job);
-        check_name(&job).map_err(|error| format!("needs a job named {job}: {error}"))?;
+        check_name_in(Some(stack.0), &job)
+            .map_err(|error| format!("needs a job named {job}: {error}"))?;
         if !step.image.is_empty() {
             reference::parse_or(&step.image, "invalid reference format")?;
         }

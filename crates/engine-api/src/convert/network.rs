@@ -26,7 +26,7 @@ pub(super) const MAX_NAME: usize = 255;
 const NO_NETWORK: &str = "nonetworkatall00000000000";
 
 pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> {
-    dns_name(&request.name, "Name")?;
+    dns_name(&request.name, &request.labels)?;
     if matches!(request.name.as_str(), "host" | "none" | "default") {
         let message = format!(
             "operation is not permitted on predefined {} network",

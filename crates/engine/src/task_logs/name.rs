@@ -5,7 +5,7 @@ use shoal_image::Digest;
 use shoal_types::{
     ServiceId, TaskId, TaskState, Timestamp,
     object::{Task, TaskSlot},
-    spec::stack_of,
+    spec::{MAX_STACK_NAME, stack_of},
 };
 
 /// How a task ended.
@@ -36,9 +36,16 @@ pub(super) fn stack_key(stack: &str) -> String {
 
 impl LogName {
     pub(super) fn of(task: &Task) -> Self {
+        // A file name has at most 255 bytes, so a long service name loses its stack's prefix.
+        let (stack, full) = (stack_of(&task.service_labels), task.service_name.as_str());
+        let short = stack.and_then(|stack| full.strip_prefix(stack)?.strip_prefix('_'));
+        let service = short
+            .filter(|_| full.len() > MAX_STACK_NAME)
+            .unwrap_or(full);
+
         Self {
-            stack: stack_of(&task.service_labels).map_or_else(|| "none".to_owned(), stack_key),
-            service: task.service_name.replace(['/', ','], "-"),
+            stack: stack.map_or_else(|| "none".to_owned(), stack_key),
+            service: service.replace(['/', ','], "-"),
             service_id: task.service,
             replica: match task.slot {
                 TaskSlot::Slot(slot) => slot.0,

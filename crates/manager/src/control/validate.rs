@@ -8,10 +8,11 @@ use shoal_raft_store::State;
 use shoal_transport::codec;
 use shoal_types::{
     ServiceId,
+    format::FeatureLevel,
     object::{Kind, Node},
     spec::{
-        ContainerOptions, ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode,
-        ServiceSpec, check_name,
+        ContainerOptions, ContainerSpec, FileReference, MAX_DNS_NAME, NetworkSpec, PublishMode,
+        ServiceMode, ServiceSpec, check_name_in, stack_of,
     },
     template::{MAX_INSERTED_BYTES, label_bytes},
 };
@@ -30,8 +31,8 @@ type Checked = Result<(), ControlError>;
 
 /// Validates the spec of service `id`, or of a new service.
 pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
-    object_name(&spec.name)?;
-    if let Some(stack) = shoal_types::spec::stack_of(&spec.labels) {
+    object_name(state, stack_of(&spec.labels), &spec.name)?;
+    if let Some(stack) = stack_of(&spec.labels) {
         crate::stacks::check_free(state, stack)?;
     }
     size(spec)?;
@@ -258,12 +259,21 @@ fn port_conflicts(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> C
     Ok(())
 }
 
-fn object_name(name: &str) -> Checked {
-    check_name(name).map_err(|error| ControlError::invalid("Name", error.to_string()))
+fn object_name(state: &State, stack: Option<&str>, name: &str) -> Checked {
+    let invalid = |message| ControlError::invalid("Name", message);
+    check_name_in(stack, name).map_err(|error| invalid(error.to_string()))?;
+
+    // An older leader would refuse every update of the object.
+    if name.len() > MAX_DNS_NAME && !state.supports(FeatureLevel::CHANGES) {
+        return Err(invalid(format!(
+            "{name} has more than {MAX_DNS_NAME} characters: upgrade all nodes, or shorten the stack's name with --project-name"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
-    object_name(&spec.name)?;
+    object_name(state, stack_of(&spec.labels), &spec.name)?;
     let is_lan = spec.extensions.lan.is_some();
     if !is_lan && !matches!(spec.driver.as_str(), "" | "overlay" | "bridge") {
         return Err(ControlError::invalid(

@@ -23,7 +23,11 @@ use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
     format::{self, FeatureLevel},
+    spec::{MAX_SCOPED_NAME, scoped_limit, stack_of},
 };
+
+/// Docker's limit for the name of a secret or config.
+const MAX_NAME: usize = 64;
 
 /// An object of kind `K`. Its name is unique among the objects of that kind that are not replaced; see [`Kind::name_key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -272,7 +276,7 @@ impl fmt::Debug for File {
 
 fn check_secret(secret: &Secret) -> Result<(), InvalidObject> {
     const LIMIT: usize = 500 << 10;
-    check_file_name(&secret.name)?;
+    check_data_name(secret)?;
     ensure((1..LIMIT).contains(&secret.body.data.len()), "Data", || {
         format!("secret data must be larger than 0 and less than {LIMIT} bytes")
     })
@@ -280,7 +284,7 @@ fn check_secret(secret: &Secret) -> Result<(), InvalidObject> {
 
 fn check_config(config: &Config) -> Result<(), InvalidObject> {
     const LIMIT: usize = 1000 << 10;
-    check_file_name(&config.name)?;
+    check_data_name(config)?;
     ensure(config.body.data.len() <= LIMIT, "Data", || {
         format!("config data must be at most {LIMIT} bytes")
     })
@@ -304,7 +308,7 @@ fn check_certificate(certificate: &Certificate) -> Result<(), InvalidObject> {
 }
 
 fn check_token(token: &Token) -> Result<(), InvalidObject> {
-    check_file_name(&token.name)?;
+    check_file_name(&token.name, MAX_NAME)?;
     token.body.grant.validate().map_err(|error| InvalidObject {
         field: error.field(),
         message: error.to_string(),
@@ -312,7 +316,7 @@ fn check_token(token: &Token) -> Result<(), InvalidObject> {
 }
 
 fn check_alert(alert: &Alert) -> Result<(), InvalidObject> {
-    check_file_name(&alert.name)
+    check_file_name(&alert.name, MAX_NAME)
 }
 
 fn check_backup_config(config: &BackupConfig) -> Result<(), InvalidObject> {
@@ -328,23 +332,27 @@ fn check_backup_record(record: &BackupRecord) -> Result<(), InvalidObject> {
 }
 
 fn check_stack_object<K: NamedKind>(object: &Named<K>) -> Result<(), InvalidObject> {
-    ensure(
-        crate::spec::stack_of(&object.labels).is_some(),
-        "Labels",
-        || format!("a {} must belong to a stack", K::KIND),
-    )
+    ensure(stack_of(&object.labels).is_some(), "Labels", || {
+        format!("a {} must belong to a stack", K::KIND)
+    })
 }
 
-fn check_file_name(name: &str) -> Result<(), InvalidObject> {
+fn check_data_name<K: NamedKind>(object: &Named<K>) -> Result<(), InvalidObject> {
+    let limit = scoped_limit(stack_of(&object.labels), &object.name).unwrap_or(MAX_NAME);
+    check_file_name(&object.name, limit.min(MAX_SCOPED_NAME))
+}
+
+fn check_file_name(name: &str, limit: usize) -> Result<(), InvalidObject> {
     let bytes = name.as_bytes();
     let is_end = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
     let is_inner = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     let has_valid_ends = is_end(bytes.first()) && is_end(bytes.last());
-    let is_valid = bytes.len() <= 64 && has_valid_ends && bytes.iter().all(is_inner);
+    let is_valid = bytes.len() <= limit && has_valid_ends && bytes.iter().all(is_inner);
     ensure(is_valid, "Name", || {
-        "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be \
+        format!(
+            "invalid name, only {limit} [a-zA-Z0-9-_.] characters allowed, and the start and end character must be \
          [a-zA-Z0-9]"
-            .to_owned()
+        )
     })
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Allow, Timestamp,
     format::{self, FeatureLevel},
-    spec::check_name,
+    spec::check_stack_name,
 };
 
 /// The maximum number of entries in [`Grant::allow`].
@@ -85,7 +85,7 @@ fn serialize_stack<S: serde::Serializer>(
 /// The hyphen keeps `pr*` from matching `production`.
 fn is_pattern(text: &str) -> bool {
     let prefix = text.strip_suffix("-*");
-    prefix.is_some_and(|prefix| prefix.len() <= MAX_PREFIX && check_name(prefix).is_ok())
+    prefix.is_some_and(|prefix| prefix.len() <= MAX_PREFIX && check_stack_name(prefix).is_ok())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -97,7 +97,7 @@ pub enum InvalidGrant {
     #[error("the admin role cannot be limited to a stack: remove --stack, or use the deploy role")]
     AdminWithStack,
     #[error(
-        "the stack name must have 1 to 63 letters, digits, '-' and '_', with a letter or digit at both ends"
+        "the stack name must have 1 to 100 letters, digits, '-' and '_', with a letter or digit at both ends"
     )]
     StackName,
     #[error(
@@ -149,14 +149,14 @@ impl Grant {
         };
         let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
         let rest = stack.strip_prefix(pattern.trim_end_matches('*'));
-        check_name(stack).is_ok() && rest.is_some_and(|rest| rest.bytes().all(is_plain))
+        check_stack_name(stack).is_ok() && rest.is_some_and(|rest| rest.bytes().all(is_plain))
     }
 
     pub fn validate(&self) -> Result<(), InvalidGrant> {
         match (self.role, &self.stack) {
             (AccessRole::Deploy, None) => Err(InvalidGrant::MissingStack),
             (AccessRole::Admin, Some(_)) => Err(InvalidGrant::AdminWithStack),
-            (_, Some(stack)) if check_name(stack).is_err() && !is_pattern(stack) => {
+            (_, Some(stack)) if check_stack_name(stack).is_err() && !is_pattern(stack) => {
                 Err(if stack.contains(['*', '?', '[']) {
                     InvalidGrant::Pattern
                 } else {

@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    name::check_name,
+    name::check_reference,
     service::{PortConfig, Protocol},
 };
 
@@ -242,7 +242,7 @@ fn network_mode(text: &str) -> Option<NetworkMode> {
         return Some(NetworkMode::Isolated);
     }
     let service = text.strip_prefix("service:")?;
-    check_name(service).ok()?;
+    check_reference(service).ok()?;
     Some(NetworkMode::Service(service.to_owned()))
 }
 

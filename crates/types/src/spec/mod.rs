@@ -37,7 +37,11 @@ pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,
     LogDriverError, LogKeeping, Packing, SyslogFormat, TagPart, Tls as LogTls,
 };
-pub use name::{NameError, STACK_LABEL, check_name, stack_of};
+pub use name::{
+    MAX_DNS_NAME, MAX_STACK_NAME, NameError, STACK_LABEL, check_name, check_name_in,
+    check_reference, check_stack_name, stack_of,
+};
+pub(crate) use name::{MAX_SCOPED_NAME, scoped_limit};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
 pub use protect::{BackupTimes, Failover, Protect, ProtectError, Retention, VolumeEngine};
 pub use route::{ForwardAuth, ProxyOptions, Rate, Route, RouteError, TaskRoute};

@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")] // Wrapped in `format::legacy`.
 pub struct ServiceSpec {
-    /// Unique in the cluster without regard to case; at most 63 characters, no dots.
+    /// Unique in the cluster without regard to case; see [`check_name_in`](super::check_name_in).
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub task: Shared<TaskSpec>,

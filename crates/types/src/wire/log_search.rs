@@ -41,7 +41,9 @@ impl LogSearch {
         let job = job.filter(|(_, step)| step.parse::<u8>().is_ok());
         [service, job.map_or(service, |(owner, _)| owner)]
             .into_iter()
-            .any(|full| name == full || name == self.short_name(full))
+            .any(|full| {
+                name == self.short_name(full) || self.short_name(name) == full || name == full
+            })
     }
 }
 

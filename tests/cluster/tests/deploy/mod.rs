@@ -4,6 +4,7 @@ mod dependencies;
 mod django_slow;
 mod failures;
 mod groups;
+mod long_names;
 mod networks;
 mod project_files;
 mod round_trips;

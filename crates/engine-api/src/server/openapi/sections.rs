@@ -547,7 +547,7 @@ fn period(operation: Operation) -> Operation {
 
 fn archive(operation: Operation) -> Operation {
     operation
-        .required::<String>("stack", "The name of the stack; at most 63 bytes.")
+        .required::<String>("stack", "The name of the stack; at most 100 bytes.")
         .required::<String>("digest", "The archive's digest, as `sha256:HEX`.")
 }
 

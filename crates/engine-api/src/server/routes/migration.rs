@@ -31,7 +31,9 @@ pub(crate) async fn receive(
         stack: query.text("stack").to_owned(),
         is_final: query.flag("final"),
     };
-    if !(1..=64).contains(&pass.origin.len()) || pass.stack.len() > 64 {
+    if !(1..=64).contains(&pass.origin.len())
+        || pass.stack.len() > shoal_types::spec::MAX_STACK_NAME
+    {
         return Err(ApiError::bad_request(
             "origin is required, and origin and stack may have at most 64 bytes",
         ));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Route;
 use crate::{
     format::FeatureLevel,
-    spec::name::check_name,
+    spec::name::{MAX_SCOPED_NAME, check_name, check_stack_name},
     units::{self, Base},
 };
 
@@ -165,7 +165,7 @@ impl Route {
             }
             ("share", Some(text)) => {
                 let expected = "the name of a stack, or of a service without a stack";
-                check_name(text).map_err(|_| invalid("share", text, expected))?;
+                check_stack_name(text).map_err(|_| invalid("share", text, expected))?;
                 self.share.push(text.to_owned());
             }
             _ => self.proxy.set(option)?,
@@ -261,7 +261,7 @@ fn parse_redirect(text: &str) -> Result<String, RouteError> {
 
 fn parse_secret(field: &'static str, text: &str) -> Result<String, RouteError> {
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if (1..=64).contains(&text.len()) && text.bytes().all(is_name_byte) {
+    if (1..=MAX_SCOPED_NAME).contains(&text.len()) && text.bytes().all(is_name_byte) {
         return Ok(text.to_owned());
     }
     // The value may be a password that was given instead of a secret's name.

@@ -9,7 +9,7 @@ use super::{
     parse::{invalid, is_request_path, parse_duration, parse_port, split, split_path},
 };
 use crate::{
-    spec::{ServiceSpec, name::check_name},
+    spec::{ServiceSpec, name::check_reference},
     units,
 };
 
@@ -224,7 +224,7 @@ fn parse_forward_auth(text: &str) -> Result<ForwardAuth, RouteError> {
     let path = if path.is_empty() { "/" } else { path };
 
     match port.map_or(Ok(80), parse_port) {
-        Ok(port) if check_name(service).is_ok() && is_request_path(path) => Ok(ForwardAuth {
+        Ok(port) if check_reference(service).is_ok() && is_request_path(path) => Ok(ForwardAuth {
             service: service.to_owned(),
             port,
             path: path.to_owned(),

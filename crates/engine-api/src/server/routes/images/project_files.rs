@@ -3,6 +3,7 @@
 use axum::body::Body;
 use http::StatusCode;
 use shoal_engine::image::{Digest, ProjectFiles};
+use shoal_types::spec::MAX_STACK_NAME;
 use shoal_types::text::error_chain;
 
 use crate::{
@@ -15,8 +16,6 @@ use crate::{
     },
     wire,
 };
-
-const MAX_STACK_NAME: usize = 63;
 
 /// Returns the ID of the image of an archive that this manager has already received.
 pub(crate) async fn find(

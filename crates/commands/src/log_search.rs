@@ -207,16 +207,7 @@ impl Printer<'_> {
 
 /// Removes colours, which many programs write, and escapes all other control characters.
 fn as_text(line: &str) -> String {
-    let mut parts = line.split("\x1b[");
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let command = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
-        match command.strip_prefix('m') {
-            Some(rest) => text.push_str(rest),
-            None => text.extend(["\x1b[", part]),
-        }
-    }
-    printable::lines(&text).into_owned()
+    printable::lines(&shoal_types::text::without_colors(line)).into_owned()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Formats errors for people.
+//! Formats errors and logs for people.
 
 use std::error::Error;
 
@@ -12,6 +12,22 @@ pub fn error_chain(error: &(impl Error + ?Sized)) -> String {
         }
     }
     text
+}
+
+/// Removes the escape sequences that select colours.
+#[must_use]
+pub fn without_colors(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';' || c == ':');
+        // GNU programs also clear the rest of the line after each colour.
+        match rest.strip_prefix('m').or_else(|| part.strip_prefix('K')) {
+            Some(rest) => plain.push_str(rest),
+            None => plain.extend(["\x1b[", part]),
+        }
+    }
+    plain
 }
 
 /// Removes the error numbers that Rust appends to OS errors: `No such file or directory (os error 2)`.

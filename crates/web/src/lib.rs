@@ -13,4 +13,4 @@ mod terminal;
 mod views;
 
 pub use self::deployer::{Deployer, PlanResult, RollbackPlan, RollbackRequest};
-pub use self::server::{Body, LocalServer, Site, is_page_path, without_colors};
+pub use self::server::{Body, LocalServer, Site, is_page_path};

@@ -139,7 +139,7 @@ async fn read(api: &Client, service: &str, ignored: &[Task]) -> Result<Option<St
         bytes.drain(..bytes.len().saturating_sub(MAX_BYTES));
     }
 
-    let text = shoal_web::without_colors(&String::from_utf8_lossy(&bytes));
+    let text = shoal_types::text::without_colors(&String::from_utf8_lossy(&bytes));
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.len() > MAX_LINES {
         lines[0] = "…";

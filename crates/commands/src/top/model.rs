@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 use shoal_api_types::wire::{Overview, OverviewQuery, OverviewTable};
+use shoal_types::text::without_colors;
 
 use super::{
     keys::Key,
@@ -80,20 +81,6 @@ impl Logs {
             }
         }
     }
-}
-
-/// Removes the sequences that set colors. Other control characters are escaped when a line is rendered.
-fn without_colors(line: &str) -> String {
-    let mut parts = line.split("\x1b[");
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
-        match rest.strip_prefix('m') {
-            Some(text) => plain.push_str(text),
-            None => plain.extend(["\x1b[", part]),
-        }
-    }
-    plain
 }
 
 /// The IO that a key requests.

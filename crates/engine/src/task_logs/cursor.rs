@@ -88,9 +88,13 @@ impl Cursor {
 
     /// Scans whole lines, and returns how many bytes of them are done.
     fn scan(&mut self, block: &[u8], pattern: &Pattern) -> usize {
-        // A match may span pieces, which the filter would miss.
+        // A match may span pieces or colour codes, which the filter would miss.
         let has_pieces = self.begun.iter().any(Option::is_some) || may_have_piece(block);
-        let filter = pattern.encoded.as_ref().filter(|_| !has_pieces);
+        let has_colors = || memchr::memmem::find(block, br"\u001b[").is_some();
+        let filter = pattern
+            .encoded
+            .as_ref()
+            .filter(|_| !has_pieces && !has_colors());
 
         let (mut rest, mut found) = (block, 0);
         while !rest.is_empty() {

@@ -7,6 +7,7 @@ use regex::{
     Regex as TextRegex,
     bytes::{Regex, RegexBuilder},
 };
+use shoal_types::text::without_colors;
 
 const MAX_LENGTH: usize = 1024;
 /// The limit of a compiled expression in bytes.
@@ -38,10 +39,13 @@ impl Pattern {
         })
     }
 
+    /// Matches the message as the user sees it, without colours, or as it was written.
     pub(super) fn matches(&self, message: &[u8]) -> bool {
-        self.message
-            .as_ref()
-            .is_none_or(|regex| regex.is_match(message))
+        let plain = || without_colors(&String::from_utf8_lossy(message));
+        self.message.as_ref().is_none_or(|regex| {
+            regex.is_match(message)
+                || (message.contains(&0x1b) && regex.is_match(plain().as_bytes()))
+        })
     }
 }
 

@@ -315,3 +315,21 @@ fn kept_logs_give_way_on_a_full_disk() {
         [4 << 30, 1 << 30, 512 << 20]
     );
 }
+
+#[test]
+fn a_search_ignores_colors() {
+    let tasks = [task(1, "s", "web")];
+    let node = Node::new(&tasks);
+    node.write(
+        &tasks[0],
+        &entry(1, "stdout", "\x1b[1;31mERROR\x1b[m\x1b[K: x\n"),
+    );
+
+    for (grep, count) in [("^ERROR: x$", 1), ("ERROR: y", 0)] {
+        let query = LogSearch {
+            grep: grep.to_owned(),
+            ..LogSearch::default()
+        };
+        assert_eq!(round(&mut node.logs.search(query)).len(), count, "{grep}");
+    }
+}

@@ -9,6 +9,7 @@ use shoal_api_types::{
     client::{Client, LogSearch},
     wire::{LogEntry, Overview},
 };
+use shoal_types::text::without_colors;
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
     time::sleep,
@@ -16,7 +17,7 @@ use tokio::{
 
 use super::{
     load::{ApiError, call},
-    logs::{self, BACKLOG, BATCH_TIME, MAX_BATCH, Update, shortened, without_colors},
+    logs::{self, BACKLOG, BATCH_TIME, MAX_BATCH, Update, shortened},
     response::{self, Response},
     sessions::Session,
 };

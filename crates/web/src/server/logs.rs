@@ -7,6 +7,7 @@ use shoal_api_types::{
     client::{Client, LogOptions},
     wire::{LogStream, OverviewQuery, OverviewTable, Time},
 };
+use shoal_types::text::without_colors;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until},
@@ -154,21 +155,6 @@ fn parse(line: &str, stderr: bool) -> LogLine {
         stderr,
         text: shortened(&without_colors(text)),
     }
-}
-
-/// Removes the escape sequences that select colours.
-pub fn without_colors(text: &str) -> String {
-    let mut parts = text.split("\x1b[");
-    let mut plain = parts.next().unwrap_or("").to_owned();
-    for part in parts {
-        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
-        if let Some(rest) = rest.strip_prefix('m') {
-            plain.push_str(rest);
-        } else {
-            plain.extend(["\x1b[", part]);
-        }
-    }
-    plain
 }
 
 pub(super) fn shortened(text: &str) -> String {

@@ -17,7 +17,6 @@ mod tests;
 
 pub use self::{
     local::LocalServer,
-    logs::without_colors,
     response::Body,
     site::{Site, is_page_path},
 };

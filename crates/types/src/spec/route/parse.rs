@@ -149,7 +149,9 @@ impl Route {
             }
             ("body", Some(text)) => {
                 let error = || invalid("body", text, "a size such as 512k, 10m or 1g");
-                self.body = Some(units::size(text, Base::Binary).map_err(|_| error())?);
+                let size = units::size(text, Base::Binary).map_err(|_| error())?;
+                // As in nginx, zero means that there is no limit.
+                self.body = (size > 0).then_some(size);
             }
             ("timeout", Some(text)) => {
                 let error = || invalid("timeout", text, "a duration from 1s to 24h");

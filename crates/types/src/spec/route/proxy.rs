@@ -210,10 +210,11 @@ fn parse_header_name(field: &'static str, text: &str) -> Result<String, RouteErr
     Ok(name)
 }
 
-/// Parses a duration or a number of days into seconds.
+/// Parses a duration, a number of days or a number of seconds into seconds.
 fn parse_age(text: &str) -> Option<u32> {
     match text.strip_suffix('d') {
         Some(days) => days.parse::<u32>().ok()?.checked_mul(DAY),
+        None if text.bytes().all(|byte| byte.is_ascii_digit()) => text.parse().ok(),
         None => units::label_duration(text)?.as_secs().try_into().ok(),
     }
 }
@@ -246,13 +247,15 @@ fn parse_requests(text: &str) -> Option<u32> {
 
 fn parse_rate(text: &str) -> Option<Rate> {
     let (requests, period) = text.split_once('/')?;
-    let one = if matches!(period, "s" | "m" | "h") {
-        "1"
-    } else {
-        ""
+    let period = match period {
+        "s" | "sec" | "second" => "1s",
+        "m" | "min" | "minute" => "1m",
+        "h" | "hr" | "hour" => "1h",
+        "d" | "1d" | "day" => "24h",
+        duration => duration,
     };
     Some(Rate {
         requests: parse_requests(requests)?,
-        period: parse_duration(&format!("{one}{period}"), 1)?,
+        period: parse_duration(period, 1)?,
     })
 }

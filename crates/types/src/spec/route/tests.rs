@@ -181,3 +181,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn values_may_be_written_as_for_other_proxies() {
+    let parse = |options: &str| Route::parse("", &format!("a.test:80,{options}")).unwrap();
+    assert_eq!(
+        parse("body=0,rate=100/min,hsts=31536000"),
+        parse("rate=100/m,hsts")
+    );
+}

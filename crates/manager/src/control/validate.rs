@@ -11,8 +11,8 @@ use shoal_types::{
     format::FeatureLevel,
     object::{Kind, Node},
     spec::{
-        ContainerOptions, ContainerSpec, FileReference, MAX_DNS_NAME, NetworkSpec, PublishMode,
-        ServiceMode, ServiceSpec, check_name_in, stack_of,
+        ContainerOptions, ContainerSpec, FileReference, MAX_DNS_NAME, NetworkSpec, Protect,
+        PublishMode, ServiceMode, ServiceSpec, check_name_in, stack_of,
     },
     template::{MAX_INSERTED_BYTES, label_bytes},
 };
@@ -46,6 +46,10 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     crate::variables::validate(state, id, spec)?;
     port_conflicts(state, id, spec)?;
     autoscale::validate(state, spec)?;
+    let mut mounts = spec.task.container.mounts.iter();
+    if mounts.any(|mount| Protect::has_newer_value(&mount.kind)) {
+        state.admit(FeatureLevel::CHANGES)?;
+    }
     super::protect::validate(state, id, spec)?;
     routes::validate(state, id, spec)
 }

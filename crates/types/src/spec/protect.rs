@@ -69,7 +69,7 @@ pub enum ProtectError {
     UnknownOption(String),
     #[error("{0} must be {1}")]
     Value(&'static str, &'static str),
-    #[error("backup must be hourly, daily, off or a schedule: {0}")]
+    #[error("backup must be hourly, daily, weekly, monthly, off or a schedule: {0}")]
     Backup(ScheduleError),
     #[error("{option} has no effect with {setting}: remove one of them")]
     NoEffect {
@@ -115,6 +115,19 @@ impl Protect {
     /// Returns whether a volume label belongs to the protection.
     pub fn is_label(key: &str) -> bool {
         key == Self::LABEL || option_of(key).is_some()
+    }
+
+    /// Returns whether a mount has a value that nodes below the feature level `CHANGES` cannot
+    /// parse. They would treat the volume as unprotected.
+    pub fn has_newer_value(kind: &MountKind) -> bool {
+        let MountKind::Volume { labels, .. } = kind else {
+            return false;
+        };
+        labels.iter().any(|(key, value)| match option_of(key) {
+            Some("backup") => matches!(value.trim(), "weekly" | "monthly"),
+            Some("keep") => value.contains("yearly"),
+            _ => false,
+        })
     }
 
     /// Returns the protection that a mount of a stored spec requests. Older releases stored labels
@@ -185,6 +198,7 @@ impl Protect {
             ("backup", "off" | "false") => self.backup = BackupTimes::Off,
             ("backup", "hourly") => self.backup = BackupTimes::Hourly,
             ("backup", "daily") => self.backup = BackupTimes::Daily,
+            ("backup", "weekly" | "monthly") => self.set(option, &format!("@{value}"))?,
             ("backup", _) => {
                 self.backup = BackupTimes::At(value.parse().map_err(ProtectError::Backup)?);
             }
@@ -273,17 +287,23 @@ impl FromStr for Retention {
             });
         }
 
-        let mut counts = [0_u32; 4];
+        let mut counts = [0_u32; 5];
         let mut words = text.split([' ', ',']).filter(|word| !word.is_empty());
         while let Some(count) = words.next() {
             let count = count.parse::<u32>().ok().filter(|n| (1..=1000).contains(n));
             let period = words.next().ok_or(INVALID)?;
-            let index = Self::PERIODS.iter().position(|name| *name == period);
+            let index = Self::PERIODS
+                .iter()
+                .chain(&["yearly"])
+                .position(|name| *name == period);
             let index = index.filter(|index| counts[*index] == 0).ok_or(INVALID)?;
             counts[index] = count.ok_or(INVALID)?;
         }
 
-        if counts == [0; 4] {
+        // The stored format has no years. Their backups are among those of their months.
+        let [hourly, daily, weekly, monthly, yearly] = counts;
+        let counts = [hourly, daily, weekly, monthly.max(12 * yearly)];
+        if counts == [0; 4] || counts[3] > 1000 {
             return Err(INVALID);
         }
         Ok(Self::from_counts(counts))
@@ -375,5 +395,15 @@ mod tests {
         assert!(keep("7 daily, 1 weekly").covers(&keep("7 daily")));
         assert!(!keep("1000 daily").covers(&keep("1 hourly")));
         assert!(!Retention::default().covers(&keep("all")));
+    }
+
+    #[test]
+    fn longer_periods_are_abbreviations() {
+        for (short, long) in [
+            (".backup=weekly", ".backup=@weekly"),
+            (".keep=6 monthly, 2 yearly", ".keep=24 monthly"),
+        ] {
+            assert_eq!(parse(short).unwrap(), parse(long).unwrap());
+        }
     }
 }

@@ -16,6 +16,7 @@ use shoal_types::{
     wire::backup::{Location, Target},
 };
 
+use super::ssh_keys;
 use crate::{
     error::{CliError, Result},
     input_files,
@@ -198,12 +199,24 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
 
     if let Some(path) = &args.cacert {
         target.ca_certificate = input_files::read_file(path)?;
+        if target.ca_certificate.trim().is_empty() {
+            return fail(&format!(
+                "invalid --cacert: {} is empty; name a file with PEM certificates",
+                path.display()
+            ));
+        }
     }
     if let Some(path) = &args.ssh_key {
-        target.secret.0 = input_files::read_file(path)?;
+        target.secret.0 = ssh_keys::private_key(&input_files::read_file(path)?)
+            .map_err(|why| CliError::message(format!("invalid --ssh-key: {why}")))?;
     }
     if !args.host_key.is_empty() {
-        target.host_keys.clone_from(&args.host_key);
+        // An empty value must stay invalid, or else any key would be pinned.
+        let lines = args
+            .host_key
+            .iter()
+            .flat_map(|text| text.trim_ascii().split('\n'));
+        target.host_keys = lines.map(ssh_keys::host_key).collect();
     }
 
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -221,6 +234,7 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
         Location::S3 => {
             set(&mut target.user, "AWS_ACCESS_KEY_ID");
             set(&mut target.secret.0, "AWS_SECRET_ACCESS_KEY");
+            set(&mut target.region, "AWS_REGION");
             set(&mut target.region, "AWS_DEFAULT_REGION");
             if target.user.is_empty() || target.secret.0.is_empty() {
                 return fail(

@@ -3,6 +3,7 @@
 mod init;
 mod list;
 mod run;
+mod ssh_keys;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{

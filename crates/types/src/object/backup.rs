@@ -96,6 +96,10 @@ impl RecoveryFile {
     /// Parses and validates a file. No error quotes its content.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let file: Self = serde_json::from_slice(bytes).map_err(|error| {
+            // Unlike errors about a value, syntax errors never quote the input.
+            if !error.is_data() && bytes.trim_ascii_start().starts_with(b"{") {
+                return format!("the recovery file is not valid JSON: {error}");
+            }
             format!(
                 "not a recovery file (line {}): use the file that \"shoal backup init\" wrote",
                 error.line()
@@ -133,7 +137,8 @@ mod tests {
 
         for (text, message) in [
             (format!("{key:?}"), "not a recovery file"),
-            (valid.replace("\"}", ""), "not a recovery file"),
+            (valid.replace("\"}", ""), "not valid JSON"),
+            (valid.replace("\"}", "\",}"), "trailing comma at line 1"),
             (valid.replace(":1", ":2"), "unknown version 2"),
             (valid.replace("ab\"", "\""), "invalid recovery key"),
             (valid.replace("/mnt", "mnt"), "invalid backup target"),

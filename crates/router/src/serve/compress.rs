@@ -37,6 +37,11 @@ const TYPES: [&str; 10] = [
 /// Compresses `reply` if it is suitable, the client accepts that, and an encoder is free.
 pub(super) fn apply(mut reply: Reply, request: &Parts, encoders: &Rc<Encoders>) -> Reply {
     let headers = &mut reply.headers;
+    if reply.status == StatusCode::NOT_MODIFIED {
+        revalidate(headers, &request.headers);
+        return reply;
+    }
+
     let is_small = reply
         .source
         .length()
@@ -44,9 +49,7 @@ pub(super) fn apply(mut reply: Reply, request: &Parts, encoders: &Rc<Encoders>) 
     if is_small || !is_compressible(reply.status, headers) {
         return reply;
     }
-    if !lists(headers, &header::VARY, "accept-encoding") {
-        headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-    }
+    add_vary(headers);
 
     if !reply.source.is_end_stream()
         && let Some(coding) = negotiate(&request.headers)
@@ -62,6 +65,24 @@ pub(super) fn apply(mut reply: Reply, request: &Parts, encoders: &Rc<Encoders>) 
         }));
     }
     reply
+}
+
+fn add_vary(headers: &mut HeaderMap) {
+    if !lists(headers, &header::VARY, "accept-encoding") {
+        headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    }
+}
+
+/// A cache copies the headers of a 304 into its stored response, which may be compressed. A 304
+/// has no type or size, so only a strong tag in the request shows that the response is not.
+fn revalidate(headers: &mut HeaderMap, request: &HeaderMap) {
+    add_vary(headers);
+
+    let tag = headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
+    let has_original = tag.is_some_and(|tag| lists(request, &header::IF_NONE_MATCH, tag));
+    if !has_original && negotiate(request).is_some() {
+        weaken_tag(headers);
+    }
 }
 
 fn is_compressible(status: StatusCode, headers: &HeaderMap) -> bool {
@@ -125,7 +146,10 @@ fn describe(headers: &mut HeaderMap, coding: Coding) {
     ] {
         headers.remove(name);
     }
+    weaken_tag(headers);
+}
 
+fn weaken_tag(headers: &mut HeaderMap) {
     if let Some(tag) = headers.get_mut(header::ETAG)
         && !tag.as_bytes().starts_with(b"W/")
         && let Ok(weak) = HeaderValue::from_bytes(&[&b"W/"[..], tag.as_bytes()].concat())

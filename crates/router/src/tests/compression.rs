@@ -100,3 +100,25 @@ async fn each_part_of_a_stream_arrives_at_once_and_a_cut_is_an_error() {
         assert!(soon(body.collect()).await.is_err());
     }
 }
+
+#[tokio::test]
+async fn a_304_has_the_headers_of_the_cached_response() {
+    let (server, proxy) = start().await;
+    tokio::spawn(async move {
+        let answer = "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\nconnection: close\r\n\r\n";
+        loop {
+            server.request().await.send(answer).await;
+        }
+    });
+
+    let mut client = proxy.http2().await;
+    for tag in ["W/\"1\"", "\"1\""] {
+        let mut request = request("gzip");
+        request
+            .headers_mut()
+            .insert("if-none-match", tag.parse().unwrap());
+        let response = soon(client.send_request(request)).await.unwrap();
+        assert_eq!(response.headers()["etag"], tag);
+        assert_eq!(response.headers()["vary"], "Accept-Encoding");
+    }
+}

@@ -14,7 +14,10 @@ use serde_json::json;
 use shoal_buildkit::{client::CacheDirectory, messages::TypedAttributes};
 
 use super::BuildArgs;
-use crate::error::{CliError, Result};
+use crate::{
+    error::{CliError, Result},
+    output,
+};
 
 /// The annotation of an index entry that holds its tag.
 const TAG: &str = "org.opencontainers.image.ref.name";
@@ -64,6 +67,13 @@ impl Caches {
     pub(super) fn of(args: &BuildArgs) -> Result<Self> {
         let mut caches = Self::default();
         for text in &args.cache_from {
+            // A missing cache only slows a build down, so the Compose specification ignores it.
+            if let Some(kind) = unsupported_kind(text) {
+                output::note(format!(
+                    "WARNING: the cache of type {kind} is ignored: use type=registry or type=local"
+                ));
+                continue;
+            }
             for mut cache in parse(text, "--cache-from", "src")? {
                 if let Some(path) = cache.attributes.get("src").cloned() {
                     // The directory does not exist yet when a pipeline first runs.
@@ -150,6 +160,14 @@ fn write_index(directory: &Path, tag: &str, manifest: &str) -> io::Result<()> {
     fs::rename(partial, directory.join(INDEX))
 }
 
+fn unsupported_kind(text: &str) -> Option<&str> {
+    let value = |key: &str| {
+        text.split(',')
+            .find_map(|field| field.trim().strip_prefix(key))
+    };
+    value("type=").filter(|kind| !matches!(*kind, "registry" | "local") && value("ref=").is_none())
+}
+
 /// Parses a list of images, or `type=KIND,KEY=VALUE…`. `path_key` names the directory of `type=local`.
 fn parse(text: &str, flag: &str, path_key: &str) -> Result<Vec<TypedAttributes>> {
     // The value is not quoted, because the options of other cache types can be credentials.
@@ -212,7 +230,7 @@ mod tests {
     #[test]
     fn locations_are_parsed_as_in_buildx() {
         let found = caches(
-            "a,b type=registry,ref=c type=local,src=/missing",
+            "a,b type=gha scope=x,type=s3 type=registry,ref=c type=local,src=/missing",
             "type=inline d",
         )
         .unwrap();
@@ -224,7 +242,7 @@ mod tests {
         assert_eq!(found.exports.len(), 1);
         assert!(found.directories.is_empty());
         for (from, to, expected) in [
-            ("type=gha", "", "for --cache-from: expected an image"),
+            ("type=registry", "", "for --cache-from: expected an image"),
             ("type=local,dest=a", "", "src is missing"),
             (
                 "",

@@ -241,8 +241,10 @@ pub(super) fn is_usable(node: &Node) -> bool {
 /// traffic of a Docker on the same server.
 pub(super) fn held(spec: &ServiceSpec, origin: &str) -> ServiceSpec {
     let mut held = spec.clone();
-    held.labels
-        .retain(|label, _| label.starts_with("com.docker.stack.") || label == options::COMPOSE);
+    held.labels.retain(|label, _| {
+        label.starts_with("com.docker.stack.")
+            || [options::COMPOSE, options::VOLUMES].contains(&label.as_str())
+    });
     held.labels.insert(HELD_LABEL.to_owned(), origin.to_owned());
     if let Some(endpoint) = &mut held.endpoint_spec {
         endpoint.ports.clear();

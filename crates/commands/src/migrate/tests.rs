@@ -105,10 +105,13 @@ fn unknown_settings_are_listed_and_inherited_ones_are_dropped() {
 fn a_held_service_has_no_tasks_or_ports() {
     let mut web = container("web", true, json!([]));
     web["HostConfig"]["PortBindings"] = json!({"80/tcp": [{"HostPort": "8080"}]});
-    let spec = convert(&survey(vec![web]), &[]).0.services.remove(0).spec;
+    let mut spec = convert(&survey(vec![web]), &[]).0.services.remove(0).spec;
     assert_eq!(spec.ports()[0].published_port, 8080);
 
+    spec.labels
+        .insert("shoal.volumes".to_owned(), "follow".to_owned());
     let held = target::held(&spec, "old");
+    assert_eq!(held.labels["shoal.volumes"], "follow");
     assert_eq!((held.mode.replicas(), held.ports().len()), (Some(0), 0));
 }
 

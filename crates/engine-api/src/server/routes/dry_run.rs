@@ -142,7 +142,7 @@ fn problems<T>(
         Some(wire::DeploymentProblem {
             kind: kind.to_owned(),
             name,
-            message: error.message,
+            message: wire::docker_phrases::reason(&error.message),
             code: Some(error.code),
             field: error.field.unwrap_or_default(),
         })

@@ -91,8 +91,10 @@ fn filters(context: &Context) -> Markup {
                 }
             }
             // The script converts these times to and from the browser's time zone.
-            label { "From" input type="datetime-local" name="since" data-time=(filter.since); }
-            label { "To" input type="datetime-local" name="until" data-time=(filter.until); }
+            div.range {
+                label { "From" input type="datetime-local" name="since" data-time=(filter.since); }
+                label { "To" input type="datetime-local" name="until" data-time=(filter.until); }
+            }
         }
     }
 }

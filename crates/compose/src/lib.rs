@@ -93,6 +93,8 @@ pub struct Sources {
     pub stored: Vec<Variable>,
     /// The choice of files is not explained.
     pub is_quiet: bool,
+    /// The service of a one-off command. As in Compose, naming it activates its profiles.
+    pub one_off: Option<String>,
 }
 
 impl Sources {
@@ -284,7 +286,12 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     let mut project = whole.project;
     version(&mut project.version);
-    let active = environment.profiles(&sources.profile);
+    let mut active = environment.profiles(&sources.profile);
+    for (name, service) in &project.services.0 {
+        if sources.one_off == Some(name.replace('.', "-")) {
+            active.extend(service.profiles.clone());
+        }
+    }
     remove_inactive(&mut project, &active, &mut report);
     if sources.is_project {
         report.variables.collect(&mut project, &environment);

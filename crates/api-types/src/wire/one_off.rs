@@ -1,6 +1,6 @@
 //! One-off commands. Docker lacks these objects.
 
-use super::common::object;
+use super::{ServiceSpec, common::object};
 
 object! {
     /// The body of `POST /services/{id}/one-off`. An absent field keeps the service's setting.
@@ -16,6 +16,8 @@ object! {
         tty: bool = "Tty" omitempty;
         rows: u16 = "Rows" omitempty;
         columns: u16 = "Columns" omitempty;
+        /// The settings of a service of the same stack that is not deployed, to use instead.
+        spec: Option<ServiceSpec> = "Spec" omitempty;
     }
 
     /// The response to `POST /services/{id}/one-off`.

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-fn default_args() -> DeployArgs {
+pub(super) fn default_args() -> DeployArgs {
     let matches = DeployArgs::augment_args(Command::new("deploy")).get_matches_from(["deploy"]);
     DeployArgs::from_arg_matches(&matches).expect("the command has no required argument")
 }

@@ -42,6 +42,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod transaction;
+pub(crate) mod undeployed;
 mod undo;
 mod upgraded;
 pub(crate) mod urls;

@@ -69,6 +69,7 @@ pub(super) async fn run<'a>(
         quiet: args.quiet,
     };
     let mut builds = images::requests(&mut loaded, options);
+    super::undeployed::limit_builds(&mut builds, &loaded, &args.sources);
     images::drop_build_secrets(&mut loaded);
 
     // The notes so far follow from the files, so every deployment has the same ones.

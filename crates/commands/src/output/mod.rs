@@ -24,6 +24,15 @@ thread_local! {
     static IS_MUTED: Cell<bool> = const { Cell::new(false) };
 }
 
+tokio::task_local! {
+    static IS_DIVERTED: ();
+}
+
+/// Sends the output of `work` to standard error, because standard output belongs to a container.
+pub(crate) async fn diverted<T>(work: impl Future<Output = T>) -> T {
+    IS_DIVERTED.scope((), work).await
+}
+
 /// Discards the output of this thread, which runs a command inside a server.
 pub(crate) fn mute_thread() {
     IS_MUTED.set(true);
@@ -34,6 +43,10 @@ pub fn write(bytes: impl AsRef<[u8]>) -> Result {
     if IS_MUTED.get() {
         return Ok(());
     }
+    if IS_DIVERTED.try_with(|()| write_error(&bytes)).is_ok() {
+        return Ok(());
+    }
+
     let mut out = io::stdout().lock();
     out.write_all(bytes.as_ref())
         .and_then(|()| out.flush())

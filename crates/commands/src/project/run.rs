@@ -6,6 +6,7 @@ use std::{
 };
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use shoal_api_types::{
     channel::{Channel, Event, Message, Stream},
     client::{Client, Filters, Hijacked},
@@ -19,10 +20,12 @@ use crate::{
         Output, Signals, ended_by,
         terminal::{self, RawMode},
     },
+    deploy::undeployed,
     error::{CliError, Result, USAGE},
     opts::{list, shell_words::ShellWords},
     output::{self, printable},
     platform,
+    service::registry_auth,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,6 +65,9 @@ pub(super) struct RunArgs {
     /// Username or UID (format: "<name|uid>[:<group|gid>]")
     #[arg(short, long, value_name = "string")]
     user: Option<String>,
+    /// Send your registry credentials to the node, for a service that is not deployed
+    #[arg(long)]
+    with_registry_auth: bool,
     /// Working directory inside the container
     #[arg(short, long, value_name = "string")]
     workdir: Option<String>,
@@ -84,10 +90,31 @@ fn variable(text: &str) -> Result<String, String> {
 
 pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
     let api = &project.session.api;
-    let request = request(args)?;
-    let service = project.service(&args.service).await?;
+    let mut request = request(args)?;
+    let services = project.services().await?;
 
-    let job = api.create_one_off(&service.id, &request).await;
+    let job = match project.find(&services, &args.service) {
+        Ok(service) => api.create_one_off(&service.id, &request).await,
+        Err(unknown) => {
+            let spec = undeployed::prepare(
+                project.session,
+                project.stack(),
+                project.sources,
+                &args.service,
+                args.with_registry_auth,
+            );
+            let spec = output::diverted(spec.boxed_local()).await?.ok_or(unknown)?;
+            let auth = registry_auth(project.session, &spec, args.with_registry_auth)?;
+            request.spec = Some(spec);
+
+            // The command ends if its owner is removed, as the jobs of a deployment are.
+            let lasting = services.iter().find(|service| !service.spec.mode.is_job());
+            let owner = lasting.unwrap_or(&services[0]);
+            api.create_one_off(&owner.id, &request)
+                .registry_auth(auth.as_deref())
+                .await
+        }
+    };
     let job = job.map_err(|error| explain_old_release(error.into()))?;
     for warning in &job.warnings {
         output::note(format!("WARNING: {warning}"));
@@ -149,6 +176,7 @@ fn request(args: &RunArgs) -> Result<OneOffRequest> {
         tty,
         rows,
         columns,
+        spec: None,
     })
 }
 

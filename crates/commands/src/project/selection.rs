@@ -85,7 +85,10 @@ pub(crate) fn apply(
             let (name, cluster) = flags.resolve(target, config)?;
             check_new_name(&name)?;
             args.name = name;
-            if matches!(args.command, super::ProjectCommand::Env(_)) {
+            if matches!(
+                args.command,
+                super::ProjectCommand::Env(_) | super::ProjectCommand::Run(_)
+            ) {
                 *args.sources = flags.sources();
             }
             Ok(cluster)

@@ -234,7 +234,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Returns the spec with the IDs of the secrets and configs that earlier steps have created.
-    async fn bind(&self, submission: &Submission) -> Result<ServiceSpec> {
+    pub(crate) async fn bind(&self, submission: &Submission) -> Result<ServiceSpec> {
         if let (Some((stored, networks)), Some(old)) = (&self.variables, &submission.old) {
             let mut spec = submission.bind(|_, name| {
                 let found = stored.iter().find(|variable| variable.secret_name == name);

@@ -11,7 +11,7 @@ mod tests;
 use shoal_raft_store::State;
 use shoal_types::{ServiceId, object::Service};
 
-pub use self::spec::{OneOffCommand, one_off_job};
+pub use self::spec::{OneOffCommand, one_off_job, undeployed_job};
 
 /// Returns the one-off jobs of a service.
 pub(crate) fn jobs_of(state: &State, service: ServiceId) -> impl Iterator<Item = &Service> {

@@ -1,13 +1,15 @@
 //! Derives the job of a one-off command from a service.
 
+use std::path::Path;
+
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId, OneOff,
+    NodeId, OneOff, ServiceId,
     object::Service,
     project_files::MODES_LABEL,
     spec::{
         ContainerSpec, EndpointMode, HealthCheck, LogDriver, Mount, MountKind, RestartCondition,
-        STACK_LABEL, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy,
+        STACK_LABEL, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy, stack_of,
     },
 };
 
@@ -91,6 +93,62 @@ pub fn one_off_job(
     place(state, service, &mut job);
     let warning = limit_writers(state, service, &mut job);
     Ok((job, warning))
+}
+
+/// Like [`one_off_job`], for a service that is not deployed. The job is removed with `owner`.
+pub fn undeployed_job(
+    state: &State,
+    owner: &Service,
+    spec: ServiceSpec,
+    command: OneOffCommand,
+    suffix: u32,
+) -> Result<(ServiceSpec, Option<String>), ControlError> {
+    if stack_of(&spec.labels) != stack_of(&owner.spec.labels) {
+        let message = format!("the spec must belong to the stack of {}", owner.spec.name);
+        return Err(ControlError::invalid("Spec.Labels", message));
+    }
+    check(state, owner, &command)?;
+    // The validation of a job assumes that its service has passed this check.
+    crate::variables::validate(state, None, &spec)?;
+
+    let service = Service {
+        id: ServiceId::from_random([0; 17]),
+        spec,
+        previous: None,
+        ..owner.clone()
+    };
+    let (mut job, mut warning) = one_off_job(state, &service, command, suffix)?;
+    job.extensions.group_with = service.spec.extensions.group_with;
+    if let Some(mark) = &mut job.task.extensions.one_off {
+        mark.service = owner.id;
+    }
+
+    for other in state.services().filter(|other| !other.spec.is_one_off()) {
+        let (own, theirs) = (&job.task.container, &other.spec.task.container);
+        if !written(own).any(|data| written(theirs).any(|other| other == data)) {
+            continue;
+        }
+        if own.image.split('@').next() == theirs.image.split('@').next() || starts_database(own) {
+            check_second_copy(state, other, &job.task)?;
+        }
+        warning = warning.or_else(|| limit_writers(state, other, &mut job));
+    }
+    Ok((job, warning))
+}
+
+/// Returns the volumes and host paths that a container can write to.
+fn written(container: &ContainerSpec) -> impl Iterator<Item = &Path> {
+    let mounts = container
+        .mounts
+        .iter()
+        .filter(|mount| is_lasting(mount) && !mount.read_only);
+    mounts.filter_map(|mount| match &mount.kind {
+        MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } => {
+            Some(Path::new(name))
+        }
+        MountKind::Bind(bind) => Some(Path::new(&bind.source)),
+        MountKind::Tmpfs(_) | MountKind::Image { .. } => None,
+    })
 }
 
 fn check(state: &State, service: &Service, command: &OneOffCommand) -> Result<(), ControlError> {

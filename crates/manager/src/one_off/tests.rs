@@ -124,3 +124,21 @@ fn a_database_server_never_starts_on_live_data() {
         assert_eq!(job(&draft, &words).is_ok(), is_allowed, "{line}");
     }
 }
+
+#[test]
+fn an_undeployed_service_respects_the_writers_of_its_volumes() {
+    let mut draft = database();
+    draft
+        .push(Change::CreateTask(Box::new(task(1, 1))))
+        .unwrap();
+    let owner = draft.state.service(&service_id(1)).unwrap();
+    let run = |spec| undeployed_job(&draft.state, owner, spec, OneOffCommand::default(), 7);
+
+    let mut tool = owner.spec.clone();
+    tool.extensions.single_writer = false;
+    assert!(run(tool.clone()).is_err());
+
+    tool.task.container.image = "tool".to_owned();
+    let (job, warning) = run(tool).unwrap();
+    assert!(job.task.container.mounts[0].read_only && warning.is_some());
+}

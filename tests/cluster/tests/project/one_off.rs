@@ -224,3 +224,36 @@ fn a_token_runs_commands_and_forwards_ports() {
     let containers = || shoal(shop.cluster.host(1), "ps -a");
     wait_for("the removal", containers, |list| !list.contains("-run-"));
 }
+
+#[test]
+fn a_service_in_a_profile_runs_without_being_deployed() {
+    let shop = Shop::new(1);
+    let host = shop.cluster.host(0);
+    let tools = "services:
+  tool:
+    build: {context: tool, dockerfile_inline: \"FROM scratch\\nADD root.tar /\"}
+    profiles: [tools]
+    volumes: [data:/data]
+    secrets: [own]
+  admin: {image: 'busybox:1', profiles: [admin], volumes: ['/etc:/host']}
+secrets:
+  own: {environment: OWN}
+";
+    fs::write(host.path("tools.yaml"), tools).unwrap();
+    fs::create_dir(host.path("tool")).unwrap();
+    fs::rename(
+        busybox_tar(host.path("tool").as_ref()).unwrap(),
+        host.path("tool/root.tar"),
+    )
+    .unwrap();
+
+    let run = "$P -f compose.yaml -f tools.yaml run";
+    for secret in ["first", "second"] {
+        let command = "sh -c 'ls /data; cat /run/secrets/own'";
+        let script = format!("echo [$(OWN={secret} {run} tool {command})]");
+        shop.check(&script, 0, &format!("[index.html {secret}]"));
+    }
+    shop.check(&format!("{run} admin true"), 1, "--allow");
+    shop.check(&format!("{run} other true"), 1, "has no service");
+    assert_eq!(shoal(host, "service ls --format {{.Name}}"), "shop_db\n");
+}

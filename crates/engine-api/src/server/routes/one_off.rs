@@ -5,10 +5,10 @@ use axum::{
     extract::{Path, Request},
     response::Response,
 };
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use shoal_api_types::channel::{Channel, Event, Message};
 use shoal_engine::{Command, Ended, Engine, Foreground, runtime::TerminalSize, standalone::Status};
-use shoal_manager::{OneOffCommand, one_off_job};
+use shoal_manager::{OneOffCommand, one_off_job, undeployed_job};
 use shoal_types::{
     ContainerId, ServiceId, TaskState, format::FeatureLevel, object::Kind, text::error_chain,
 };
@@ -17,12 +17,17 @@ use tokio::{
     time::{Duration, sleep, timeout},
 };
 
-use super::feature_gate;
+use super::{
+    feature_gate,
+    images::cluster::{describe_image, set_origin},
+    services::{Resolve, check_runnable},
+};
 use crate::{
+    convert,
     server::{
         access::auth::Caller,
         backend::Backend,
-        body::Json,
+        body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find,
         forward::leader_proxy::LeaderRequest,
@@ -38,9 +43,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) async fn gate(
     backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
+    caller: Caller,
+    Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     feature_gate::require(&backend, FeatureLevel::WORKFLOWS)?;
+
+    // The leader reports an invalid body.
+    let request = wire::json::from_slice::<wire::OneOffRequest>(leader.body()).unwrap_or_default();
+    if request.spec.is_some() {
+        feature_gate::require(&backend, FeatureLevel::CHANGES)?;
+    }
+    describe_image(
+        &backend,
+        &caller,
+        request.spec.unwrap_or_default().image(),
+        leader.headers_mut(),
+    );
     leader.send().await
 }
 
@@ -48,6 +66,7 @@ pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
     Path(id): Path<String>,
+    headers: HeaderMap,
     Json(request): Json<wire::OneOffRequest>,
 ) -> ApiResult<Json<wire::OneOffCreated>> {
     let manager = backend.manager()?;
@@ -55,8 +74,6 @@ pub(crate) async fn create(
     let service = find::service(&state, &id)?;
     if let Some(confinement) = caller.confinement() {
         confinement.owned(Kind::Service, &id, &service.spec.labels)?;
-        // An administrator may have given the service more access than the token has.
-        confinement.task(&state, &service.spec.task)?;
     }
 
     let command = OneOffCommand {
@@ -69,9 +86,25 @@ pub(crate) async fn create(
         tty: request.tty,
         console_size: (request.rows > 0).then_some([request.rows, request.columns]),
     };
-    let (mut job, warning) = one_off_job(&state, service, command, rand::random())?;
+    let stored = request.spec.is_none().then_some(&service.spec);
+    let (mut job, warning) = if let Some(spec) = request.spec {
+        let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
+        set_origin(&state, &headers, None, &mut spec);
+        check_runnable(&spec)?;
+        if let Some(confinement) = caller.confinement() {
+            confinement.service(&state, &spec)?;
+        }
+        super::stacks::admit(&backend, &caller, &state, &spec).await?;
+        undeployed_job(&state, service, spec, command, rand::random())?
+    } else {
+        // An administrator may have given the service more access than the token has.
+        if let Some(confinement) = caller.confinement() {
+            confinement.task(&state, &service.spec.task)?;
+        }
+        one_off_job(&state, service, command, rand::random())?
+    };
     if let Some(confinement) = caller.confinement() {
-        confinement.mark(Some(&service.spec), &mut job);
+        confinement.mark(stored, &mut job);
     }
 
     let job = manager.create_service(job).await?;

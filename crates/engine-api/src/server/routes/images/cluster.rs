@@ -151,20 +151,30 @@ pub(crate) async fn forward_spec(
     feature_gate::check_options(&backend, leader.body())?;
     // The leader reports an invalid body.
     let spec = json::from_slice::<wire::ServiceSpec>(leader.body());
-    let headers = leader.headers_mut();
-    headers.remove(HOLDER);
-    headers.remove(REBUILT);
-    if let Ok(spec) = spec {
-        feature_gate::check_routes(&backend, &spec)?;
-        feature_gate::check_volumes(&backend, &spec)?;
-        feature_gate::check_operations(&backend, &spec)?;
-        describe_image(&backend, &caller, spec.image(), headers);
+    if let Ok(spec) = &spec {
+        feature_gate::check_routes(&backend, spec)?;
+        feature_gate::check_volumes(&backend, spec)?;
+        feature_gate::check_operations(&backend, spec)?;
     }
+    describe_image(
+        &backend,
+        &caller,
+        spec.unwrap_or_default().image(),
+        leader.headers_mut(),
+    );
     leader.send().await
 }
 
-/// Adds the headers that apply to `image`.
-fn describe_image(backend: &Backend, caller: &Caller, image: &str, headers: &mut HeaderMap) {
+/// Replaces the client's headers with those that apply to `image`.
+pub(crate) fn describe_image(
+    backend: &Backend,
+    caller: &Caller,
+    image: &str,
+    headers: &mut HeaderMap,
+) {
+    headers.remove(HOLDER);
+    headers.remove(REBUILT);
+
     let Some((name, id)) = image.split_once('@') else {
         return;
     };

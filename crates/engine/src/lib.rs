@@ -58,7 +58,8 @@ pub use self::{
     exec::table::ExecState,
     files::{
         Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
-        MergeReport, NewFile, NewImage, PathStat, ProjectMount, Tree, unpack_archive,
+        MergeReport, NewFile, NewImage, PathStat, ProjectMount, REPLICA_FILES, Tree,
+        unpack_archive,
     },
     image_config::{image_config, image_labels},
     log_drivers::LogSource,

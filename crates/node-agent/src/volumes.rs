@@ -10,7 +10,7 @@ use shoal_engine::{
     Engine,
     blueprint::Blueprint,
     container::StepError,
-    volumes::{Volume, VolumeError, Volumes},
+    volumes::{Parts, Volume, VolumeError, Volumes},
 };
 use shoal_types::{
     object::{NodeDescription, Task, VolumeCopy},
@@ -28,6 +28,8 @@ const REPORT_LIMIT: usize = 2000;
 const RESCAN: Duration = Duration::from_mins(1);
 /// The interval at which empty volumes are checked for their first file.
 const FILL_CHECK: Duration = Duration::from_secs(1);
+/// Shipped files may be many, so the pause between two checks is this many times their duration.
+const PARTS_PAUSE: u32 = 100;
 /// Each check covers the volumes of tasks, and this many of the others in turn, which standalone containers may fill.
 const FILL_BATCH: usize = 16;
 /// The interval at which the node looks for plugins that run outside of the daemon.
@@ -46,11 +48,14 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
     let mut named = listed.ok()?;
     named.sort_by_key(|volume| volume.epoch == 0);
     let copies = named.into_iter().take(REPORT_LIMIT).map(|volume| {
+        let content = content(&volume);
         let copy = VolumeCopy {
             epoch: volume.epoch,
             has_options: volume.has_options(),
             is_image: volume.is_image,
-            is_empty: is_empty(&volume),
+            is_empty: content.are_empty,
+            allows_overlap: content.allow_overlap,
+            options_digest: VolumeCopy::digest_of(&volume.options),
             was_sent: volumes.was_sent(&volume.name),
             // An assignment marks a received copy even if its task never starts.
             has_task_data: volumes.has_task_data(&volume.name)
@@ -61,10 +66,13 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
     Some(copies.collect())
 }
 
-fn is_empty(volume: &Volume) -> bool {
+fn content(volume: &Volume) -> Parts {
     match shoal_types::anonymous::generation(&volume.name) {
-        Some(_) => volume.has_only_empty_parts(),
-        None => volume.is_empty(),
+        Some(_) => volume.parts(),
+        None => Parts {
+            are_empty: volume.is_empty(),
+            allow_overlap: false,
+        },
     }
 }
 
@@ -123,10 +131,20 @@ pub(crate) async fn watch(
             list(&volumes)
         });
 
-        let mut empty = Vec::new();
+        let (mut empty, mut slots) = (Vec::new(), Vec::new());
         if let Ok(Some(copies)) = listed.await {
-            let empty_copies = copies.iter().filter(|(_, copy)| copy.is_empty);
-            empty.extend(empty_copies.map(|(name, _)| name.clone()));
+            for (name, copy) in &copies {
+                let is_slot = shoal_types::anonymous::generation(name).is_some();
+                let parts = Parts {
+                    are_empty: copy.is_empty,
+                    allow_overlap: copy.allows_overlap,
+                };
+                if is_slot && parts != Parts::default() && mounted.contains(name) {
+                    slots.push((name.clone(), parts));
+                } else if !is_slot && copy.is_empty {
+                    empty.push(name.clone());
+                }
+            }
             report(copies);
         }
 
@@ -136,6 +154,7 @@ pub(crate) async fn watch(
             _ = changed.changed() => {}
             Ok(()) = async { assignments.wait_for(|set| mounted_in(set) != mounted).await.map(drop) } => {}
             () = first_file(engine.volumes(), &empty, &mounted), if !empty.is_empty() => {}
+            () = changed_parts(engine.volumes(), &slots), if !slots.is_empty() => {}
             () = time::sleep(RESCAN) => {}
         }
     }
@@ -169,13 +188,38 @@ async fn first_file(volumes: &Arc<Volumes>, empty: &[String], mounted: &BTreeSet
         let names = [&of_tasks, batches.next().unwrap_or_default()].concat();
         let volumes = volumes.clone();
         let are_empty = move || {
-            names
-                .iter()
-                .all(|name| volumes.get(name).is_ok_and(|volume| is_empty(&volume)))
+            names.iter().all(|name| {
+                volumes
+                    .get(name)
+                    .is_ok_and(|volume| content(&volume).are_empty)
+            })
         };
         if !spawn_blocking(are_empty).await.unwrap_or(false) {
             return;
         }
+    }
+}
+
+/// Waits until the volume of a slot no longer has the `reported` content.
+async fn changed_parts(volumes: &Arc<Volumes>, reported: &[(String, Parts)]) {
+    let mut pause = FILL_CHECK;
+    loop {
+        time::sleep(pause).await;
+
+        let (volumes, reported) = (volumes.clone(), reported.to_vec());
+        let check = move || {
+            let (start, mut all) = (std::time::Instant::now(), reported.iter());
+            all.all(|(name, parts)| {
+                volumes
+                    .get(name)
+                    .is_ok_and(|volume| volume.parts() == *parts)
+            })
+            .then(|| start.elapsed())
+        };
+        let Ok(Some(duration)) = spawn_blocking(check).await else {
+            return;
+        };
+        pause = FILL_CHECK.max(duration * PARTS_PAUSE);
     }
 }
 

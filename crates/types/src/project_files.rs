@@ -2,7 +2,8 @@
 //!
 //! The content of each mounted path is a tar archive inside a [cluster image](crate::image), the
 //! *files image*. A volume mount names it in a label, and the node fills the volume from it once.
-//! Shipped files use a volume without a name, so each task gets a fresh copy.
+//! Shipped files use a volume without a name, so each task gets a fresh copy. With an [`Update`]
+//! rule, the copy outlives the task, and the node merges each new image into it.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +17,54 @@ pub const MODES_LABEL: &str = "shoal-stack.file-modes";
 /// the service on the nodes that have its files.
 pub const HOST_PATHS_LABEL: &str = "shoal-stack.host-paths";
 
+/// A service label with a JSON object: what `~` and the paths of a moved Compose file stand for.
+/// Unlike a mount's label, it can change without replacing tasks.
+pub const PATHS_LABEL: &str = "shoal-stack.paths";
+
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
 pub const PATH_LABEL: &str = "shoal.path";
 /// The label of such a mount that has the ID of its files image.
 pub const IMAGE_LABEL: &str = "shoal.files";
+/// The label of such a mount that has its [`Update`] rule. It needs the feature level `CHANGES`.
+pub const UPDATE_LABEL: &str = "shoal.files.update";
 /// The name of a single mounted file in its archive and its volume.
 pub const SINGLE_FILE: &str = ".shoal-file";
 
 /// No registry can have a name below `.invalid`.
 const PREFIX: &str = "files.invalid/project@";
+
+/// What happens to a text file that both a service and a deployment have changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Update {
+    /// The deployment fails.
+    Stop,
+    /// The service's version stays.
+    Keep,
+    /// The deployment's version replaces it.
+    Replace,
+    /// Like `Keep`. The shipped files may be initial data, so fewer of them are ever deleted.
+    Data,
+}
+
+impl Update {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Stop => "stop",
+            Self::Keep => "keep",
+            Self::Replace => "replace",
+            Self::Data => "data",
+        }
+    }
+
+    /// Returns the rule in the labels of a volume mount.
+    pub fn of(labels: &BTreeMap<String, String>) -> Option<Self> {
+        let value = labels
+            .get(UPDATE_LABEL)
+            .filter(|_| labels.contains_key(PATH_LABEL))?;
+        let mut all = [Self::Stop, Self::Keep, Self::Replace, Self::Data].into_iter();
+        all.find(|rule| rule.as_str() == value)
+    }
+}
 
 /// Returns the reference of the files image `id`.
 pub fn reference(id: &str) -> String {
@@ -43,6 +83,13 @@ pub fn image_in(labels: &BTreeMap<String, String>) -> Option<&str> {
 }
 
 impl TaskSpec {
+    /// Returns whether a mount has an [`Update`] rule.
+    pub fn updates_files(&self) -> bool {
+        self.container.mounts.iter().any(|mount| {
+            matches!(&mount.kind, MountKind::Volume { labels, .. } if Update::of(labels).is_some())
+        })
+    }
+
     /// Returns the IDs of the files images that the spec's mounts name.
     pub fn file_images(&self) -> impl Iterator<Item = &str> {
         let mounts = self.container.mounts.iter();

@@ -11,6 +11,7 @@ mod pack;
 mod project;
 mod remap;
 pub(crate) mod root;
+pub(crate) mod shipped;
 mod stat;
 mod stream;
 mod tree;
@@ -55,6 +56,7 @@ pub use self::{
     changes::{Change, ChangeKind},
     merge::MergeReport,
     project::ProjectMount,
+    shipped::REPLICA_FILES,
     stat::{FileStatus, PathStat},
     stream::Archive,
     tree::{FileContent, Tree, unpack_archive},

@@ -7,6 +7,7 @@ use std::{
     io::{self, BufRead, BufReader},
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
+    sync::Arc,
     time::SystemTime,
 };
 
@@ -15,10 +16,14 @@ use rustix::{
     io::Errno,
 };
 use shoal_image::archive::TarReader;
-use shoal_types::ContainerId;
+use shoal_types::{
+    ContainerId, anonymous,
+    project_files::{Update, image_in},
+};
 
 use super::{
     root::{Root, join, kind, names, open, reopen},
+    shipped::{REPLICA_FILES, Shipped},
     unpack::{Rules, unpack},
 };
 use crate::{
@@ -34,31 +39,132 @@ const MAX_ENTRIES: usize = 200_000;
 const MAX_PATH_BYTES: usize = 64 << 20;
 
 /// One container's mount of a project's path.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ProjectMount {
     pub volume: VolumeUse,
     pub read_only: bool,
     pub container: ContainerId,
     /// The container's user and group.
     pub user: (u32, u32),
-    /// The archive with the initial content.
+    /// The archive with the content, if the volume [needs it](Self::needs_archive).
     pub archive: Option<PathBuf>,
     /// The container's other mounts below this one: the relative path, and whether it is a file.
     pub inner: Vec<(PathBuf, bool)>,
 }
 
 impl ProjectMount {
-    /// Creates and fills the volume if needed, and makes it usable for the container. Blocks.
-    pub fn prepare(&self, volumes: &Volumes) -> Result<Volume, VolumeError> {
-        let archive = self.archive.as_ref();
-        let write = archive.map(|archive| |into: &Path| self.extract(archive, into));
+    /// Returns whether the volume lacks the content of the mount's files image. Blocks.
+    pub fn needs_archive(&self, volumes: &Volumes) -> bool {
+        match self.version() {
+            Some((version, _)) => !self
+                .shipped(volumes)
+                .is_ok_and(|found| found.is_at(&version)),
+            None => volumes.needs_seed(&self.volume.name),
+        }
+    }
+
+    /// Returns the files that both the service and this version have changed, unless the volume
+    /// returns to a version that it has had. Blocks, and changes nothing.
+    pub fn conflicts(&self, volumes: &Arc<Volumes>) -> Result<Vec<String>, VolumeError> {
+        let (Some(archive), Some((version, update))) = (&self.archive, self.version()) else {
+            return Ok(Vec::new());
+        };
+        let staging = volumes.scratch()?;
+
+        let found = volumes.exclusively(&self.volume.name, || match self.shipped(volumes) {
+            Ok(mut shipped) if !shipped.has_had(&version) => {
+                self.extract(archive, staging.path())?;
+                Ok(shipped.compare(staging.path(), update)?.conflicts())
+            }
+            _ => Ok(Vec::new()),
+        });
+        Ok(found.map_err(failed("read", &volumes.mountpoint(&self.volume.name)))?)
+    }
+
+    /// Creates, fills or updates the volume, and makes it usable for the container. Blocks.
+    pub fn prepare(&self, volumes: &Arc<Volumes>) -> Result<Volume, VolumeError> {
+        let archive = self.archive.as_ref().filter(|_| self.part().is_none());
+        let write = archive.map(|archive| |into: &Path| self.fill(archive, into, ""));
         let volume = volumes.seed(&self.volume, self.container, write)?;
 
         if !volume.has_file_system() {
-            let adapted = self.adapt(&volume.mountpoint);
-            adapted.map_err(failed("prepare", &volume.mountpoint))?;
+            let prepared = volumes.exclusively(&volume.name, || {
+                self.update(volumes)?;
+                self.adapt(&volume.mountpoint)
+            });
+            prepared.map_err(failed("prepare", &volume.mountpoint))?;
         }
         Ok(volume)
+    }
+
+    /// Identifies the files together with their rule, because a new rule may resolve conflicts.
+    fn version(&self) -> Option<(String, Update)> {
+        let (id, update) = image_in(&self.volume.labels).zip(Update::of(&self.volume.labels))?;
+        Some((format!("{id} {}", update.as_str()), update))
+    }
+
+    /// Returns the mount's directory in the volume of its slot, if each replica has its own copy.
+    fn part(&self) -> Option<&[u8]> {
+        anonymous::generation(&self.volume.name)?;
+        Some(self.volume.subpath.split_once('/')?.0.as_bytes())
+    }
+
+    fn shipped(&self, volumes: &Volumes) -> io::Result<Shipped> {
+        let (home, files) = self
+            .part()
+            .map(|part| (part, REPLICA_FILES))
+            .unwrap_or_default();
+        Shipped::open(&volumes.mountpoint(&self.volume.name), home, files)
+    }
+
+    fn update(&self, volumes: &Arc<Volumes>) -> io::Result<()> {
+        let (Some(archive), Some((version, update))) = (&self.archive, self.version()) else {
+            return Ok(());
+        };
+        let scratch = volumes.scratch().map_err(io::Error::other)?;
+        let (name, staging) = (&self.volume.name, scratch.path());
+
+        let root = Root::new(open(&volumes.mountpoint(name))?);
+        if let Some(part) = self.part()
+            && names(&root.find(part)?)?.is_empty()
+        {
+            let filled = staging.join("part");
+            std::fs::create_dir_all(filled.join(REPLICA_FILES))?;
+            self.fill(archive, &filled, REPLICA_FILES)?;
+
+            let top = reopen(&root.find(b"")?, OFlags::DIRECTORY)?;
+            fs::renameat(fs::CWD, &filled, &top, part)?;
+            return Ok(fs::fsync(top)?);
+        }
+
+        let mut shipped = self.shipped(volumes)?;
+        if shipped.is_at(&version) {
+            return Ok(());
+        }
+        self.extract(archive, staging)?;
+        let incoming = shipped.compare(staging, update)?;
+        let conflicts = incoming.conflicts();
+        if let Some(first) = conflicts.first() {
+            tracing::warn!(
+                volume.name = name,
+                first,
+                count = conflicts.len(),
+                "keeping files that a service has changed, although the deployment has new versions"
+            );
+        }
+
+        let inner = self.inner.iter().filter(|_| self.part().is_some());
+        let mount_points: Vec<_> = inner.map(|(path, _)| path.as_os_str().as_bytes()).collect();
+        shipped.apply(&incoming, &version, &mount_points)
+    }
+
+    /// Writes the first content to the directory `files` below `home`, and its manifest to `home`.
+    fn fill(&self, archive: &Path, home: &Path, files: &str) -> io::Result<()> {
+        self.extract(archive, &home.join(files))?;
+        if let Some((version, _)) = self.version() {
+            Shipped::open(home, b"", files)?.record_all(version)?;
+        }
+        flush(home)
     }
 
     fn extract(&self, archive: &Path, into: &Path) -> io::Result<()> {
@@ -72,27 +178,19 @@ impl ProjectMount {
         let archive = BufReader::new(File::open(archive)?);
         unpack(&root, Vec::new(), archive, rules).map_err(io::Error::other)?;
 
-        let (now, mut count) = (SystemTime::now(), 0);
+        if !self.volume.anonymous && self.version().is_none() {
+            return Ok(());
+        }
+        let now = SystemTime::now();
         walk(&root, b"", |found, stat| {
-            let file = File::from(reopen(found, OFlags::RDONLY)?);
-            if self.volume.anonymous {
-                // Shipped files have no times in their archive, but HTTP caches depend on them.
-                file.set_modified(now)?;
-                let of_owner = (stat.st_mode >> 6) & 0o5;
-                if !self.has_access(stat, of_owner) {
-                    self.give_to_user(found)?;
-                }
-            }
-            count += 1;
-            if count <= MAX_SINGLE_FLUSHES {
-                file.sync_all()?;
+            // Shipped files have no times in their archive, but HTTP caches depend on them.
+            File::from(reopen(found, OFlags::RDONLY)?).set_modified(now)?;
+            let of_owner = (stat.st_mode >> 6) & 0o5;
+            if !self.has_access(stat, of_owner) {
+                self.give_to_user(found)?;
             }
             Ok(())
-        })?;
-        if count > MAX_SINGLE_FLUSHES {
-            fs::syncfs(File::open(into)?)?;
-        }
-        Ok(())
+        })
     }
 
     fn adapt(&self, directory: &Path) -> io::Result<()> {
@@ -108,11 +206,17 @@ impl ProjectMount {
         let path = root.resolve(self.volume.subpath.as_bytes())?;
         let top = root.find(&path)?;
         let top_stat = fs::fstat(&top)?;
-        if self.read_only || top_stat.st_uid != 0 || self.has_access(&top_stat, 0o2) {
+        // A replica's copy has no other user, and the service's user may have changed.
+        let owner = if self.part().is_some() {
+            top_stat.st_uid
+        } else {
+            0
+        };
+        if self.read_only || top_stat.st_uid != owner || self.has_access(&top_stat, 0o2) {
             return Ok(());
         }
         walk(&root, &path, |found, stat| {
-            if stat.st_uid == 0 && stat.st_ino != top_stat.st_ino {
+            if stat.st_uid == owner && stat.st_ino != top_stat.st_ino {
                 self.give_to_user(found)?;
             }
             Ok(())
@@ -142,6 +246,21 @@ impl ProjectMount {
             AtFlags::EMPTY_PATH,
         )?)
     }
+}
+
+fn flush(directory: &Path) -> io::Result<()> {
+    let mut count = 0;
+    walk(&Root::new(open(directory)?), b"", |found, _| {
+        count += 1;
+        if count <= MAX_SINGLE_FLUSHES {
+            fs::fsync(reopen(found, OFlags::RDONLY)?)?;
+        }
+        Ok(())
+    })?;
+    if count > MAX_SINGLE_FLUSHES {
+        fs::syncfs(File::open(directory)?)?;
+    }
+    Ok(())
 }
 
 /// Refuses an archive that is compressed or has too many entries.
@@ -190,6 +309,18 @@ fn walk(
     top: &[u8],
     mut visit: impl FnMut(&OwnedFd, &Stat) -> io::Result<()>,
 ) -> io::Result<()> {
+    walk_all(root, top, |_, found, stat| match kind(stat) {
+        FileType::Directory | FileType::RegularFile => visit(found, stat),
+        _ => Ok(()),
+    })
+}
+
+/// Visits `top` and everything below it, each with its path.
+pub(super) fn walk_all(
+    root: &Root,
+    top: &[u8],
+    mut visit: impl FnMut(&[u8], &OwnedFd, &Stat) -> io::Result<()>,
+) -> io::Result<()> {
     let mut pending = vec![top.to_vec()];
     while let Some(path) = pending.pop() {
         let found = match root.find(&path) {
@@ -197,12 +328,10 @@ fn walk(
             found => found?,
         };
         let stat = fs::fstat(&found)?;
-        match kind(&stat) {
-            FileType::Directory => pending.extend(names(&found)?.iter().map(|n| join(&path, n))),
-            FileType::RegularFile => {}
-            _ => continue,
+        if kind(&stat) == FileType::Directory {
+            pending.extend(names(&found)?.iter().map(|name| join(&path, name)));
         }
-        visit(&found, &stat)?;
+        visit(&path, &found, &stat)?;
     }
     Ok(())
 }

@@ -55,6 +55,7 @@ pub use self::{
     drivers::Drivers,
     error::VolumeError,
     migration::{MigrationPass, send_migration},
+    parts::{PROJECT_PART, Parts},
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,

@@ -1,12 +1,25 @@
 //! Volumes whose top-level directories are mounted separately.
 
-use std::fs;
+use std::{fs, os::unix::ffi::OsStrExt as _};
 
 use super::{Volume, VolumeError, Volumes, make_dir};
 use crate::{
     blueprint::VolumeUse,
+    files::shipped::{REPLICA_FILES, Shipped, Writes},
     json_file::{failed, sync_parent},
 };
+
+/// Ends the name of a part that has a path of the project. Other parts have no dot in their name.
+pub const PROJECT_PART: &str = ".project";
+
+/// What the parts of a volume contain.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Parts {
+    /// They have no files, apart from those that a deployment has shipped.
+    pub are_empty: bool,
+    /// All are paths of the project, without a changed shipped file or a database.
+    pub allow_overlap: bool,
+}
 
 impl Volumes {
     /// Creates a volume and its subpath, if needed. A new subpath takes over the data of the first
@@ -43,13 +56,34 @@ impl Volumes {
 }
 
 impl Volume {
-    /// Returns whether the volume has nothing except empty top-level directories.
-    pub fn has_only_empty_parts(&self) -> bool {
-        let is_empty = |part: fs::DirEntry| {
-            fs::read_dir(part.path()).is_ok_and(|mut entries| entries.next().is_none())
+    /// Examines the top-level directories. One that cannot be read counts as written.
+    pub fn parts(&self) -> Parts {
+        let Ok(entries) =
+            fs::read_dir(&self.mountpoint).and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        else {
+            return Parts::default();
         };
-        fs::read_dir(&self.mountpoint)
-            .is_ok_and(|mut parts| parts.all(|part| part.is_ok_and(is_empty)))
+
+        let mut parts = Parts {
+            are_empty: true,
+            allow_overlap: !entries.is_empty(),
+        };
+        for entry in entries {
+            let name = entry.file_name();
+            if name.as_bytes().ends_with(PROJECT_PART.as_bytes()) {
+                let shipped = Shipped::open(&self.mountpoint, name.as_bytes(), REPLICA_FILES);
+                let writes = shipped
+                    .and_then(|shipped| shipped.writes())
+                    .unwrap_or(Writes::State);
+                parts.are_empty &= writes == Writes::None;
+                parts.allow_overlap &= writes != Writes::State;
+            } else {
+                parts.are_empty &=
+                    fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none());
+                parts.allow_overlap = false;
+            }
+        }
+        parts
     }
 }
 
@@ -70,7 +104,7 @@ mod tests {
             .ensure("old", &wanted.labels, &wanted.options, None)
             .unwrap();
 
-        assert!(old.has_only_empty_parts());
+        assert!(old.parts().are_empty);
         fs::write(old.mountpoint.join("row"), "1").unwrap();
 
         let new = volumes.provide_part(&wanted, &[old.name]).unwrap();
@@ -78,6 +112,6 @@ mod tests {
         volumes.remove("old", Vec::new).unwrap();
 
         assert!(new.mountpoint.join("data/row").exists());
-        assert!(!new.has_only_empty_parts());
+        assert!(!new.parts().are_empty);
     }
 }

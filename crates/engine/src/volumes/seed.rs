@@ -25,6 +25,14 @@ impl Volumes {
         })
     }
 
+    /// Runs `change` while no other task fills or updates the volume.
+    pub(crate) fn exclusively<T>(&self, name: &str, change: impl FnOnce() -> T) -> T {
+        let _guard = self.locks.lock(name);
+        let result = change();
+        self.notify(name);
+        result
+    }
+
     /// Creates the volume if needed. If it [needs content](Self::needs_seed), it gets all of the
     /// files that `write` creates, or none.
     pub(crate) fn seed(

@@ -131,7 +131,7 @@ pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder)
         && !service.spec.extensions.single_writer
         && !volumes::claims_volumes(state, &service.spec)
         && !volumes::groups::writes_path_alone(state, service)
-        && !volumes::anonymous::are_inherited(state, service)
+        && !volumes::anonymous::are_exclusive(state, service)
 }
 
 /// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.

@@ -39,7 +39,7 @@ pub(crate) fn copies<'a>(
     })
 }
 
-/// Returns whether the tasks of `service` pass anonymous volumes on, so that they must not overlap.
+/// Returns whether the tasks of `service` pass anonymous volumes on.
 pub(crate) fn are_inherited(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
     if !spec.extensions.compose && stack_of(&spec.labels).is_none() {
@@ -47,6 +47,13 @@ pub(crate) fn are_inherited(state: &State, service: &Service) -> bool {
     }
     copies(state, &service.anonymous_prefix()).next().is_some()
         || (spec.extensions.compose && state.nodes().any(|node| has_task_volumes(node, service)))
+}
+
+/// Returns whether the tasks of a slot must not overlap, because of the data that they pass on.
+pub(crate) fn are_exclusive(state: &State, service: &Service) -> bool {
+    are_inherited(state, service)
+        && (copies(state, &service.anonymous_prefix()).any(|(_, _, copy)| !copy.allows_overlap)
+            || state.nodes().any(|node| has_task_volumes(node, service)))
 }
 
 /// Returns whether new tasks of `service` keep their anonymous volumes. A rollback to a spec of

@@ -8,14 +8,14 @@ use std::{
 
 use sha2::{Digest, Sha256};
 use shoal_engine::{
-    Engine,
+    Engine, REPLICA_FILES,
     blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
-    volumes::VolumeError,
+    volumes::{PROJECT_PART, VolumeError},
 };
 use shoal_types::{
     ContainerId, ServiceId, TaskId,
     object::{NodeDescription, Task},
-    project_files::PATH_LABEL,
+    project_files::{PATH_LABEL, SINGLE_FILE, Update},
     spec::{Bind, MountKind, STACK_LABEL, stack_of},
     template,
 };
@@ -108,16 +108,21 @@ pub(crate) fn mounts(
     Ok(mounts)
 }
 
-/// Turns an anonymous volume into a directory of the slot's volume `name`.
+/// Turns an anonymous volume or a writable shipped path into a directory of the slot's volume `name`.
 fn keep_in(name: &str, task: &Task, mount: &mut MountPoint) {
     let target = normal(&mount.target);
     if let MountSource::Volume(used) = &mut mount.source
-        && can_be_kept(used)
+        && (can_be_kept(used) || (is_plain(used) && Update::of(&used.labels).is_some()))
     {
         // The next task must derive the same directory, also after an upgrade.
         let path = target.to_string_lossy();
         let digest = ContainerId::from_random(Sha256::digest(path.as_bytes()).into());
-        used.subpath = shoal_types::anonymous::part(&path, digest.as_str());
+        let part = shoal_types::anonymous::part(&path, digest.as_str());
+        used.subpath = match used.subpath.as_str() {
+            _ if can_be_kept(used) => part,
+            SINGLE_FILE => format!("{part}.file{PROJECT_PART}/{REPLICA_FILES}/{SINGLE_FILE}"),
+            _ => format!("{part}{PROJECT_PART}/{REPLICA_FILES}"),
+        };
 
         name.clone_into(&mut used.name);
         used.anonymous = false;
@@ -127,11 +132,26 @@ fn keep_in(name: &str, task: &Task, mount: &mut MountPoint) {
     }
 }
 
+fn is_plain(used: &VolumeUse) -> bool {
+    used.anonymous && used.driver.is_empty() && used.options.is_empty()
+}
+
 fn can_be_kept(used: &VolumeUse) -> bool {
-    used.anonymous
-        && used.driver.is_empty()
-        && used.options.is_empty()
-        && !used.labels.contains_key(PATH_LABEL)
+    is_plain(used) && !used.labels.contains_key(PATH_LABEL)
+}
+
+/// Returns whether the task is known to use its slot's volume only for paths of the project.
+pub(super) fn keeps_only_project_files(engine: &Engine, task: &Task) -> bool {
+    let Ok(image) = engine.images().get(&task.spec.container.image) else {
+        return false;
+    };
+    let slot = task.anonymous_volume();
+    let is_anonymous = |mount: &MountPoint| {
+        matches!(&mount.source, MountSource::Volume(used)
+            if Some(&used.name) == slot.as_ref() && !used.labels.contains_key(PATH_LABEL))
+    };
+    mounts(task, &volumes_of(Some(&image)), &NodeDescription::default())
+        .is_ok_and(|all| !all.iter().any(is_anonymous))
 }
 
 /// Returns the services of stacks whose tasks have anonymous volumes that a Compose task could

@@ -234,7 +234,7 @@ impl Workload for Worker {
             step: match action {
                 machine::Action::Enter(transition) => Step::Act(Action::Enter(transition)),
                 machine::Action::Prepare
-                    if state == TaskState::Ready && tmpfs::defers_container(task) =>
+                    if state == TaskState::Ready && prepare::defers_container(task) =>
                 {
                     Step::Wait { timeout: None }
                 }
@@ -275,7 +275,10 @@ impl Workload for Worker {
 
     async fn failed(&mut self, error: &str, is_final: bool) -> Recovery {
         match (self.assignment.wants_run(), is_final) {
-            (true, true) => self.give_up(error.to_owned()),
+            (true, true) => {
+                self.give_up(error.to_owned());
+                self.return_project_files().await;
+            }
             (true, false) => self.set_start_error(error.to_owned()),
             (false, _) => {}
         }

@@ -175,4 +175,27 @@ pub struct VolumeCopy {
     /// The data is in an image file instead of a directory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_image: bool,
+    /// A slot's volume has only paths of the project, without a changed shipped file or a
+    /// database. A task may then start on it before its predecessor stops.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_overlap: bool,
+    /// Identifies the driver options. Nodes of release 0.4.0 never set this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options_digest: Option<u32>,
+}
+
+impl VolumeCopy {
+    /// Returns the value of [`Self::options_digest`].
+    pub fn digest_of(options: &BTreeMap<String, String>) -> Option<u32> {
+        use sha2::{Digest as _, Sha256};
+
+        let mut hasher = Sha256::new();
+        for (key, value) in options {
+            hasher.update(format!("{key}\0{value}\0"));
+        }
+        let start = hasher.finalize().first_chunk().copied();
+        start
+            .filter(|_| !options.is_empty())
+            .map(u32::from_be_bytes)
+    }
 }

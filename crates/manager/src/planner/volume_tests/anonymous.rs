@@ -145,3 +145,22 @@ fn a_restored_manager_does_not_use_a_copy_that_was_sent_away() {
     world.set_availability(from, Availability::Drain);
     assert!(world.reason("app").contains("has not reported it yet"));
 }
+
+#[test]
+fn project_files_allow_start_first_and_still_follow_their_task() {
+    let mut world = World::current();
+    let names = create(&mut world, 1, VolumePolicy::Prefer, &[]);
+    let home = world.running("app")[0];
+    let order = |world: &World| {
+        crate::orchestrate::update_order(&world.state, world.state.service_named("app").unwrap())
+    };
+    assert_eq!(order(&world), UpdateOrder::StopFirst);
+
+    world.edit_copy(home, &names[0], |copy| copy.allows_overlap = true);
+    assert_eq!(order(&world), UpdateOrder::StartFirst);
+
+    world.set_availability(home, Availability::Drain);
+    world.finish_moves();
+    assert_ne!(world.running("app"), [home]);
+    assert_eq!(volumes(&world), names);
+}

@@ -23,6 +23,8 @@ const FILLED: VolumeCopy = VolumeCopy {
     has_task_data: true,
     was_sent: false,
     is_image: false,
+    allows_overlap: false,
+    options_digest: None,
 };
 const EMPTY: VolumeCopy = VolumeCopy {
     is_empty: true,

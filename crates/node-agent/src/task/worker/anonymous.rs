@@ -8,7 +8,7 @@ use shoal_engine::{
     events::EventKind,
     runtime::Phase,
 };
-use shoal_types::{TaskState, object::Task};
+use shoal_types::{TaskState, object::Task, spec::STACK_LABEL};
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::Worker;
@@ -44,12 +44,19 @@ impl Worker {
         earlier.sort_by_key(|other| Reverse(other.meta.created_at));
 
         for mount in &blueprint.mounts {
-            let wanted = match &mount.source {
+            let mut wanted = match &mount.source {
                 MountSource::Volume(wanted) if wanted.name == name => wanted.clone(),
                 _ => continue,
             };
+            // A path of the project is further down in its part, and is filled from its image.
+            let part_end = wanted.subpath.find('/');
+            if let Some(end) = part_end {
+                wanted.subpath.truncate(end);
+                wanted.labels.retain(|key, _| key == STACK_LABEL);
+            }
             let sources = earlier
                 .iter()
+                .filter(|_| part_end.is_none())
                 .map(|other| mounts::anonymous_name(&other.id, &mount.target));
             let (volumes, sources): (_, Vec<_>) =
                 (self.context.engine.volumes().clone(), sources.collect());
@@ -86,7 +93,11 @@ impl Worker {
                     let own = mounts::anonymous_name(&other.id, &mounted.target);
                     engine.volumes().was_taken_over(&own)
                 }),
-                name => name == task.anonymous_volume(),
+                name => {
+                    name == task.anonymous_volume()
+                        && !mounts::keeps_only_project_files(engine, task)
+                        && !mounts::keeps_only_project_files(engine, &other)
+                }
             };
             if shares && matches!(self.phase_of(&other).await?, Some(Phase::Running(_))) {
                 let reason = format!("its anonymous volumes are in use by task {}", other.id);
@@ -103,7 +114,7 @@ impl Worker {
             .filter(|name| mounted.any(|volume| volume.name == *name))
     }
 
-    async fn phase_of(&self, task: &Task) -> Result<Option<Phase>, StepError> {
+    pub(super) async fn phase_of(&self, task: &Task) -> Result<Option<Phase>, StepError> {
         let id = task.id.container();
         let state = self.context.engine.runtime().state(id.as_str()).await;
         Ok(state
@@ -111,7 +122,7 @@ impl Worker {
             .map(|state| state.phase))
     }
 
-    fn others_in_slot(&self, task: &Task) -> Vec<Arc<Task>> {
+    pub(super) fn others_in_slot(&self, task: &Task) -> Vec<Arc<Task>> {
         let mut tasks = self.context.newest().0.tasks.clone();
         tasks.retain(|other| {
             other.service == task.service && other.slot == task.slot && other.id != task.id

@@ -10,7 +10,9 @@ use shoal_engine::{
     image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
 };
-use shoal_types::{TaskState, object::Task, project_files::MODES_LABEL, text::error_chain};
+use shoal_types::{
+    Desired, TaskState, object::Task, project_files::MODES_LABEL, text::error_chain,
+};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -30,6 +32,12 @@ use crate::task::{
 const MIN_RETRY: Duration = Duration::from_millis(500);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
+/// Returns whether the task must not have a container yet, because creating it would affect the
+/// volumes of its predecessor.
+pub(super) fn defers_container(task: &Task) -> bool {
+    task.desired == Desired::Ready && (tmpfs::needs_reset(task) || task.spec.updates_files())
+}
+
 impl Worker {
     /// Creates and attaches the container, then enters Ready. Cancelled if the task should no longer run.
     pub(super) async fn prepare(&mut self, task: &Task) -> Result<(), StepError> {
@@ -41,7 +49,7 @@ impl Worker {
         };
         match created {
             Ok(()) => {
-                if !tmpfs::defers_container(task) {
+                if !defers_container(task) {
                     self.attach(task).await?;
                     self.container.events.connected();
                 }
@@ -69,8 +77,9 @@ impl Worker {
         let private = self.context.newest().0.extensions.private_images.clone();
         let granted = confined::check_images(engine, saved, task, &private).await?;
         let image = self.image(task).await?;
+        Box::pin(self.check_project_files(task, &image)).await?;
         if let Some(files) = self.files(task).await?
-            && !tmpfs::defers_container(task)
+            && !defers_container(task)
         {
             Box::pin(self.create_from(task, &image, files)).await?;
         }

@@ -1,6 +1,6 @@
 //! Provides the [project files](shoal_types::project_files) that a task mounts.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use shoal_engine::{
     ProjectMount,
@@ -9,10 +9,12 @@ use shoal_engine::{
     events::EventKind,
     image::{Image, Lease, ProgressSink},
     image_config,
+    runtime::Phase,
 };
 use shoal_types::{
+    Desired,
     object::Task,
-    project_files::{self, PATH_LABEL},
+    project_files::{self, PATH_LABEL, SINGLE_FILE, Update},
     spec::stack_of,
     text::error_chain,
 };
@@ -23,14 +25,19 @@ use tokio::{
 use tracing::warn;
 
 use super::{Worker, WorkerContext};
-use crate::{images::FetchError, task::files};
+use crate::{
+    images::FetchError,
+    task::{blueprint::blueprint, confined, files},
+};
 
 /// The manager that has received new files reports them only after a spec names them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The number of conflicting files that an error names.
+const NAMED_CONFLICTS: usize = 3;
 
 impl Worker {
-    /// Creates and fills the volumes that replace the project's paths.
+    /// Creates, fills and updates the volumes that replace the project's paths.
     pub(super) async fn provide_project_files(
         &self,
         task: &Task,
@@ -53,38 +60,141 @@ impl Worker {
 
         // Inner mounts come first, because their type decides the type of their mount points.
         for mount in blueprint.mounts.iter().rev() {
-            let MountSource::Volume(volume) = &mount.source else {
+            let Some((request, _lease)) = self.request(task, blueprint, image, mount).await? else {
                 continue;
             };
-            let Some(path) = volume.labels.get(PATH_LABEL) else {
-                continue;
-            };
-            let volumes = self.context.engine.volumes().clone();
-            let (_lease, archive) = match project_files::image_in(&volume.labels) {
-                Some(id) if volumes.needs_seed(&volume.name) => {
-                    Some(self.archive(task, path, id).await?).unzip()
-                }
-                _ => (None, None),
-            };
-
-            let request = ProjectMount {
-                volume: volume.clone(),
-                read_only: mount.read_only,
-                container: blueprint.id,
-                user: self.context.user(task, image)?,
-                archive,
-                inner: self.inner_mounts(task, blueprint, mount),
-            };
+            let (volumes, volume) = (
+                self.context.engine.volumes().clone(),
+                request.volume.name.clone(),
+            );
             let prepared = spawn_blocking(move || request.prepare(&volumes)).await;
             let prepared = prepared.map_err(StepError::transient)?;
             if prepared.map_err(StepError::transient)?.is_new {
-                let volume = volume.name.clone();
                 self.container
                     .events
                     .emit(EventKind::VolumeCreated { volume });
             }
         }
         Ok(())
+    }
+
+    /// Rejects a task whose files conflict with the service's writes. It does so only while an
+    /// earlier version runs, so that a conflict never keeps a service down.
+    pub(super) async fn check_project_files(
+        &self,
+        task: &Task,
+        image: &Image,
+    ) -> Result<(), StepError> {
+        let other = self.running_with_other_files(task).await?;
+        if other.is_none_or(|other| other.meta.created_at > task.meta.created_at) {
+            return Ok(());
+        }
+
+        let blueprint = self.confined_blueprint(task, image).await?;
+        for mount in &blueprint.mounts {
+            let request = self.request(task, &blueprint, image, mount).await?;
+            let Some((request, _lease)) = request
+                .filter(|(request, _)| Update::of(&request.volume.labels) == Some(Update::Stop))
+            else {
+                continue;
+            };
+            let (volumes, path) = (
+                self.context.engine.volumes().clone(),
+                request.volume.labels[PATH_LABEL].clone(),
+            );
+            let conflicts = spawn_blocking(move || request.conflicts(&volumes)).await;
+            let conflicts = conflicts
+                .map_err(StepError::transient)?
+                .map_err(StepError::transient)?;
+            if !conflicts.is_empty() {
+                return Err(StepError::Permanent(describe_conflicts(&path, &conflicts)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the task that outlives this one its own version of the files, as after a failed update.
+    pub(super) async fn return_project_files(&self) {
+        let returned = Box::pin(async {
+            let Some(other) = self.running_with_other_files(&self.task()).await? else {
+                return Ok(());
+            };
+            let image = self
+                .context
+                .engine
+                .images()
+                .get(&other.spec.container.image);
+            let image = image.map_err(StepError::transient)?;
+            let blueprint = self.confined_blueprint(&other, &image).await?;
+            self.provide_project_files(&other, &blueprint, &image).await
+        });
+        if let Err(StepError::Permanent(error) | StepError::Transient(error)) = returned.await {
+            warn!(
+                error,
+                "failed to restore the project's files of the slot's other task"
+            );
+        }
+    }
+
+    /// Returns the newest other task that should run in the slot, if it runs with other files.
+    async fn running_with_other_files(&self, task: &Task) -> Result<Option<Arc<Task>>, StepError> {
+        if !task.spec.updates_files() {
+            return Ok(None);
+        }
+        let others = self.others_in_slot(task).into_iter();
+        let newest = others
+            .filter(|other| other.desired == Desired::Running)
+            .max_by_key(|other| other.meta.created_at);
+        let Some(other) =
+            newest.filter(|other| other.spec.file_images().ne(task.spec.file_images()))
+        else {
+            return Ok(None);
+        };
+
+        let is_running = matches!(self.phase_of(&other).await?, Some(Phase::Running(_)));
+        Ok(is_running.then_some(other))
+    }
+
+    async fn confined_blueprint(&self, task: &Task, image: &Image) -> Result<Blueprint, StepError> {
+        let node = self.context.description.borrow().clone();
+        let mut blueprint = blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
+        confined::restrict(&self.context.engine, task, &mut blueprint).await?;
+        Ok(blueprint)
+    }
+
+    /// Describes `mount` if it replaces a path of the project, and fetches its archive if needed.
+    async fn request(
+        &self,
+        task: &Task,
+        blueprint: &Blueprint,
+        image: &Image,
+        mount: &MountPoint,
+    ) -> Result<Option<(ProjectMount, Option<Lease>)>, StepError> {
+        let MountSource::Volume(volume) = &mount.source else {
+            return Ok(None);
+        };
+        let Some(path) = volume.labels.get(PATH_LABEL) else {
+            return Ok(None);
+        };
+        let mut request = ProjectMount {
+            volume: volume.clone(),
+            read_only: mount.read_only,
+            container: blueprint.id,
+            user: self.context.user(task, image)?,
+            archive: None,
+            inner: self.inner_mounts(task, blueprint, mount),
+        };
+
+        let (volumes, probe) = (self.context.engine.volumes().clone(), request.clone());
+        let is_needed = spawn_blocking(move || probe.needs_archive(&volumes))
+            .await
+            .map_err(StepError::transient)?;
+        let Some(id) = project_files::image_in(&volume.labels).filter(|_| is_needed) else {
+            return Ok(Some((request, None)));
+        };
+        let (lease, archive) = self.archive(task, path, id).await?;
+        request.archive = Some(archive);
+        Ok(Some((request, Some(lease))))
     }
 
     /// Removes the task's copies of shipped files, which the task history would otherwise keep.
@@ -175,6 +285,21 @@ impl Worker {
             })
             .collect()
     }
+}
+
+fn describe_conflicts(path: &str, conflicts: &[String]) -> String {
+    let named = conflicts
+        .iter()
+        .take(NAMED_CONFLICTS)
+        .map(|name| match name.as_str() {
+            SINGLE_FILE => path.to_owned(),
+            name => format!("{path}/{name}"),
+        });
+    let more = (conflicts.len() > NAMED_CONFLICTS).then(|| "and more".to_owned());
+    format!(
+        "both the service and this deployment have changed {}. Set the top-level key x-shoal-mounts: {{{path}: keep}} for the service's version, or {{{path}: replace}} for yours",
+        named.chain(more).collect::<Vec<_>>().join(", ")
+    )
 }
 
 impl WorkerContext {

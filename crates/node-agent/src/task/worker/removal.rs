@@ -51,6 +51,7 @@ impl Worker {
         let kept = mounts::keep_shared_volumes(&self.context.engine, |owner| *owner == id);
         kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
+        self.return_project_files().await;
         self.mark_removed();
         Ok(())
     }

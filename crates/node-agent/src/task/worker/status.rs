@@ -26,6 +26,9 @@ impl Worker {
         if has_ended && is_scheduled {
             self.flush_end().await;
         }
+        if has_ended {
+            self.return_project_files().await;
+        }
     }
 
     /// Keeps the task from running again if an outdated assignment set names it after a power failure.

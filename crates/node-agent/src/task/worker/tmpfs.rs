@@ -4,7 +4,7 @@
 //! only gets its image then, and its container is created when it may start.
 
 use shoal_engine::{blueprint::Blueprint, container::StepError};
-use shoal_types::{Desired, object::Task, spec::MountKind};
+use shoal_types::{object::Task, spec::MountKind};
 
 use super::Worker;
 
@@ -12,11 +12,9 @@ fn is_tmpfs(kind: Option<&String>) -> bool {
     kind.is_some_and(|kind| kind == "tmpfs")
 }
 
-/// Returns whether the task must not have a container yet.
-pub(super) fn defers_container(task: &Task) -> bool {
+pub(super) fn needs_reset(task: &Task) -> bool {
     let mut mounts = task.spec.container.mounts.iter();
     task.extensions.compose
-        && task.desired == Desired::Ready
         && mounts.any(|mount| match &mount.kind {
             MountKind::Volume { driver_options, .. } => is_tmpfs(driver_options.get("type")),
             _other => false,

@@ -1,0 +1,144 @@
+//! Decides which of a deployment's files may change a directory that a service writes to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use shoal_types::project_files::Update;
+
+/// The suffixes of the files that hold a database's newest writes.
+const JOURNALS: [&str; 4] = ["-journal", "-shm", "-wal", ".wal"];
+
+/// Entries by their path; see [`super::key`].
+pub(super) type Entries = BTreeMap<String, Entry>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Format {
+    Directory,
+    Link,
+    Text,
+    Binary,
+    /// Unlike other databases, it depends on no other files than its journals.
+    Sqlite,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) format: Format,
+    /// Empty for a directory, and for a file whose size already shows that it was not shipped.
+    pub(super) digest: String,
+    pub(super) size: u64,
+    pub(super) mode: u32,
+    /// The time of the last write, in seconds and nanoseconds.
+    pub(super) modified: (i64, i64),
+}
+
+/// Compares only the content, because entrypoints often change modes and owners.
+pub(super) fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
+    a.map(|a| (a.format, &a.digest)) == b.map(|b| (b.format, &b.digest))
+}
+
+/// Returns the directory of `path` and its name.
+pub(super) fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+fn parents(path: &str) -> impl Iterator<Item = &str> {
+    path.rmatch_indices('/')
+        .map(|(at, _)| &path[..at])
+        .chain([""])
+}
+
+/// Returns the paths that form one database with `path`, if it is a database or a journal.
+pub(super) fn family(path: &str) -> impl Iterator<Item = String> {
+    let main = JOURNALS.iter().find_map(|end| path.strip_suffix(end));
+    let main = main.unwrap_or(path);
+    JOURNALS
+        .into_iter()
+        .chain([""])
+        .map(move |end| format!("{main}{end}"))
+}
+
+pub(super) struct Versions<'a> {
+    /// The files as they were last shipped.
+    pub(super) base: &'a Entries,
+    pub(super) new: &'a Entries,
+    /// What the directory has at those paths, and in their [families](family).
+    pub(super) found: &'a Entries,
+    pub(super) update: Update,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The paths that get their new version, or are deleted if they have none. They are sorted.
+    pub(super) changes: Vec<String>,
+    /// The paths that both sides have changed. They keep the service's version.
+    pub(super) conflicts: Vec<String>,
+}
+
+impl Versions<'_> {
+    pub(super) fn plan(&self) -> Plan {
+        let update = self.update;
+        // The files of two databases must not be mixed, even if their names differ.
+        let databases: BTreeSet<&str> = (self.new.iter())
+            .filter(|(path, new)| new.format == Format::Binary && self.has_own_content(path))
+            .map(|(path, _)| {
+                if update == Update::Data {
+                    ""
+                } else {
+                    split(path).0
+                }
+            })
+            .collect();
+        // Other directories may have been initial data, which this checkout simply lacks.
+        let maintained: BTreeSet<&str> = (self.base.iter())
+            .filter(|(path, old)| old.format == Format::Text && self.new.contains_key(*path))
+            .map(|(path, _)| split(path))
+            .filter_map(|(directory, name)| (!name.starts_with('.')).then_some(directory))
+            .collect();
+
+        let mut plan = Plan::default();
+        let paths: BTreeSet<_> = self.base.keys().chain(self.new.keys()).collect();
+        for path in paths {
+            let (old, new) = (self.base.get(path), self.new.get(path));
+            let is_changed = !is_same(old, new) || old.map(|e| e.mode) != new.map(|e| e.mode);
+            let Some(entry) = new.or(old).filter(|_| is_changed) else {
+                continue;
+            };
+
+            let is_database = matches!(entry.format, Format::Binary | Format::Sqlite)
+                && (family(path).any(|member| self.has_own_content(&member))
+                    || parents(path).any(|parent| databases.contains(parent)));
+            let may_be_data = update == Update::Data
+                && (entry.format != Format::Text || !maintained.contains(split(path).0));
+            let is_written = self.is_written(path);
+            if is_database || (new.is_none() && (is_written || may_be_data)) {
+                continue;
+            }
+
+            if !is_written || update == Update::Replace {
+                plan.changes.push(path.clone());
+            } else if !is_same(old, new) && !is_same(self.found.get(path), new) {
+                plan.conflicts.push(path.clone());
+            }
+        }
+        plan
+    }
+
+    /// Returns whether the service has created, changed or deleted `path`.
+    fn is_written(&self, path: &str) -> bool {
+        let (old, found) = (self.base.get(path), self.found.get(path));
+        // A former mount point has no content to lose.
+        let is_blank =
+            old.is_none() && found.is_some_and(|e| e.format == Format::Text && e.size == 0);
+        // A file that a developer has copied from the service stays the service's. Otherwise a
+        // rollback or another checkout would delete it.
+        let is_adopted = is_same(found, self.new.get(path))
+            && (self.update == Update::Replace
+                || found.is_none_or(|e| e.format == Format::Directory));
+        !is_blank && !is_same(found, old) && !is_adopted
+    }
+
+    fn has_own_content(&self, path: &str) -> bool {
+        self.found.contains_key(path) && self.is_written(path)
+    }
+}

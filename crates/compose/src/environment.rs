@@ -107,7 +107,9 @@ impl Environment {
         report.env_files.extend(std::path::absolute(name));
         match input_files::read(name) {
             Ok(text) => {
-                report.pwd_variables.extend(super::pwd::variables(&text));
+                let derived = |from| super::pwd::variables(&text, from);
+                report.pwd_variables.extend(derived(super::pwd::NAME));
+                report.home_variables.extend(derived(super::home::NAME));
                 let scope = dotenv::Scope {
                     overrides: &|name| self.outside(name),
                     defaults: &|name| self.get_marked(name),

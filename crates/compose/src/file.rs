@@ -126,7 +126,7 @@ impl File<'_> {
             let lookup = |name: &str| {
                 around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
             };
-            let mounts = pwd::mounts(&root);
+            let (mounts, devices) = (pwd::mounts(&root), super::home::devices(&root));
             let mut expansion = Expansion::default();
             faults.add(if self.is_project {
                 let mut expander = Expander {
@@ -143,6 +143,7 @@ impl File<'_> {
             });
             report.unparsed(&faults);
             pwd::record(&mounts, &root, self.environment, report);
+            super::home::record(&mounts, &devices, &root, self.environment, report);
         }
         let mut resets = Resets::take(&mut root);
         if self.is_project {
@@ -348,15 +349,18 @@ impl File<'_> {
                 "is a bind mount without a source; set source to a path on the node",
             );
         }
-        if let Some(rest) = mount.source.strip_prefix('~') {
-            match self.environment.get("HOME") {
+        if let Some(rest) = mount.source.strip_prefix('~').map(str::to_owned) {
+            match self.environment.get(super::home::NAME) {
                 Some(home) => mount.source = format!("{home}{rest}"),
+                // The deployed stack may show what it stands for.
+                None if self.is_project => {}
                 None => return report.problem(path, "begins with '~', and HOME is not set"),
             }
+            report.home_sources.insert(mount.source.clone(), rest);
         }
         // A Windows drive letter counts as an absolute path.
         let is_drive = mount.source.chars().nth(1) == Some(':');
-        if !mount.source.starts_with(['/', '\\']) && !is_drive {
+        if !mount.source.starts_with(['/', '\\', '~']) && !is_drive {
             mount.source = self.absolute(&mount.source);
             report.relative_sources.insert(mount.source.clone());
         }

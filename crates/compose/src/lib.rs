@@ -15,6 +15,7 @@ mod fault;
 mod field;
 mod file;
 mod file_variable;
+mod home;
 pub mod input_files;
 mod interpolate;
 pub mod keys;

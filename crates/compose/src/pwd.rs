@@ -56,13 +56,13 @@ pub(super) fn record(
     }
 }
 
-/// Returns the variables that an env file derives from `$PWD`.
-pub(super) fn variables(text: &str) -> impl Iterator<Item = String> {
+/// Returns the variables that an env file derives from the variable `from`.
+pub(super) fn variables(text: &str, from: &str) -> impl Iterator<Item = String> {
     let lines = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
     lines
         .filter_map(|line| line.split_once('='))
-        .filter(|(_, value)| value.contains("$PWD") || value.contains("${PWD"))
+        .filter(move |(_, value)| value.replace("${", "$").contains(&format!("${from}")))
         .filter_map(|(name, _)| Some(name.split_whitespace().last()?.to_owned()))
 }

@@ -57,6 +57,11 @@ pub struct Report {
     pub pwd_sources: BTreeMap<String, String>,
     /// The variables that env files derive from `$PWD`.
     pub(super) pwd_variables: BTreeSet<String>,
+    pub(super) home_variables: BTreeSet<String>,
+    /// The sources of the bind mounts that start with `~` or `$HOME`, each with the part after it.
+    pub home_sources: BTreeMap<String, String>,
+    /// The same for the devices of volumes, which may also start with `$PWD`.
+    pub client_devices: BTreeMap<String, String>,
     /// The env files that the project uses, even if they do not exist.
     pub(super) env_files: BTreeSet<PathBuf>,
     /// The project's paths that production writes to as well, each with the error to report if

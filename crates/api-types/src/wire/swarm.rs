@@ -132,6 +132,8 @@ object! {
         secrets: Vec<super::secret::SecretSpec> = "Secrets" omitempty;
         configs: Vec<super::secret::SecretSpec> = "Configs" omitempty;
         services: Vec<DeployedService> = "Services" omitempty;
+        /// The lifetime that the deployment's lease will ask for.
+        lifetime: i64 = "Lifetime" omitempty;
     }
 
     DeployedService {

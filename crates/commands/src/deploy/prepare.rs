@@ -104,6 +104,7 @@ pub(super) async fn run<'a>(
         stack,
         desired,
     };
+    deployment.desired.lifetime = args.expires.unwrap_or_default();
     migrated::keep_volumes(&mut deployment.desired, &existing);
     labels::protect_routes(&mut loaded, &deployment.stack, &existing, cluster);
     route_order::apply(&mut deployment.desired.services, &existing.services);
@@ -184,6 +185,8 @@ pub(super) async fn run<'a>(
         history = newer.ok();
     }
     pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
+    let read_only = paths::keep_read_only(&mut deployment.desired, &existing);
+    loaded.report.plan_notes.extend(read_only);
 
     let specs = deployment.desired.services.iter().map(|new| &new.spec);
     let notes = Notes {

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, UpdateState},
 };
 use shoal_types::{
-    project_files::{IMAGE_LABEL, PATH_LABEL},
+    project_files::{IMAGE_LABEL, PATH_LABEL, UPDATE_LABEL},
     spec::{Route, pages},
     variable::USES_LABEL,
 };
@@ -130,7 +130,7 @@ fn changed_files(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
             .iter()
             .find(|other| other.target == mount.target);
         if before.is_some_and(|before| label(before, IMAGE_LABEL) != label(mount, IMAGE_LABEL)) {
-            let content = if is_shipped(mount) {
+            let content = if is_shipped(mount) || label(mount, UPDATE_LABEL).is_some() {
                 "content"
             } else {
                 "initial content"

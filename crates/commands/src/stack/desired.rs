@@ -31,6 +31,8 @@ pub(crate) struct Desired {
     pub(crate) configs: Vec<SecretSpec>,
     /// In the order of deployment.
     pub(crate) services: Vec<DesiredService>,
+    /// The value of `--expires`, or 0.
+    pub(crate) lifetime: i64,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.

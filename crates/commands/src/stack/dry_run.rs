@@ -153,6 +153,7 @@ pub(crate) fn services(
         remove: pruned.map(|old| old.id.clone()).collect(),
         networks: desired.networks.iter().filter(is_new).cloned().collect(),
         services: services.collect(),
+        lifetime: desired.lifetime,
         ..DeploymentCheck::default()
     }
 }

@@ -55,27 +55,30 @@ fn a_rollback_restores_project_files_without_reverting_application_data() {
         shoal(host, &deploy_line(host))
     };
 
-    contains_all(&deploy("1"), &["Ship ./key", "600kB", "filled once"]);
+    contains_all(
+        &deploy("1"),
+        &["Ship ./key", "600kB", "keeps its own writes"],
+    );
     assert_eq!(
         run(
-            "cd /etc/web; stat -c '%a %u %s' tls/key .wh.empty; touch x 2>&1; find version -mtime -1"
+            "cd /etc/web; stat -c '%a %u %s' tls/key .wh.empty; touch tls/key 2>&1; find version -mtime -1"
         ),
-        "600 33 600000\n755 0 0\ntouch: x: Read-only file system\nversion\n"
+        "600 33 600000\n755 33 0\ntouch: tls/key: Read-only file system\nversion\n"
     );
-    run("printf a >>/data/rows && printf b >/new/row");
+    run("printf a >>/data/rows && printf b >/new/row && printf d >/etc/web/own");
     contains_all(&deploy("1"), &["No changes"]);
 
     deploy("2");
     deploy("3");
-    let read = "cat /etc/web/version /data/rows /data/new/row";
-    assert_eq!(run(read), "31ab");
+    let read = "cat /etc/web/version /data/rows /data/new/row /etc/web/own";
+    assert_eq!(run(read), "31abd");
 
     // Now only the deployment history refers to the first version.
     for host in cluster.hosts() {
         shoal(host, "image prune --all --force");
     }
     shoal(host, &format!("{} --rollback 1", deploy_line(host)));
-    assert_eq!(run(read), "11ab");
+    assert_eq!(run(read), "11abd");
 
     host.shoal(&[
         "exec",
@@ -89,7 +92,38 @@ fn a_rollback_restores_project_files_without_reverting_application_data() {
     cluster.host_mut(1).cut_power();
     cluster.host_mut(1).boot();
     let files = || try_shoal(cluster.host(0), &format!("exec shop_web {read} /own/row")).stdout;
-    wait_for("the files after a reboot", files, |text| text == "11abc");
+    wait_for("the files after a reboot", files, |text| text == "11abdc");
+}
+
+#[test]
+fn a_failed_or_conflicting_update_leaves_the_running_task_its_files() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    let run = |script| inside(host, "shop_web", script);
+    load_busybox(host);
+    let deploy = |version: &str, command: &str, settings: &str| {
+        let text = COMPOSE.replace(", ./data:/data, ./data/new:/new, /own", "");
+        let text = text.replace("sleep 1000", command) + settings;
+        write(host, "compose.yaml", &text, 0o644);
+        write(host, "conf/version", version, 0o644);
+        let output = try_shoal(host, &deploy_line(host));
+        output.stdout + &output.stderr
+    };
+    deploy("1", "sleep 1000", "");
+    let first = run("printf a >/etc/web/own; hostname");
+    let read = || run("hostname; cat /etc/web/version /etc/web/own");
+
+    deploy("2", "/missing", "");
+    wait_for("the first version", read, |text| {
+        *text == format!("{first}1a")
+    });
+
+    run("printf b >>/etc/web/version");
+    contains_all(&deploy("3", "sleep 1000", ""), &["changed ./conf/version"]);
+    assert_eq!(read(), format!("{first}1ba"));
+
+    deploy("3", "sleep 1000", "x-shoal-mounts: {./conf: replace}");
+    assert!(read().ends_with("\n3a"));
 }
 
 #[test]

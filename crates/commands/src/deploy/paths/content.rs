@@ -5,6 +5,7 @@ use std::{
     fs::{self, Metadata},
     io::{self, BufWriter, Read as _, Write},
     path::{Path, PathBuf},
+    process::{Command, Stdio},
 };
 
 use shoal_api_types::client::Client;
@@ -31,6 +32,7 @@ const PLACEHOLDERS: [&str; 7] = [
 ];
 /// The number of entries that a guess is based on.
 const SURVEYED_ENTRIES: usize = 1000;
+const SAMPLED_FILES: usize = 100;
 const MAX_ENTRIES: usize = 200_000;
 
 /// Looks at the entries nearest to `path`. [`Content::read`] reports the errors.
@@ -65,6 +67,32 @@ pub(super) fn survey(path: &Path) -> Local {
     Local::Directory(files)
 }
 
+/// Returns whether Git ignores `path`, or a sample of the files in it.
+pub(super) fn is_ignored(path: &Path, local: &Local) -> bool {
+    let is_in_checkout = path.ancestors().any(|parent| parent.join(".git").exists());
+    let Some(parent) = path
+        .parent()
+        .filter(|_| is_in_checkout && local.has_content())
+    else {
+        return false;
+    };
+    let sample: Vec<_> = match local {
+        Local::Directory(files) => files
+            .iter()
+            .take(SAMPLED_FILES)
+            .map(|file| path.join(file))
+            .collect(),
+        _ => vec![path.to_owned()],
+    };
+
+    let mut git = Command::new("git");
+    git.args(["-c", "core.fsmonitor=false", "check-ignore", "--"])
+        .args(&sample);
+    let output = git.current_dir(parent).stdin(Stdio::null()).output();
+    output
+        .is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().count() == sample.len())
+}
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
     #[error("is larger than {}", human::size(*.0, 3))]
@@ -80,6 +108,8 @@ pub(super) enum ReadError {
 /// How a path is read.
 pub(super) struct Options<'a> {
     pub(super) is_data: bool,
+    /// The content is sent only once, so it need not be the same in each checkout.
+    pub(super) is_sent_once: bool,
     pub(super) max_bytes: u64,
     /// The paths below it that are mounted separately.
     pub(super) excluded: &'a [&'a Path],
@@ -230,7 +260,7 @@ fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
     header.set_mode(info.mode & 0o7777);
     header.set_uid(user.into());
     header.set_gid(group.into());
-    if options.is_data {
+    if options.is_sent_once {
         header.set_mtime(info.modified.0.try_into().unwrap_or_default());
     }
     Some(header)

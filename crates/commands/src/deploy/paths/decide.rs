@@ -19,6 +19,9 @@ pub(super) enum Setting {
     Data,
     Empty,
     Node,
+    Shared,
+    Keep,
+    Replace,
 }
 
 /// A path of the project that services mount.
@@ -26,8 +29,12 @@ pub(super) enum Setting {
 pub(super) struct Source {
     /// The path relative to the project, such as `.`, `./conf` or `../shared`.
     pub(super) path: String,
+    /// The path as its first deployment wrote it, which identifies its data in the cluster.
+    pub(super) id: String,
     pub(super) absolute: String,
     pub(super) local: Local,
+    /// This machine's files are a developer's own data, and not a part of the release.
+    pub(super) is_local_state: bool,
     pub(super) setting: Option<Setting>,
     pub(super) uses: Vec<Use>,
 }
@@ -43,6 +50,8 @@ pub(super) struct Use {
     pub(super) index: usize,
     pub(super) target: String,
     pub(super) read_only: bool,
+    /// The service has replicas or constraints, which a shared volume would interfere with.
+    pub(super) is_placed: bool,
 }
 
 impl Source {
@@ -56,12 +65,22 @@ impl Source {
 
     /// Returns the end of the absolute path that is the same in every checkout.
     pub(super) fn suffix(&self) -> String {
-        let names = self
-            .path
-            .split('/')
-            .filter(|name| !matches!(*name, "." | ".."));
-        names.flat_map(|name| ["/", name]).collect()
+        suffix(&self.path)
     }
+
+    pub(super) fn guess(&self) -> Option<Guess> {
+        let writers = self
+            .uses
+            .iter()
+            .filter(|used| !used.read_only || !self.is_writable());
+        let targets: Vec<&str> = writers.map(|used| used.target.as_str()).collect();
+        guess(&self.path, &targets, &self.local)
+    }
+}
+
+pub(super) fn suffix(path: &str) -> String {
+    let names = path.split('/').filter(|name| !matches!(*name, "." | ".."));
+    names.flat_map(|name| ["/", name]).collect()
 }
 
 /// The source of a real bind mount.
@@ -76,9 +95,9 @@ pub(super) struct NodePath {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Each task gets a copy of the deployment's content.
+    /// Each replica gets a copy of the deployment's content.
     Shipped,
-    /// A volume, or a part of one. `root` is the path that the whole volume replaces.
+    /// A volume, or a part of one. `root` is the [`Source::id`] that the whole volume replaces.
     Data {
         volume: String,
         root: String,
@@ -102,8 +121,8 @@ pub(super) fn decide(
                 |kind: &Kind| matches!(kind, Kind::Data { volume, .. } if volume == name);
             earlier.knows_volume(name) || kinds.iter().any(is_planned)
         };
-        let volume = enclosing_volume(stack, &source.path, is_known);
-        kinds.push(kind(stack, source, volume, bind, earlier));
+        let volume = enclosing_volume(stack, &source.id, is_known);
+        kinds.push(kind(stack, source, sources, volume, bind, earlier));
     }
     kinds
 }
@@ -112,6 +131,7 @@ pub(super) fn decide(
 fn kind(
     stack: &Stack<'_>,
     source: &Source,
+    all: &[Source],
     volume: Option<Kind>,
     bind: Option<NodePath>,
     earlier: &Earlier,
@@ -119,7 +139,7 @@ fn kind(
     let new_volume = || {
         data(
             stack,
-            &source.path,
+            &source.id,
             if source.is_file() { SINGLE_FILE } else { "" },
         )
     };
@@ -133,12 +153,14 @@ fn kind(
     };
     match source.setting {
         Some(Setting::Files | Setting::Scratch) => return Kind::Shipped,
-        Some(Setting::Data | Setting::Empty) => return volume.unwrap_or_else(new_volume),
+        Some(Setting::Data | Setting::Empty | Setting::Shared) => {
+            return volume.unwrap_or_else(new_volume);
+        }
         Some(Setting::Node) => return Kind::Bind(bind.unwrap_or_else(new_bind)),
-        None => {}
+        Some(Setting::Keep | Setting::Replace) | None => {}
     }
 
-    let shipped = earlier.shipped(&source.path);
+    let shipped = earlier.shipped(&source.id);
     if let Some(labels) = shipped {
         // A path is judged again if it has become writable, also through a directory above it.
         if (!source.is_writable() && volume.is_none()) || labels.contains_key(WRITABLE_LABEL) {
@@ -162,12 +184,28 @@ fn kind(
         return Kind::Shipped;
     }
 
-    let writers = source.uses.iter().filter(|used| !used.read_only);
-    let targets: Vec<&str> = writers.map(|used| used.target.as_str()).collect();
-    match guess(&source.path, &targets, &source.local) {
-        Some(Guess::Files) => Kind::Shipped,
+    // Services that mount one directory expect to see each other's writes.
+    let inside = all
+        .iter()
+        .filter(|other| Path::new(&other.absolute).starts_with(&source.absolute));
+    let uses: Vec<_> = inside.flat_map(|other| &other.uses).collect();
+    let can_share = earlier.supports_updates && !uses.iter().any(|used| used.is_placed);
+    let is_common = matches!(source.local, Local::Directory(_))
+        && source
+            .uses
+            .iter()
+            .any(|used| used.service != source.uses[0].service);
+    // The paths inside it would join the volume, and their services restart with each change.
+    let has_other_parts = uses[source.uses.len()..].iter().any(|inner| {
+        !inner.read_only || source.uses.iter().all(|used| used.service != inner.service)
+    });
+
+    match source.guess() {
         Some(Guess::Data) => new_volume(),
-        None => Kind::Ambiguous,
+        Some(Guess::Files) if can_share && is_common && !has_other_parts => new_volume(),
+        None if can_share => new_volume(),
+        None if !earlier.supports_updates => Kind::Ambiguous,
+        Some(Guess::Files) | None => Kind::Shipped,
     }
 }
 

@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, path::Path};
 
 use shoal_api_types::{
     client::{Client, Endpoint, Filters},
-    wire::{Map, Mount, ServiceSpec},
+    wire::{Map, Mount, ServiceSpec, VolumeOptions},
 };
-use shoal_types::project_files::{self, PATH_LABEL};
+use shoal_types::project_files::{PATH_LABEL, UPDATE_LABEL};
 
 use super::decide::{NodePath, Source, below};
 use crate::{deploy::survey::Survey, error::Result};
@@ -23,6 +23,8 @@ pub(super) struct Earlier {
     pub(super) volumes: Option<BTreeSet<String>>,
     /// This machine's ID, if it is the cluster's only node.
     pub(super) local_node: Option<String>,
+    /// Every node can update files that a service writes to.
+    pub(super) supports_updates: bool,
 }
 
 impl Earlier {
@@ -33,6 +35,7 @@ impl Earlier {
             services: services.iter().map(|old| old.spec.clone()).collect(),
             volumes: None,
             local_node: is_local.then(|| swarm.node_id.clone()),
+            supports_updates: survey.manager.features.supports_changes,
         }
     }
 
@@ -85,9 +88,30 @@ impl Earlier {
         self.knows_volume(name) && self.volumes.iter().all(|all| all.contains(name))
     }
 
-    /// Returns the files image that the volume was filled from.
-    pub(super) fn seed_of(&self, volume: &str) -> Option<&str> {
-        self.labels_of(volume).find_map(project_files::image_in)
+    /// Returns a label of the mounts of a volume that has been created.
+    pub(super) fn label_of(&self, volume: &str, key: &str) -> Option<&String> {
+        self.labels_of(volume)
+            .find_map(|labels| labels.get(key))
+            .filter(|_| self.has_volume(volume))
+    }
+
+    /// Returns whether the volume is mounted without being prepared for updates.
+    pub(super) fn was_filled_once(&self, volume: &str) -> bool {
+        self.label_of(volume, PATH_LABEL).is_some() && self.label_of(volume, UPDATE_LABEL).is_none()
+    }
+
+    /// Returns the options of a mount through which replicas may have written to `id`.
+    pub(super) fn written_copy(&self, id: &str) -> Option<&VolumeOptions> {
+        let unnamed = self.mounts().filter(|(_, mount)| mount.source.is_empty());
+        unnamed
+            .filter_map(|(_, mount)| mount.volume_options.as_ref())
+            .find(|options| {
+                options.labels.contains_key(UPDATE_LABEL)
+                    && options
+                        .labels
+                        .get(PATH_LABEL)
+                        .is_some_and(|other| other == id)
+            })
     }
 
     /// Returns the labels of a mount that ships `path`.

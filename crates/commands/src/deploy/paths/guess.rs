@@ -1,6 +1,7 @@
 //! Guesses whether a writable path of the project holds files to ship or an application's data.
 //!
-//! A wrong guess loses no write: shipped files are read-only, and data is never replaced.
+//! The guess chooses between a copy for each replica and one volume. Both keep writes, and both
+//! receive changed files.
 
 /// What the client's machine has at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +39,9 @@ const FILES_WORDS: &str = "app assets bin certs cfg code conf config configs con
 const FILES_EXTENSIONS: &str = "caddyfile cfg cnf conf crt css env hcl htm html ini js key lua \
     pem php properties py rb sh sql template tmpl toml ts vcl xml yaml yml";
 const DATA_EXTENSIONS: &str = "aof db log rdb sqlite sqlite3";
-const DATA_FILES: &str = "acme.json ibdata1 pg_version wiredtiger";
+const DATA_FILES: &str = "acme.json";
+/// Each marks the directory of a database server.
+const SERVER_FILES: &str = "ibdata1 pg_version wiredtiger";
 const DATA_TARGETS: [&str; 4] = ["/data/", "/var/lib/", "/var/log/", "/var/spool/"];
 const FILES_TARGETS: [&str; 3] = ["/etc/", "/usr/", "/run/secrets/"];
 /// Images only read their scripts from these directories.
@@ -101,6 +104,16 @@ pub(super) fn guess(path: &str, targets: &[&str], local: &Local) -> Option<Guess
         })
 }
 
+/// Returns whether the path evidently has nothing but a database or logs.
+pub(super) fn is_database(path: &str, local: &Local) -> bool {
+    let Local::Directory(files) = local else {
+        return is_data_file(path);
+    };
+    let is_state =
+        |file: &String| is_data_file(file.trim_end_matches("-wal").trim_end_matches("-shm"));
+    files.iter().all(is_state) || files.iter().any(|file| is_in(SERVER_FILES, name(file)))
+}
+
 /// Judges the last component of `path` by its last known word: `db-init` is not data.
 fn by_name(path: &str) -> Option<Guess> {
     name(path)
@@ -116,7 +129,9 @@ fn is_source_file(path: &str) -> bool {
 }
 
 fn is_data_file(path: &str) -> bool {
-    is_in(DATA_FILES, name(path)) || has_extension(path, DATA_EXTENSIONS)
+    is_in(DATA_FILES, name(path))
+        || is_in(SERVER_FILES, name(path))
+        || has_extension(path, DATA_EXTENSIONS)
 }
 
 fn has_extension(path: &str, list: &str) -> bool {

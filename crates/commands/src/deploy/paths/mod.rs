@@ -7,18 +7,21 @@ mod content;
 mod decide;
 mod earlier;
 mod guess;
+mod identity;
 mod rewrite;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod updates;
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use shoal_api_types::client::Client;
 use shoal_image_name::digest::Digest;
-use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL};
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
 
 pub(crate) use self::decide::{data_volume, is_data_file};
+pub(super) use self::updates::keep_read_only;
 use self::{
     content::{Content, ReadError},
     decide::{Kind, NodePath, Setting, Source},
@@ -38,7 +41,7 @@ const KEY: &str = "x-shoal-mounts";
 const DEFAULT_MAX_BYTES: u64 = 100_000_000;
 const MAX_BYTES: u64 = 2_000_000_000;
 
-/// The content to store in the cluster, by path.
+/// The content to store in the cluster, by [`Source::id`].
 #[derive(Debug, Default)]
 pub(super) struct Uploads(Vec<(String, Content)>);
 
@@ -50,14 +53,18 @@ pub(super) async fn apply(
     stack: &Stack<'_>,
     survey: Option<&Survey>,
 ) -> Result<Uploads> {
-    let services = loaded.project.services.0.values();
-    let mut mounts = services.flat_map(|service| &service.volumes.0);
-    let has_binds = mounts.any(|mount| mount.kind == "bind");
-    let Some(survey) = survey.filter(|_| has_binds) else {
+    let Some(survey) = survey else {
         return Ok(Uploads::default());
     };
-
     let mut earlier = Earlier::of(api, survey);
+    identity::keep_home(loaded, &earlier);
+    identity::keep_devices(loaded, stack, &earlier);
+
+    let services = loaded.project.services.0.values();
+    let mut mounts = services.flat_map(|service| &service.volumes.0);
+    if !mounts.any(|mount| mount.kind == "bind") {
+        return Ok(Uploads::default());
+    }
     if !survey.manager.features.supports_projects {
         adapt::mounts(loaded, earlier.local_node.as_deref());
         return Ok(Uploads::default());
@@ -79,14 +86,14 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
     let directory = loaded.directory.metadata();
     let owner = directory.map_or((0, 0), |found| platform::file_owner(&found));
 
-    let mut uploads = Uploads::default();
+    let (mut uploads, mut rules) = (Uploads::default(), BTreeMap::new());
     for (source, kind) in sources.iter().zip(&kinds) {
         if let Kind::Data { volume, .. } = kind {
             let defined = loaded.project.volumes.entry(volume.clone()).or_default();
             defined.name.clone_from(volume);
         }
         let Some(first) = source.uses.first() else {
-            let line = plan_line(source, kind, &Content::default(), earlier);
+            let line = plan_line(source, kind, None, &Content::default(), earlier);
             loaded.report.plan_notes.push(line);
             continue;
         };
@@ -100,8 +107,10 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             .iter()
             .map(|inner| Path::new(&inner.source.absolute))
             .collect();
+        let rule = updates::rule(source, kind, earlier);
         let options = content::Options {
-            is_data: *kind != Kind::Shipped,
+            is_data: *kind != Kind::Shipped && matches!(rule, None | Some(Update::Data)),
+            is_sent_once: *kind != Kind::Shipped && rule.is_none(),
             max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
             excluded: &excluded,
             owner,
@@ -113,25 +122,42 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         {
             report.mount_problem(&first.key, &first.target, message);
         }
-        match read(source, kind, earlier, &options) {
-            Ok(content) => {
-                report
-                    .plan_notes
-                    .push(plan_line(source, kind, &content, earlier));
-                if let Some(warning) = warning(source, kind, earlier) {
-                    report.mount_warning(&first.key, &first.target, &warning);
-                }
-                if !content.is_missing() {
-                    uploads.0.push((source.path.clone(), content));
-                }
+        let exists = matches!(kind, Kind::Data { volume, .. } if earlier.has_volume(volume));
+        let (content, rule) = match read(source, kind, earlier, &options) {
+            Ok(content) => (content, rule),
+            // A developer's own data may be large or unreadable, and the service does not need it.
+            Err(_) if exists && rule == Some(Update::Data) => (Content::default(), None),
+            Err(problem) => {
+                report.mount_problem(
+                    &first.key,
+                    &first.target,
+                    format!("{} {problem}", source.path),
+                );
+                continue;
             }
-            Err(problem) => report.mount_problem(
-                &first.key,
-                &first.target,
-                format!("{} {problem}", source.path),
-            ),
+        };
+
+        if let Kind::Data { volume, root, .. } = kind
+            && *root == source.id
+        {
+            let awaits_content = earlier.supports_updates && !exists && !source.local.has_content();
+            let value = rule
+                .map(Update::as_str)
+                .or_else(|| awaits_content.then_some(updates::LATER));
+            rules.extend(value.map(|value| (volume, value)));
+        }
+        report
+            .plan_notes
+            .push(plan_line(source, kind, rule, &content, earlier));
+        let is_updated = matches!(kind, Kind::Data { volume, .. } if rules.contains_key(volume));
+        if let Some(warning) = warning(source, kind, earlier).filter(|_| !is_updated) {
+            report.mount_warning(&first.key, &first.target, &warning);
+        }
+        if !content.is_missing() {
+            uploads.0.push((source.id.clone(), content));
         }
     }
+    rewrite::set_rules(&mut loaded.project, &rules, earlier);
 
     if !uploads.0.is_empty() {
         let line =
@@ -142,9 +168,9 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
     let loses_writes = |(source, kind): (&Source, &Kind)| {
         *kind == Kind::Shipped && source.setting.is_none() && source.is_writable()
     };
-    if sources.iter().zip(&kinds).any(loses_writes) {
+    if !earlier.supports_updates && sources.iter().zip(&kinds).any(loses_writes) {
         loaded.report.plan_notes.push(format!(
-            "If a service writes to a shipped path, set the top-level key {KEY}: {{PATH: data}} to keep its changes, or {{PATH: scratch}} to discard them"
+            "If a service writes to a shipped path, upgrade all nodes, or set the top-level key {KEY}: {{PATH: data}} to keep its changes, or {{PATH: scratch}} to discard them"
         ));
     }
     uploads
@@ -166,7 +192,9 @@ fn read(
             ));
         }
         Kind::Bind(_) => return Ok(Content::default()),
-        Kind::Data { volume, root, .. } if *root != source.path || earlier.has_volume(volume) => {
+        Kind::Data { volume, root, .. }
+            if *root != source.id || (options.is_sent_once && earlier.has_volume(volume)) =>
+        {
             return Ok(Content::default());
         }
         Kind::Data { .. } if source.setting == Some(Setting::Empty) => {
@@ -184,6 +212,9 @@ fn read(
     Content::read(Path::new(&source.absolute), options).map_err(|error| {
         let can_raise = matches!(error, ReadError::TooLarge(DEFAULT_MAX_BYTES));
         let fix = match (can_raise, options.is_data) {
+            (true, false) if earlier.supports_updates && source.is_writable() => {
+                format!("To ship up to 2GB, {}", set("keep"))
+            }
             (true, false) => format!("To ship up to 2GB, {}", set("files")),
             (true, true) => format!(
                 "To copy up to 2GB into its volume, {}. With the value empty, nothing is copied",
@@ -198,7 +229,13 @@ fn read(
     })
 }
 
-fn plan_line(source: &Source, kind: &Kind, content: &Content, earlier: &Earlier) -> String {
+fn plan_line(
+    source: &Source,
+    kind: &Kind,
+    rule: Option<Update>,
+    content: &Content,
+    earlier: &Earlier,
+) -> String {
     let (path, size) = (&source.path, content.size());
     match kind {
         Kind::Bind(NodePath {
@@ -213,17 +250,25 @@ fn plan_line(source: &Source, kind: &Kind, content: &Content, earlier: &Earlier)
             format!("Mount {path} from {on_node} on the node{pin}; it is not copied or rolled back")
         }
         Kind::Data { volume, root, .. } => {
-            let state = if root != path {
+            let state = if *root != source.id {
                 format!("as a part of {root}")
+            } else if rule == Some(Update::Replace) {
+                format!("which gets this machine's changed files ({size})")
+            } else if rule.is_some() {
+                format!(
+                    "which gets this machine's files ({size}), except those that a service has changed"
+                )
             } else if earlier.has_volume(volume) {
                 "which keeps its content".to_owned()
             } else if content.is_missing() {
                 "which starts empty (0B)".to_owned()
+            } else if !source.local.has_content() {
+                format!("which starts with placeholders ({size})")
             } else {
                 format!("which is filled once from this machine ({size})")
             };
             let is_unknown = earlier.volumes.is_none() && !earlier.knows_volume(volume);
-            let unless = if is_unknown && root == path {
+            let unless = if is_unknown && *root == source.id && rule.is_none() {
                 " unless it exists"
             } else {
                 ""
@@ -232,6 +277,9 @@ fn plan_line(source: &Source, kind: &Kind, content: &Content, earlier: &Earlier)
         }
         Kind::Shipped | Kind::Ambiguous => {
             let access = match source.setting {
+                _ if rule.is_some() => {
+                    "each replica keeps its own writes, as in an anonymous volume".to_owned()
+                }
                 Some(Setting::Scratch) => {
                     "each task's changes are discarded when it ends".to_owned()
                 }
@@ -248,6 +296,11 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
     let path = &source.path;
     let place = match kind {
         Kind::Shipped if source.local == guess::Local::Missing => {
+            if earlier.written_copy(&source.id).is_some() {
+                return Some(format!(
+                    "keeps its deployed files, because {path} does not exist"
+                ));
+            }
             return Some(format!(
                 "mounts an empty directory, because {path} does not exist"
             ));
@@ -258,9 +311,14 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
         }
         _ => return None,
     };
-    (source.setting.is_none() && source.local.has_content()).then(|| {
-        format!("keeps using {place}, so changes to {path} are not sent; set {KEY} to confirm or change that")
-    })
+    let fix = match kind {
+        Kind::Data { .. } if earlier.supports_updates => format!(
+            "{KEY}: {{{path}: data}} to confirm that, or the value replace to overwrite the service's text files"
+        ),
+        _ => format!("{KEY} to confirm or change that"),
+    };
+    (source.setting.is_none() && source.local.has_content())
+        .then(|| format!("keeps using {place}, so changes to {path} are not sent; set {fix}"))
 }
 
 impl Uploads {

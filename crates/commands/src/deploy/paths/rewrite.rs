@@ -1,12 +1,17 @@
 //! Rewrites the services' mounts according to the kinds of their sources.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
-use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, SINGLE_FILE};
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, SINGLE_FILE, UPDATE_LABEL};
 
 use super::{
     decide::{Kind, Setting, Source, Use, below},
     earlier::{Earlier, WRITABLE_LABEL},
+    guess::Local,
+    updates,
 };
 use crate::stack::{
     compose::{Loaded, Mount, Project},
@@ -30,7 +35,7 @@ pub(super) fn inner<'a>(
     let all = sources.iter().zip(kinds);
     all.filter_map(|(source, kind)| {
         let path = below(&source.absolute, &outer.absolute)?;
-        let is_volume = matches!(kind, Kind::Data { root, .. } if *root == source.path);
+        let is_volume = matches!(kind, Kind::Data { root, .. } if *root == source.id);
         is_volume.then_some(Inner { source, kind, path })
     })
     .collect()
@@ -102,25 +107,57 @@ fn volume_mount(
     {
         label(PATH_LABEL, root);
         // Dropping the label would replace the tasks.
-        if let Some(id) = earlier
-            .seed_of(volume)
-            .filter(|_| earlier.has_volume(volume))
-        {
+        if let Some(id) = earlier.label_of(volume, IMAGE_LABEL) {
             label(IMAGE_LABEL, id);
         }
         mount.source.clone_from(volume);
         options.subpath.clone_from(subpath);
     } else {
-        label(PATH_LABEL, &source.path);
+        label(PATH_LABEL, &source.id);
         if source.is_writable() {
             label(WRITABLE_LABEL, "true");
         }
-        if source.is_file() {
+        let rule = updates::rule(source, kind, earlier).filter(|_| !read_only);
+        if let Some(rule) = rule {
+            label(UPDATE_LABEL, rule.as_str());
+        }
+        mount.read_only |= rule.is_none() && source.setting != Some(Setting::Scratch);
+
+        // A checkout that lacks the path must not take it from the service.
+        if let Some(kept) = earlier
+            .written_copy(&source.id)
+            .filter(|_| source.local == Local::Missing)
+        {
+            if let Some(id) = kept.labels.get(IMAGE_LABEL) {
+                label(IMAGE_LABEL, id);
+            }
+            options.subpath.clone_from(&kept.subpath);
+        } else if source.is_file() {
             SINGLE_FILE.clone_into(&mut options.subpath);
         }
-        mount.read_only |= source.setting != Some(Setting::Scratch);
     }
     mount
+}
+
+/// Gives all mounts of each volume the same update rule: the one in `rules`, or the deployed one.
+pub(super) fn set_rules(project: &mut Project, rules: &BTreeMap<&String, &str>, earlier: &Earlier) {
+    let services = project.services.0.values_mut();
+    for mount in services.flat_map(|service| &mut service.volumes.0) {
+        let deployed = || {
+            earlier
+                .label_of(&mount.source, UPDATE_LABEL)
+                .map(String::as_str)
+        };
+        if !mount.source.is_empty()
+            && let Some(options) = &mut mount.volume
+            && options.labels.contains_key(PATH_LABEL)
+            && let Some(rule) = rules.get(&mount.source).copied().or_else(deployed)
+        {
+            options
+                .labels
+                .insert(UPDATE_LABEL.to_owned(), rule.to_owned());
+        }
+    }
 }
 
 /// Lets the node create each missing absolute path, as Compose does. System paths are excepted,

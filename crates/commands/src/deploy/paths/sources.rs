@@ -9,7 +9,8 @@ use super::{
     KEY, content,
     decide::{Setting, Source, Use},
     earlier::Earlier,
-    guess::Local,
+    guess::{Guess, Local, is_database},
+    identity,
 };
 use crate::stack::{compose::Loaded, convert::Stack};
 
@@ -21,8 +22,15 @@ pub(super) fn collect(
 ) -> (Vec<Source>, BTreeSet<String>) {
     let mut sources: BTreeMap<PathBuf, Source> = BTreeMap::new();
     let mut host_paths = BTreeSet::new();
-    let report = &mut loaded.report;
+    let report = &loaded.report;
     for (key, service) in &loaded.project.services.0 {
+        let deploy = &service.deploy;
+        let is_placed = deploy
+            .replicas
+            .or(service.scale)
+            .is_some_and(|count| count.0 > 1)
+            || deploy.mode.starts_with("global")
+            || !deploy.placement.constraints.is_empty();
         let mounts = service.volumes.0.iter().enumerate();
         for (index, mount) in mounts.filter(|(_, mount)| mount.kind == "bind") {
             let own = report.relative_sources.get(&mount.source);
@@ -32,7 +40,9 @@ pub(super) fn collect(
             };
             let source = sources.entry(own.into()).or_insert_with_key(|path| Source {
                 path: relative(path, &loaded.directory),
+                id: String::new(),
                 absolute: own.clone(),
+                is_local_state: false,
                 local: content::survey(path),
                 setting: None,
                 uses: Vec::new(),
@@ -43,10 +53,15 @@ pub(super) fn collect(
                 index,
                 target: mount.target.clone(),
                 read_only: mount.read_only,
+                is_placed,
             });
         }
     }
 
+    let mut sources: Vec<_> = sources.into_values().collect();
+    identity::identify(&mut sources, loaded, stack, earlier);
+
+    let report = &mut loaded.report;
     for (path, value) in &loaded.project.mounts {
         let setting = match value.as_str() {
             "files" => Setting::Files,
@@ -54,12 +69,32 @@ pub(super) fn collect(
             "data" => Setting::Data,
             "empty" => Setting::Empty,
             "node" => Setting::Node,
+            "shared" => Setting::Shared,
+            "keep" => Setting::Keep,
+            "replace" => Setting::Replace,
             _ => {
-                report.problem(&[KEY, path], "must be files, scratch, data, empty or node");
+                report.problem(
+                    &[KEY, path],
+                    "must be keep, replace, shared, files, scratch, data, empty or node",
+                );
                 continue;
             }
         };
-        match sources.get_mut(&path_clean::clean(loaded.directory.join(path))) {
+        if matches!(setting, Setting::Shared | Setting::Keep | Setting::Replace)
+            && !earlier.supports_updates
+        {
+            report.problem(
+                &[KEY, path],
+                "needs a release after 0.4.0 on every node; upgrade the nodes",
+            );
+        }
+
+        let absolute = path_clean::clean(loaded.directory.join(path));
+        let found = sources
+            .iter()
+            .position(|source| Path::new(&source.absolute) == absolute);
+        let found = found.or_else(|| sources.iter().position(|source| source.id == *path));
+        match found.map(|index| &mut sources[index]) {
             Some(source) if source.setting.is_some_and(|other| other != setting) => {
                 report.problem(
                     &[KEY, path],
@@ -74,22 +109,46 @@ pub(super) fn collect(
         }
     }
 
+    for index in 0..sources.len() {
+        sources[index].is_local_state = is_local_state(&sources[index], &sources);
+    }
+
     // The data of `./data/db` must stay visible if the files now mount only `./data`.
-    for path in earlier.data_paths() {
-        let absolute = path_clean::clean(loaded.directory.join(path));
-        if sources.keys().any(|outer| absolute.starts_with(outer)) {
-            sources
-                .entry(absolute)
-                .or_insert_with_key(|absolute| Source {
-                    path: path.clone(),
-                    absolute: absolute.to_string_lossy().into_owned(),
-                    local: Local::Missing,
-                    setting: Some(Setting::Data),
-                    uses: Vec::new(),
-                });
+    for id in earlier.data_paths() {
+        let place = |outer: &Source| {
+            let [path, directory] =
+                [id, &outer.id].map(|id| path_clean::clean(loaded.directory.join(id)));
+            Some(Path::new(&outer.absolute).join(path.strip_prefix(directory).ok()?))
+        };
+        if let Some(absolute) = sources.iter().find_map(place)
+            && !sources
+                .iter()
+                .any(|other| other.id == *id || Path::new(&other.absolute) == absolute)
+        {
+            sources.push(Source {
+                path: relative(&absolute, &loaded.directory),
+                id: id.clone(),
+                absolute: absolute.to_string_lossy().into_owned(),
+                local: Local::Missing,
+                is_local_state: false,
+                setting: Some(Setting::Data),
+                uses: Vec::new(),
+            });
         }
     }
-    (sources.into_values().collect(), host_paths)
+    sources.sort_by(|a, b| Path::new(&a.absolute).cmp(Path::new(&b.absolute)));
+    (sources, host_paths)
+}
+
+fn is_local_state(source: &Source, all: &[Source]) -> bool {
+    let path = Path::new(&source.absolute);
+    let mut inside = all
+        .iter()
+        .filter(|other| Path::new(&other.absolute).starts_with(path));
+    inside.any(|other| matches!(other.setting, Some(Setting::Data | Setting::Empty)))
+        || is_database(&source.path, &source.local)
+        // Git also ignores the output of a build.
+        || (source.guess() != Some(Guess::Files) && content::is_ignored(path, &source.local))
 }
 
 /// Returns the value of [`Source::path`].

@@ -3,10 +3,11 @@ use std::fs;
 use shoal_api_types::wire::ServiceSpec;
 
 use super::*;
-use crate::stack::compose;
+use crate::stack::{changes, compose};
 
 const STACK: Stack<'static> = Stack("s");
 
+#[derive(Default)]
 struct Deployed {
     specs: Vec<ServiceSpec>,
     plan: String,
@@ -25,6 +26,19 @@ impl Deployed {
         lines.collect()
     }
 
+    /// Deploys the next version, to nodes that can update written files.
+    fn then(&self, text: &str, files: &[(&str, u64)]) -> Self {
+        let earlier = Earlier {
+            supports_updates: true,
+            ..self.as_earlier()
+        };
+        deploy(text, files, &earlier).unwrap()
+    }
+
+    fn task(&self) -> &shoal_api_types::wire::TaskSpec {
+        &self.specs[0].task_template
+    }
+
     fn as_earlier(&self) -> Earlier {
         Earlier {
             services: self.specs.clone(),
@@ -33,7 +47,8 @@ impl Deployed {
     }
 }
 
-/// Converts a project in a new directory. `files` have a name and a size.
+/// Converts a project in a new directory. `files` have a name and a size. A Compose file that
+/// refers to its parent directory is in `deploy`.
 fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deployed> {
     let root = tempfile::tempdir().unwrap();
     for (name, size) in files {
@@ -41,10 +56,17 @@ fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deploy
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::File::create(path).unwrap().set_len(*size).unwrap();
     }
-    let file = root.path().join("compose.yaml");
+    let file = root.path().join(if text.contains("../") {
+        "deploy/compose.yaml"
+    } else {
+        "compose.yaml"
+    });
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(&file, text).unwrap();
 
     let mut loaded = compose::load_project(&compose::Sources::of(&file), Some("s"))?;
+    identity::keep_home(&mut loaded, earlier);
+    identity::keep_devices(&mut loaded, &STACK, earlier);
     let uploads = convert(&mut loaded, &STACK, earlier);
     let mut desired = Desired::of(&mut loaded, &STACK)?;
     for (path, content) in uploads.0 {
@@ -226,5 +248,149 @@ fn two_settings_for_one_path_are_refused() {
     assert!(
         message.contains("conflicts with another entry"),
         "{message}"
+    );
+}
+
+#[test]
+fn every_writable_path_accepts_writes_and_receives_changes() {
+    for (mount, before, file) in [
+        ("./conf.d:/etc/proxy", "conf.d/a", "conf.d/a"),
+        ("./db.json:/data/db.json", "db.json", "db.json"),
+        ("./acme.sh:/acme.sh", "other", "acme.sh/a"),
+        ("./data/web:/srv/web", "data/web/a.py", "data/web/a.py"),
+        ("./plugins:/plugins", "plugins/.gitkeep", "plugins/a"),
+        ("./things:/things", "things/a", "things/a"),
+    ] {
+        let text = mounting(mount);
+        let deployed = Deployed::default().then(&text, &[(before, 1)]);
+        assert!(!deployed.mounts()[0].ends_with(":ro"), "{mount}");
+        assert_eq!(deployed.then(&text, &[(before, 1)]).specs, deployed.specs);
+
+        let changed = deployed.then(&text, &[(file, 2)]);
+        assert_eq!(changed.mounts(), deployed.mounts());
+        assert_ne!(changed.specs, deployed.specs, "{mount}");
+        assert_eq!(changed.then(&text, &[]).specs, changed.specs, "{mount}");
+    }
+}
+
+#[test]
+fn services_share_a_directory_unless_replicas_should_spread() {
+    for (scale, expected) in [(1, "s_site[]:/www"), (2, "[]:/www")] {
+        let text = format!(
+            "{}  b: {{image: x, scale: {scale}, volumes: [./site:/www]}}",
+            mounting("./site:/www")
+        );
+        assert_eq!(
+            Deployed::default().then(&text, &[("site/a", 1)]).mounts(),
+            [expected; 2]
+        );
+    }
+}
+
+#[test]
+fn a_local_database_is_not_sent_to_a_deployed_volume() {
+    let text = mounting("./data:/data");
+    let deployed = Deployed::default().then(&text, &[]);
+    for file in [
+        ("data/17/PG_VERSION", 1),
+        ("data/a.db-wal", 1),
+        ("data/a", MAX_BYTES),
+    ] {
+        assert_eq!(deployed.then(&text, &[file]).specs, deployed.specs);
+    }
+}
+
+#[test]
+fn an_upgrade_changes_no_mount_until_the_service_changes() {
+    let text = mounting("./data:/data, ./conf:/etc/db");
+    let old = first(&text, &[("data/a", 1), ("conf/a", 1)]);
+    let mut existing = crate::stack::plan::Existing::default();
+    existing.services.push(shoal_api_types::wire::Service {
+        spec: old.specs[0].clone(),
+        ..Default::default()
+    });
+
+    for (size, is_same) in [(1, true), (2, false)] {
+        let spec = old
+            .then(&text, &[("data/a", 1), ("conf/a", size)])
+            .specs
+            .remove(0);
+        let mut desired = Desired::default();
+        desired
+            .services
+            .push(crate::stack::desired::DesiredService {
+                spec,
+                ..Default::default()
+            });
+        let notes = keep_read_only(&mut desired, &existing);
+        assert_eq!(
+            (desired.services[0].spec == old.specs[0], !notes.is_empty()),
+            (is_same, is_same)
+        );
+    }
+}
+
+#[test]
+fn data_keeps_its_volume_when_the_compose_file_moves() {
+    let top = mounting("./data:/d, ./data/sub:/s, ./deploy/logs:/l, ./conf:/c:ro");
+    let below = mounting("../data:/d, ../data/sub:/s, ./logs:/l, ../conf:/c:ro");
+    for (from, to) in [(&top, &below), (&below, &top)] {
+        let deployed = first(from, &[]);
+        let moved = deployed.then(to, &[]);
+        assert_eq!(moved.task(), deployed.task());
+        assert_eq!(moved.then(to, &[]).specs, moved.specs);
+        assert_eq!(moved.then(from, &[]).specs, deployed.specs);
+
+        let renamed = deployed.then(&to.replace(" a:", " b:"), &[]);
+        assert_eq!(
+            changes::mounts(&renamed.specs[0]),
+            changes::mounts(&deployed.specs[0])
+        );
+    }
+}
+
+#[test]
+fn only_the_same_directory_gets_the_deployed_volume() {
+    let volume = data_volume("s", "./data", false);
+    let has_it = |deployed: &Deployed| -> Vec<bool> {
+        changes::mounts(&deployed.specs[0])
+            .iter()
+            .map(|mount| mount.source == volume)
+            .collect()
+    };
+    let deployed = first(&mounting("./data:/d"), &[]);
+    let then = |mounts| has_it(&deployed.then(&mounting(mounts), &[("data/.keep", 0)]));
+    assert_eq!(then("./other:/d"), [false]);
+    assert_eq!(then("./v2/data:/d"), [false]);
+    assert_eq!(then("./data:/new, ../data:/d"), [false, true]);
+
+    let removed = Earlier {
+        volumes: Some([volume.clone()].into()),
+        ..Earlier::default()
+    };
+    assert_eq!(
+        has_it(&deploy(&mounting("../data:/d"), &[], &removed).unwrap()),
+        [true]
+    );
+}
+
+#[test]
+fn the_home_directory_is_that_of_the_first_deployment() {
+    let device = |path| {
+        format!("volumes: {{vol: {{driver_opts: {{type: none, o: bind, device: '{path}/v'}}}}}}")
+    };
+    let deployed = first(
+        &(mounting("/Users/dev/db:/db, vol:/v") + &device("/Users/dev")),
+        &[],
+    );
+    for home in ["~", "${HOME}", "${UNSET_IN_TEST:-~}"] {
+        let text = mounting(&format!("'{home}/db:/db', vol:/v")) + &device("$HOME");
+        assert_eq!(deployed.then(&text, &[]).specs, deployed.specs, "{home}");
+    }
+
+    let renamed = mounting("~/db:/db, ~/new:/new").replace(" a:", " b:");
+    assert_eq!(
+        deployed.then(&renamed, &[]).mounts(),
+        ["/Users/dev/db[]:/db", "/Users/dev/new[]:/new"]
     );
 }

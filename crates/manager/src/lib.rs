@@ -94,7 +94,7 @@ pub use volumes::replicas::{
 };
 pub use volumes::restore_points::RestorePoint;
 pub use volumes::{
-    claimable_volumes,
+    check_volume_options, claimable_volumes,
     groups::{GroupForecast, bound_data_paths},
     protection_notes, snapshot_volumes, volume_services,
 };

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     schedule::{Constraint, architecture, has_devices},
+    stacks::{self, LifetimeRequest},
     volumes::groups::{self, GroupForecast},
 };
 
@@ -69,6 +70,20 @@ impl DryRun {
         let mut names: Vec<String> = counts.keys().cloned().collect();
         names.sort_by_key(|name| Reverse(counts[name]));
         names
+    }
+
+    /// Gives `stack` the expiry that its lease would. [`stacks::lifetime`] reports a refusal.
+    pub fn assume_lifetime(
+        &mut self,
+        stack: &str,
+        request: LifetimeRequest,
+    ) -> Result<(), ControlError> {
+        let id = Id::from_random(rng().random());
+        let changes = stacks::renew(&self.state, stack, id, request, self.state.clock());
+        changes
+            .into_iter()
+            .flatten()
+            .try_for_each(|change| self.apply(change))
     }
 
     pub fn create_network(&mut self, spec: NetworkSpec) -> Result<(), ControlError> {

@@ -39,6 +39,10 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     mode(spec.mode)?;
     constraints(state, id, spec)?;
     container(&spec.task.container)?;
+    if spec.task.updates_files() {
+        state.admit(shoal_types::format::FeatureLevel::CHANGES)?;
+    }
+    crate::stacks::check_separation(state, spec)?;
     dormant_options(state, id, spec)?;
     networks(state, spec)?;
     ingress(state, id, spec)?;

@@ -12,7 +12,7 @@ use shoal_types::{
     template,
 };
 
-use super::record;
+use super::{record, separation::outside_user};
 use crate::deployments;
 
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
@@ -30,7 +30,7 @@ pub fn is_down(state: &State, node: NodeId) -> bool {
 }
 
 /// Returns whether `name` has the prefix of `stack`, and not that of a stack with a longer name.
-fn is_named_after(state: &State, name: &str, stack: &str) -> bool {
+pub(super) fn is_named_after(state: &State, name: &str, stack: &str) -> bool {
     let has_prefix = |stack: &str| {
         name.strip_prefix(stack)
             .is_some_and(|rest| rest.starts_with('_'))
@@ -82,7 +82,7 @@ pub(super) fn holders(state: &State, name: &str) -> Vec<NodeId> {
     nodes.map(|node| node.id).collect()
 }
 
-fn named_volume(mount: &Mount) -> Option<(&String, &BTreeMap<String, String>)> {
+pub(super) fn named_volume(mount: &Mount) -> Option<(&String, &BTreeMap<String, String>)> {
     match &mount.kind {
         MountKind::Volume { name, labels, .. } | MountKind::PluginVolume { name, labels, .. } => {
             (!name.is_empty()).then_some((name, labels))
@@ -140,6 +140,13 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
     if let Some(stored) = record(state, stack) {
         if let Some(expiry) = &stored.body.expiry {
             data.external.extend(expiry.earlier_volumes.iter().cloned());
+            // The stack may only have been the first to mount another stack's volume.
+            let foreign = known_volumes(state, stack)
+                .into_iter()
+                .chain(data.declared.clone());
+            data.external.extend(foreign.filter(|name| {
+                !is_named_after(state, name, stack) && outside_user(state, stack, name).is_some()
+            }));
         }
         // A repeated removal no longer has the specs.
         if let Some(earlier) = &stored.body.removal {

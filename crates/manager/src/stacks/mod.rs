@@ -11,6 +11,7 @@ mod expiry;
 mod inventory;
 mod removal;
 mod run;
+mod separation;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ use shoal_types::{
     spec::STACK_LABEL,
 };
 
-pub(crate) use self::{expiry::renew, removal::check_free, run::run};
+pub(crate) use self::{expiry::renew, removal::check_free, run::run, separation::check_separation};
 pub use self::{
     expiry::{Lifetime, LifetimeRequest, lifetime},
     inventory::{forecast, is_down},

@@ -1,6 +1,6 @@
 //! Decides the steps of a stack's removal.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
@@ -12,7 +12,10 @@ use shoal_types::{
     spec::stack_of,
 };
 
-use super::{check_room, forget, inventory, is_current, is_down, record, replace, update};
+use super::{
+    check_room, forget, inventory, is_current, is_down, record, replace, separation::expires,
+    update,
+};
 use crate::{ControlError, draft::Draft};
 
 /// How long clients can read the result of a removal.
@@ -31,9 +34,7 @@ pub enum Remover {
 /// Fails unless `remover` may delete the data of `stack`.
 pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(), ControlError> {
     // The stack may have become permanent after the backup from which its record was restored.
-    let expires = record(state, stack)
-        .is_some_and(|stored| stored.body.expiry.is_some() && is_current(state, stored));
-    if remover == Remover::Admin || expires || in_progress(state, stack).is_some() {
+    if remover == Remover::Admin || expires(state, stack) || in_progress(state, stack).is_some() {
         return Ok(());
     }
     check_room(state, stack)?;
@@ -134,6 +135,10 @@ pub(super) fn start(state: &State, stack: &str, id: Id<kind::StackRecord>) -> Ve
     if let Some(config) = crate::deployments::data::config(state, stack) {
         let removal = Change::remove_named(shoal_types::object::Kind::Config, config.id.erase());
         step.remove(format!("config {}", config.name), removal);
+    }
+    // The next preview may use the same host paths.
+    if expires(state, stack) {
+        step.forget_paths(state, stack, Path::is_absolute);
     }
 
     let body = StackState {
@@ -321,13 +326,13 @@ impl Step {
         for volume in state.volumes().filter(|volume| is_gone(&volume.name)) {
             self.forget_volume(volume);
         }
+        self.forget_paths(state, stack, |path| is_gone(&path.to_string_lossy()));
+    }
 
+    fn forget_paths(&mut self, state: &State, stack: &str, is_gone: impl Fn(&Path) -> bool) {
         if let Some(stored) = state.get_by_name::<kind::Homes>(stack) {
             let mut homes = Homes::clone(stored);
-            homes
-                .body
-                .paths
-                .retain(|path, _| !is_gone(&path.to_string_lossy()));
+            homes.body.paths.retain(|path, _| !is_gone(path));
             if homes.body != stored.body {
                 let _ = self
                     .draft

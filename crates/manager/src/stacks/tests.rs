@@ -5,7 +5,7 @@ use shoal_types::{
     Timestamp, Version,
     format::FeatureLevel,
     object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, VolumeCopy},
-    spec::ServiceMode,
+    spec::{Bind, Mount, MountKind, ServiceMode, ServiceSpec},
 };
 
 use super::*;
@@ -49,13 +49,19 @@ impl World {
         }]);
     }
 
+    fn add(&mut self, spec: ServiceSpec) {
+        let (id, spec) = (service_id(2), Box::new(spec));
+        self.apply(vec![Change::CreateService { id, spec }]);
+    }
+
     fn add_volume(&mut self) {
+        self.add_copy("pr-1_data", VolumeCopy::default());
+    }
+
+    fn add_copy(&mut self, name: &str, copy: VolumeCopy) {
         let id = node_id(2);
         let mut description = Box::new(self.0.node(&id).unwrap().description.clone());
-        description
-            .extensions
-            .volumes
-            .insert("pr-1_data".to_owned(), VolumeCopy::default());
+        description.extensions.volumes.insert(name.to_owned(), copy);
         self.apply(vec![Change::SetNodeDescription { id, description }]);
     }
 
@@ -194,4 +200,102 @@ fn a_down_node_reserves_the_name_only_for_volumes() {
             assert!(record(&world.0, "pr-1").is_none());
         }
     }
+}
+
+/// Returns a service that mounts a host path, or a volume as `NAME [OPTION=VALUE...]`.
+fn mounting(stack: &str, text: &str) -> ServiceSpec {
+    let mut spec = service_spec(&format!("{stack}_db"), ServiceMode::Global);
+    spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    spec.extensions.compose = true;
+
+    let mut words = text.split(' ');
+    let source = words.next().unwrap();
+    let kind = if source.starts_with('/') {
+        MountKind::Bind(Bind {
+            source: source.into(),
+            propagation: String::new(),
+            non_recursive: false,
+            create_mountpoint: false,
+        })
+    } else {
+        let options = words.filter_map(|word| word.split_once('='));
+        MountKind::Volume {
+            name: source.to_owned(),
+            no_copy: false,
+            labels: spec.labels.clone(),
+            driver_options: options
+                .map(|(key, value)| (key.into(), value.into()))
+                .collect(),
+            subpath: String::new(),
+        }
+    };
+    spec.task.container.mounts = vec![Mount {
+        kind,
+        target: "/data".into(),
+        read_only: text.ends_with(" ro"),
+    }];
+    spec
+}
+
+#[test]
+fn an_expiring_stack_cannot_write_to_the_data_of_another() {
+    for (production, preview, is_allowed) in [
+        ("data", "data", false),
+        ("data", "data ro", true),
+        ("data", "other", true),
+        ("/srv/db", "/srv", false),
+        ("/srv", "/srv/db", false),
+        ("/srv ro", "/srv/db", true),
+        ("/srv/db", "/srv/db2", true),
+        ("/run/docker.sock", "/run/docker.sock", true),
+        ("/srv/db", "pr-1_db o=bind device=/srv/db", false),
+        ("a device=nas:/x", "b o=addr=nas device=:/x", false),
+        ("a device=tmpfs", "b device=tmpfs", true),
+    ] {
+        let mut world = World::preview();
+        world.add(mounting("shop", production));
+
+        let checked = check_separation(&world.0, &mounting("pr-1", preview));
+        assert_eq!(checked.is_ok(), is_allowed, "{production}, {preview}");
+        check_separation(&world.0, &mounting("blog", preview)).unwrap();
+    }
+}
+
+#[test]
+fn data_stays_separate_if_production_was_removed_or_comes_later() {
+    let mut world = World::preview();
+    world.add_copy(
+        "old",
+        VolumeCopy {
+            has_task_data: true,
+            ..VolumeCopy::default()
+        },
+    );
+    assert!(check_separation(&world.0, &mounting("pr-1", "old")).is_err());
+
+    world.add(mounting("pr-1", "data"));
+    assert!(check_separation(&world.0, &mounting("shop", "data")).is_err());
+}
+
+#[test]
+fn the_options_of_an_existing_volume_cannot_change() {
+    let accepts = |world: &World, text| {
+        crate::check_volume_options(&world.0, &mounting("shop", text)).is_ok()
+    };
+    let mut world = World::new();
+    let options_digest = VolumeCopy::digest_of(&[("device".into(), "/old".into())].into());
+    world.add_copy(
+        "data",
+        VolumeCopy {
+            has_options: true,
+            options_digest,
+            ..VolumeCopy::default()
+        },
+    );
+    assert!(!accepts(&world, "data device=/new") && accepts(&world, "other device=/new"));
+
+    // Release 0.4.0 accepted options without applying them.
+    world.add(mounting("shop", "data device=/ignored"));
+    assert!(accepts(&world, "data device=/ignored") && accepts(&world, "data device=/old"));
+    assert!(!accepts(&world, "data device=/new") && !accepts(&world, "data"));
 }

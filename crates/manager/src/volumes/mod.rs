@@ -20,6 +20,7 @@ pub(crate) mod merge;
 mod mounts;
 mod moves;
 pub(crate) mod operations;
+mod options;
 mod outage;
 mod placement;
 pub(crate) mod protection;
@@ -49,6 +50,7 @@ pub use self::{
     fence::knows_sent_copies,
     group::volume_services,
     mounts::claimable_volumes,
+    options::check_volume_options,
     protection_notes::{protection_notes, snapshot_volumes},
     requests::{VolumeError, move_volume, release_volume, set_volume_home},
     transfers::{Discard, Transfer, TransferredVolume, discards, transfers},

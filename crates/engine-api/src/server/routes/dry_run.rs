@@ -5,8 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use shoal_manager::{DryRun, GroupForecast, protection_notes, snapshot_volumes};
-use shoal_types::object::{Kind, kind};
+use shoal_manager::{
+    DryRun, GroupForecast, State, check_volume_options, protection_notes, snapshot_volumes,
+};
+use shoal_types::{
+    object::{Kind, kind},
+    spec::stack_of,
+};
 
 use super::{
     host_paths,
@@ -14,6 +19,7 @@ use super::{
     route_labels,
     secrets::{FileKind, is_same_stack},
     services::Resolve,
+    stacks::lifetime_request,
 };
 use crate::{
     convert,
@@ -36,6 +42,13 @@ pub(super) async fn check(
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
     let mut run = DryRun::new(&state);
+    if let Some(stack) = request
+        .services
+        .iter()
+        .find_map(|new| stack_of(&new.spec.labels))
+    {
+        run.assume_lifetime(stack, lifetime_request(&state, &caller, request.lifetime)?)?;
+    }
     for id in &request.remove {
         let removed = find::service(run.state(), id)?;
         check_owner(&caller, Kind::Service, id, &removed.spec.labels)?;
@@ -96,7 +109,10 @@ pub(super) async fn check(
         .collect();
     if found.is_empty() {
         found = problems("Services", request.services, |new| {
-            (new.spec.name.clone(), service(&mut run, &caller, new))
+            (
+                new.spec.name.clone(),
+                service(&mut run, &state, &caller, new),
+            )
         });
     }
     // The caller may deploy all named services now, so it may also learn where they are.
@@ -197,7 +213,12 @@ fn file<K: FileKind>(
     Ok(())
 }
 
-fn service(run: &mut DryRun, caller: &Caller, service: wire::DeployedService) -> ApiResult<()> {
+fn service(
+    run: &mut DryRun,
+    before: &State,
+    caller: &Caller,
+    service: wire::DeployedService,
+) -> ApiResult<()> {
     let mut spec = service.spec;
     if let Some(container) = &mut spec.task_template.container_spec {
         for file in &mut container.secrets {
@@ -226,6 +247,7 @@ fn service(run: &mut DryRun, caller: &Caller, service: wire::DeployedService) ->
     if let Some(confinement) = caller.confinement() {
         confinement.service(run.state(), &spec)?;
     }
+    check_volume_options(before, &spec)?;
     let result = match current {
         Some(current) => run.update_service(current.id, spec),
         None => run.create_service(spec),

@@ -9,13 +9,19 @@ use shoal_types::{
     object::{HistoryEntry, HistoryResult, Lease, LeaseState, Sensitive, kind},
 };
 
-use super::{Outcome, records};
+use super::{
+    Outcome,
+    records::{KEPT, records},
+};
 
 const MAX_ENTRIES: usize = 100;
 /// The bytes of changes, errors and output in a record.
 pub(super) const RECORD_BUDGET: usize = 256 << 10;
 /// A lease holds less, because each renewal writes it again.
 pub(super) const LEASE_BUDGET: usize = 64 << 10;
+
+/// The start of the cause that `shoal project env` reports.
+const VARIABLE_CAUSE: &str = "env ";
 
 /// What the client reports at the end of a deployment.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +80,16 @@ fn last_success(entries: &[HistoryEntry]) -> Option<&HistoryEntry> {
     entries
         .iter()
         .rfind(|entry| entry.result == HistoryResult::Deployed)
+}
+
+/// Returns the numbers of the newest successful deployments that changed more than variables.
+pub(super) fn last_releases(entries: &[HistoryEntry]) -> Vec<u64> {
+    let releases = entries.iter().rev().filter(|entry| {
+        entry.attempt == 0
+            && entry.result == HistoryResult::Deployed
+            && !entry.cause.starts_with(VARIABLE_CAUSE)
+    });
+    releases.map(|entry| entry.number).take(KEPT).collect()
 }
 
 /// Returns the entries of a lease whose holder has gone.
@@ -162,12 +178,19 @@ pub(super) fn end(
 
 /// Removes the oldest entries, and the oldest details beyond `budget` bytes.
 pub(super) fn trimmed(mut entries: Vec<HistoryEntry>, budget: usize) -> Vec<HistoryEntry> {
-    // Many failures must not displace the deployment that is live.
-    let live = last_success(&entries).map(position);
-    while entries.len() > MAX_ENTRIES {
-        let oldest = usize::from(entries.first().map(position) == live);
-        entries.remove(oldest);
-    }
+    // Failures and changes of variables displace neither the live deployment nor a release.
+    let (live, releases) = (
+        last_success(&entries).map(position),
+        last_releases(&entries),
+    );
+    let mut excess = entries.len().saturating_sub(MAX_ENTRIES);
+    entries.retain(|entry| {
+        let is_kept = excess == 0
+            || Some(position(entry)) == live
+            || (entry.attempt == 0 && releases.contains(&entry.number));
+        excess -= usize::from(!is_kept);
+        is_kept
+    });
 
     let mut used = 0;
     for entry in entries.iter_mut().rev() {

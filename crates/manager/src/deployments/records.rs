@@ -10,10 +10,10 @@ use shoal_types::{
     spec::{MountKind, ServiceSpec},
 };
 
-use super::configs;
+use super::{configs, history};
 
-/// The number of deployments that are kept for each stack.
-const KEPT: usize = 5;
+/// A stack keeps this many of its newest deployments, and of its newest releases.
+pub(super) const KEPT: usize = 5;
 
 /// Returns the deployments of `stack`, oldest first, including those that are still configs.
 pub fn records(state: &State, stack: &str) -> Vec<Arc<Deployment>> {
@@ -77,6 +77,7 @@ pub(crate) fn images(state: &State) -> impl Iterator<Item = &str> {
 /// history, and migrate the records that are configs. They are independent, and together they could
 /// exceed the size of a log entry.
 pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
+    let releases = history::last_releases(&history::recorded(state, stack));
     let (mut commands, mut has_newer_history) = (Vec::new(), false);
     for (age, record) in records(state, stack).into_iter().rev().enumerate() {
         let has_history = !record.extensions.history.is_empty();
@@ -87,7 +88,7 @@ pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
             Kind::Deployment
         };
         let removal = Change::remove_named(kind, record.id.erase());
-        if age >= KEPT {
+        if age >= KEPT && !releases.contains(&record.body.number) {
             commands.push(vec![removal]);
         } else if is_config {
             commands.push(vec![

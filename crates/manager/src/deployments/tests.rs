@@ -366,9 +366,29 @@ fn the_history_is_bounded_and_keeps_the_live_entry() {
         .flat_map(|record| &record.extensions.history)
         .collect();
     assert_eq!(stored.len(), 100);
+    let releases = stored
+        .iter()
+        .filter(|entry| entry.result == HistoryResult::Deployed);
     assert_eq!(
-        (stored[0].number, stored[0].result),
-        (8, HistoryResult::Deployed)
+        releases.map(|entry| entry.number).collect::<Vec<_>>(),
+        [4, 5, 6, 7, 8]
     );
     assert_eq!(stored.iter().filter(|entry| !entry.is_abridged).count(), 64);
+}
+
+#[test]
+fn changes_of_variables_displace_no_release() {
+    let mut cluster = Cluster::default();
+    cluster.check_out("a");
+    for number in 1..=120 {
+        if number == 7 {
+            cluster.entry.as_mut().unwrap().cause = "env set A".to_owned();
+        }
+        cluster.deploy(true, deployed(&number.to_string()));
+    }
+
+    let kept = records(&cluster.state, "shop");
+    let numbers: Vec<_> = kept.iter().map(|record| record.body.number).collect();
+    assert_eq!(numbers, [2, 3, 4, 5, 6, 116, 117, 118, 119, 120]);
+    assert_eq!(cluster.history()[0], "2.0 Deployed a");
 }

@@ -161,6 +161,18 @@ fn visit(
             let message = "has no effect: only shoal deploy reads it, at the top level of the file";
             warnings.add(&entry.key, message, entry.line);
         }
+        if let Some(key) = path.strip_prefix("volumes.*.x-")
+            && (["backup", "failover", "replica", "snapshot"]
+                .iter()
+                .any(|option| key.starts_with(option))
+                || (!key.starts_with("protect") && nearest(key, &["protect"]).is_some()))
+        {
+            warnings.add(
+                &entry.key,
+                "has no effect: a volume's protection is set under x-protect",
+                entry.line,
+            );
+        }
         if entry.key.starts_with("x-protect") && path.contains('.') && path != "volumes.*.x-protect"
         {
             let message = "has no effect: put x-protect on a volume in the top-level volumes";

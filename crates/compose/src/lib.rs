@@ -287,6 +287,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     let mut project = whole.project;
     version(&mut project.version);
+    protect::warn_of_top_level(&project, &mut report);
     let mut active = environment.profiles(&sources.profile);
     for (name, service) in &project.services.0 {
         if sources.one_off == Some(name.replace('.', "-")) {

@@ -49,3 +49,17 @@ impl Field for Protection {
         }
     }
 }
+
+/// Warns about a top-level `x-protect`, unless it may be the anchor of a volume's settings.
+pub(crate) fn warn_of_top_level(project: &crate::Project, report: &mut crate::Report) {
+    let is_used = project
+        .volumes
+        .values()
+        .any(|volume| volume.protect != Protection::default());
+    if !is_used && project.write().get("x-protect").is_some() {
+        report.warning_at(
+            &["x-protect"],
+            "has no effect: put x-protect on a volume in the top-level volumes",
+        );
+    }
+}

@@ -10,7 +10,7 @@ use shoal_image_name::digest::Digest;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     SecretId, ServiceId,
-    object::{Secret, Sensitive, kind},
+    object::{Grant, Named, NamedKind, Secret, Sensitive, kind},
     spec::{STACK_LABEL, ServiceSpec, check_reference, stack_of},
     variable::{self, MAX_NAME, MAX_VALUE, MAX_VARIABLES, Variable},
 };
@@ -49,6 +49,67 @@ pub fn current(state: &State, stack: &str) -> Vec<Secret> {
         .list_in_stack::<kind::Secret>(stack)
         .filter(|secret| secret.extensions.variable.is_some() && !secret.extensions.replaced);
     own.map(|secret| Secret::clone(secret)).collect()
+}
+
+/// Returns the pattern that `secret` is a variable of, if `stack` matches it.
+pub fn pattern_for<'a, K: NamedKind>(secret: &'a Named<K>, stack: &str) -> Option<&'a str> {
+    let variable = secret.extensions.variable.as_ref()?;
+    let pattern = stack_of(&secret.labels).filter(|name| name.ends_with('*'))?;
+    let matching = Grant {
+        stack: Some(pattern.to_owned()),
+        ..Grant::ADMIN
+    };
+    (variable.confined.is_none() && matching.covers(stack)).then_some(pattern)
+}
+
+/// Returns whether a service of `stack` has a variable of a pattern.
+pub fn has_inherited(state: &State, stack: &str) -> bool {
+    let services = state.services_in_stack(stack);
+    let files = services.flat_map(|service| &service.spec.task.container.secrets);
+    let mut secrets = files.filter_map(|file| state.get(file.id));
+    secrets.any(|secret| pattern_for(secret, stack).is_some())
+}
+
+/// Adds the variables of the matching patterns to the `own` ones of a preview. Those take
+/// precedence, and so does a longer pattern.
+pub fn with_inherited(state: &State, stack: &str, mut own: Vec<Secret>) -> Vec<Secret> {
+    let mut by_pattern = BTreeMap::<_, Vec<_>>::new();
+    for secret in state.list::<kind::Secret>() {
+        if let Some(pattern) = pattern_for(secret, stack).filter(|_| !secret.extensions.replaced) {
+            by_pattern
+                .entry(pattern.len())
+                .or_default()
+                .push(Secret::clone(secret));
+        }
+    }
+
+    let hides = |first: &Secret, second: &Secret| {
+        let both = first
+            .extensions
+            .variable
+            .as_ref()
+            .zip(second.extensions.variable.as_ref());
+        both.is_some_and(|(a, b)| {
+            a.name == b.name && (a.service.is_empty() || a.service == b.service)
+        })
+    };
+    for mut inherited in by_pattern.into_values().rev() {
+        inherited.retain(|secret| !own.iter().any(|first| hides(first, secret)));
+        own.extend(inherited);
+    }
+    own
+}
+
+/// Returns the requests that give another stack the variables of `stack`, with their authors.
+pub fn copies(state: &State, stack: &str) -> Vec<(Variable, Action)> {
+    let request = |secret: Secret| {
+        let value = Sensitive(variable::value(&secret.body)?.to_owned());
+        Some((*secret.extensions.variable?, Action::Set(value)))
+    };
+    current(state, stack)
+        .into_iter()
+        .filter_map(request)
+        .collect()
 }
 
 /// A variable whose value stays the same keeps its secret, so no task is replaced.

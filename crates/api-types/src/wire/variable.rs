@@ -19,6 +19,18 @@ object! {
         copies: Vec<String> = "Copies" omitempty;
         /// An earlier deployment had this value, and the last one has another.
         is_reverted: bool = "Reverted" omitempty;
+        /// One place for each service whose environment already has the value as text.
+        occurrences: Vec<VariableOccurrence> = "Occurrences" omitempty;
+        /// The pattern of stacks, such as `pr-*`, from which a preview inherits the variable.
+        pattern: String = "Pattern" omitempty;
+    }
+
+    /// A range of bytes in the value of an entry of a service's environment.
+    VariableOccurrence {
+        service: String = "Service";
+        key: String = "Key";
+        start: u64 = "Start";
+        end: u64 = "End";
     }
 
     VariableSpec {

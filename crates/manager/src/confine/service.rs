@@ -165,7 +165,12 @@ impl Confinement<'_> {
         }
         // The ID selects the content. The name in a reference is arbitrary.
         for file in secrets {
-            let found = state.get(file.id).map(|found| (&found.name, &found.labels));
+            let found = state.get(file.id);
+            if found.is_some_and(|found| crate::variables::pattern_for(found, self.stack).is_some())
+            {
+                continue;
+            }
+            let found = found.map(|found| (&found.name, &found.labels));
             let field = "TaskTemplate.ContainerSpec.Secrets";
             self.file(Allow::Secret, field, &file.name, found)?;
         }

@@ -117,3 +117,27 @@ fn invalid_values_are_refused_without_being_quoted() {
         assert!(!error.to_string().contains("hunter2"));
     }
 }
+
+#[test]
+fn a_preview_inherits_the_variable_of_the_closest_pattern() {
+    let mut state = cluster();
+    for stack in ["pr-*", "pr-blog-*", "pr-2"] {
+        let decision = request(&state, stack, settings(false), set(stack)).unwrap();
+        apply(&mut state, decision.changes);
+    }
+
+    for (stack, expected) in [
+        ("pr-1", "pr-*"),
+        ("pr-2", "pr-2"),
+        ("pr-blog-1", "pr-blog-*"),
+        ("production", ""),
+        ("pr-1_x", ""),
+    ] {
+        let all = with_inherited(&state, stack, current(&state, stack));
+        let values: String = all
+            .iter()
+            .filter_map(|secret| variable::value(&secret.body))
+            .collect();
+        assert_eq!(values, expected);
+    }
+}

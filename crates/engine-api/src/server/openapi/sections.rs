@@ -206,7 +206,11 @@ fn deployments() -> Vec<Operation> {
             .returns(200, json::<wire::LeaseReleased>()),
         Operation::new("GET /swarm/variables", "listVariables")
             .doc("Returns a stack's variables. The status is 501 while a node is too old for them.")
-            .required::<String>("stack", "The name of the stack.")
+            .required::<String>(
+                "stack",
+                "The name of the stack, or a pattern such as `pr-*`.",
+            )
+            .optional::<bool>("preview", "Adds the variables of matching patterns.")
             .returns(200, json::<Vec<wire::Variable>>()),
         Operation::new("POST /swarm/variables/check", "checkVariables")
             .doc("Returns the variables that an update would result in, and stores nothing.")
@@ -215,7 +219,11 @@ fn deployments() -> Vec<Operation> {
             .returns(200, json::<Vec<wire::Variable>>()),
         Operation::new("POST /swarm/variables/update", "updateVariables")
             .doc("Applies all changes or none. Services get them with their next deployment.")
-            .required::<String>("stack", "The name of the stack.")
+            .required::<String>(
+                "stack",
+                "The name of the stack, or a pattern such as `pr-*`.",
+            )
+            .optional::<String>("copy", "Also sets all variables of this other stack.")
             .accepts(json::<wire::VariableUpdate>())
             .returns(200, json::<Vec<wire::Variable>>()),
         Operation::new("GET /swarm/stacks", "listStacks")

@@ -1,17 +1,25 @@
 //! The API's representation of secrets and configs. The handlers are in [`super::named`].
 
-use shoal_manager::{Confinement, State, access::ObjectKind};
+use http::StatusCode;
+use shoal_manager::{Confinement, State, access::ObjectKind, variables::pattern_for};
 use shoal_types::{
     Id,
     object::{DEPLOYMENT_LABEL, File, Kind, Named, NamedKind, kind},
 };
 
-use super::{deployment_record, named::Resource};
+use super::{
+    deployment_record,
+    named::{self, Resource},
+};
 use crate::{
     convert::{self, SpecError},
     server::{
         access::auth::Caller,
+        backend::Backend,
+        body::Json,
         error::{ApiError, ApiResult},
+        find,
+        query::Query,
     },
     wire,
 };
@@ -92,7 +100,10 @@ impl<K: FileKind> Resource for K {
         } else {
             ObjectKind::Config
         };
-        let is_visible = caller.sees_object(kind, &object.name, &object.labels);
+        let is_visible = caller.sees_object(kind, &object.name, &object.labels)
+            || caller
+                .stack()
+                .is_some_and(|stack| pattern_for(object, stack).is_some());
         let mut shown = is_visible.then(|| Self::inspect(object))?;
         if !caller.sees_secrets() {
             shown.spec.data.clear();
@@ -124,6 +135,31 @@ impl<K: FileKind> Resource for K {
             },
         }
     }
+}
+
+/// Creates a secret. With `copy`, it gets the content of that secret, which no client can read.
+pub(crate) async fn create(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    Json(mut spec): Json<wire::SecretSpec>,
+) -> ApiResult<(StatusCode, Json<wire::Created>)> {
+    let source = query.text("copy");
+    if !source.is_empty() {
+        require_admin(&caller, "copy a secret")?;
+        let state = backend.manager()?.state().await?;
+        spec.data
+            .clone_from(&find::named::<kind::Secret>(&state, source)?.body.data);
+    }
+    named::create::<kind::Secret>(backend, caller, Json(spec)).await
+}
+
+pub(super) fn require_admin(caller: &Caller, action: &str) -> ApiResult<()> {
+    if caller.is_admin() {
+        return Ok(());
+    }
+    let message = format!("access denied: only an administrator can {action}");
+    Err(ApiError::new(StatusCode::FORBIDDEN, message))
 }
 
 /// Returns whether both sets of labels name the same stack.

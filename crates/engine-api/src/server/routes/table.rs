@@ -249,7 +249,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/tasks/{id}/logs"       both(logs::follow_task), Read(Task) => logs::task;
 
         GET    "/secrets"                         Cluster,     Inspect(Filtered) => named::list::<kind::Secret>;
-        POST   "/secrets/create"                  Cluster,     Deploy(Filtered) => named::create::<kind::Secret>;
+        POST   "/secrets/create"                  Cluster,     Deploy(Filtered) => super::secrets::create;
         GET    "/secrets/{id}"                    Cluster,     Inspect(Secret) => named::inspect::<kind::Secret>;
         DELETE "/secrets/{id}"                    Cluster,     Deploy(Secret) => named::remove::<kind::Secret>;
         POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy(Secret) => named::update::<kind::Secret>;

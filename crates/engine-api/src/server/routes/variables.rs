@@ -2,17 +2,18 @@
 
 use http::StatusCode;
 use shoal_manager::{
-    State,
+    State, stacks,
     variables::{self, Action, Decision},
 };
 use shoal_types::{
     Allow, SecretId,
     format::FeatureLevel,
-    object::{Secret, kind},
+    object::{AccessRole, Grant, Secret, kind},
+    spec::stack_of,
     variable::{self, Variable},
 };
 
-use super::deployments::check_stack;
+use super::{deployments::check_stack, secrets::require_admin};
 use crate::{
     convert,
     server::{
@@ -33,8 +34,8 @@ pub(crate) async fn list(backend: Backend, caller: Caller, query: Query) -> ApiR
     Ok(show(
         &state,
         &caller,
-        stack,
-        &variables::current(&state, stack),
+        &query,
+        variables::current(&state, stack),
     ))
 }
 
@@ -44,9 +45,9 @@ pub(crate) async fn check(
     query: Query,
     Json(body): Json<wire::VariableUpdate>,
 ) -> ApiResult<Variables> {
-    let (stack, state) = (query.text("stack"), backend.manager()?.state().await?);
-    let decision = decide(&state, &caller, stack, body)?;
-    Ok(show(&state, &caller, stack, &decision.variables))
+    let state = backend.manager()?.state().await?;
+    let decision = decide(&state, &caller, &query, body)?;
+    Ok(show(&state, &caller, &query, decision.variables))
 }
 
 pub(crate) async fn update(
@@ -57,7 +58,7 @@ pub(crate) async fn update(
 ) -> ApiResult<Variables> {
     let manager = backend.manager()?;
     let (stack, state) = (query.text("stack"), manager.state().await?);
-    let decision = decide(&state, &caller, stack, body)?;
+    let decision = decide(&state, &caller, &query, body)?;
     if let Some(confinement) = caller.confinement() {
         decision.authorize(&state, confinement)?;
     }
@@ -68,8 +69,8 @@ pub(crate) async fn update(
     Ok(show(
         &state,
         &caller,
-        stack,
-        &variables::current(&state, stack),
+        &query,
+        variables::current(&state, stack),
     ))
 }
 
@@ -78,7 +79,10 @@ pub(super) fn mask(state: &State, stack: &str, release: &mut wire::LeaseRelease)
     // Shorter values also occur in unrelated text.
     const MASK: &str = "******";
 
-    let own = state.list_in_stack::<kind::Secret>(stack).filter(|secret| {
+    let own = state.list::<kind::Secret>().filter(|secret| {
+        stack_of(&secret.labels) == Some(stack) || variables::pattern_for(secret, stack).is_some()
+    });
+    let own = own.filter(|secret| {
         secret
             .extensions
             .variable
@@ -104,7 +108,20 @@ pub(super) fn mask(state: &State, stack: &str, release: &mut wire::LeaseRelease)
 
 fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
     check_stack(caller, "stack", stack)?;
-    let admitted = state.admit(FeatureLevel::WORKFLOWS);
+    let level = if stack.contains('*') {
+        require_admin(caller, "manage the variables of a pattern")?;
+        let pattern = Grant {
+            stack: Some(stack.to_owned()),
+            ..Grant::of(AccessRole::Deploy)
+        };
+        let valid = pattern.validate();
+        valid.map_err(|error| ApiError::bad_request(error.to_string()).with_field("stack"))?;
+        FeatureLevel::CHANGES
+    } else {
+        FeatureLevel::WORKFLOWS
+    };
+
+    let admitted = state.admit(level);
     admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
     Ok(())
 }
@@ -112,12 +129,17 @@ fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
 fn decide(
     state: &State,
     caller: &Caller,
-    stack: &str,
+    query: &Query,
     body: wire::VariableUpdate,
 ) -> ApiResult<Decision> {
+    let (stack, source) = (query.text("stack"), query.text("copy"));
     admit(state, caller, stack)?;
 
     let mut requests = Vec::new();
+    if !source.is_empty() {
+        require_admin(caller, "copy variables")?;
+        requests = variables::copies(state, source);
+    }
     for wire::VariableChange {
         spec,
         value,
@@ -148,7 +170,22 @@ fn decide(
     Ok(variables::decide(state, stack, requests, &mut new_id)?)
 }
 
-fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Variables {
+/// A name that matches a pattern is not enough, because `shop-*` also matches `shop-production`.
+fn is_preview(state: &State, caller: &Caller, query: &Query) -> bool {
+    let stack = query.text("stack");
+    let request = super::stacks::lifetime_request(state, caller, 0);
+    query.flag("preview")
+        || request
+            .is_ok_and(|request| matches!(stacks::lifetime(state, stack, request), Ok(Some(_))))
+        || variables::has_inherited(state, stack)
+}
+
+fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>) -> Variables {
+    let stack = query.text("stack");
+    if is_preview(state, caller, query) {
+        secrets = variables::with_inherited(state, stack, secrets);
+    }
+
     let ordinary = state
         .list_in_stack::<kind::Secret>(stack)
         .filter(|other| other.extensions.variable.is_none() && !other.extensions.replaced);
@@ -169,6 +206,10 @@ fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Vari
             }),
             value: is_readable(&settings, caller).then(|| value.to_owned()),
             copies: copies.map(|other| other.id.to_string()).collect(),
+            occurrences: occurrences(state, stack, value),
+            pattern: variables::pattern_for(secret, stack)
+                .unwrap_or_default()
+                .to_owned(),
             spec: wire::VariableSpec {
                 name: settings.name,
                 service: settings.service,
@@ -180,6 +221,23 @@ fn show(state: &State, caller: &Caller, stack: &str, secrets: &[Secret]) -> Vari
         })
     };
     Json(secrets.iter().filter_map(one).collect())
+}
+
+/// Finds `value` in the environments of the stack, which the caller can read anyway.
+fn occurrences(state: &State, stack: &str, value: &str) -> Vec<wire::VariableOccurrence> {
+    let found = state.services_in_stack(stack).filter_map(|service| {
+        service.spec.task.container.env.iter().find_map(|entry| {
+            let (key, text) = entry.split_once('=')?;
+            let start = text.find(value)?;
+            Some(wire::VariableOccurrence {
+                service: service.spec.name.clone(),
+                key: key.to_owned(),
+                start: start as u64,
+                end: (start + value.len()) as u64,
+            })
+        })
+    });
+    found.collect()
 }
 
 /// A deployment may put a plain value into an image name or a host path. So a token's value is

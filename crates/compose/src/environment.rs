@@ -105,6 +105,7 @@ impl Environment {
 
     pub(super) fn add(&mut self, name: &str, report: &mut Report) {
         report.env_files.extend(std::path::absolute(name));
+        report.variables.sources.extend(std::path::absolute(name));
         match input_files::read(name) {
             Ok(text) => {
                 let derived = |from| super::pwd::variables(&text, from);

@@ -283,7 +283,8 @@ impl File<'_> {
         let mut variables = Vec::new();
         for file in &files {
             // The deployment checks whether the stored variables stand in for the file.
-            if !environment.stored.is_empty() && !absolute(self.directory, &file.path).exists() {
+            let may_be_missing = file.is_optional || !environment.stored.is_empty();
+            if may_be_missing && !absolute(self.directory, &file.path).exists() {
                 let name = stored::file_name(&written.path);
                 *report.variables.missing.entry(name).or_default() |= !file.is_optional;
                 continue;
@@ -303,6 +304,12 @@ impl File<'_> {
                 // A bare name is dropped if the client's environment does not have it.
                 variables.extend(value.map(|value| (name, Some(value))));
             }
+        }
+        if variables.is_empty() {
+            report
+                .variables
+                .empty
+                .insert(stored::file_name(&written.path));
         }
         variables
     }

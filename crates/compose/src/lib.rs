@@ -92,6 +92,8 @@ pub struct Sources {
     ignores_shell: bool,
     /// The variables that the cluster stores for the project.
     pub stored: Vec<Variable>,
+    /// The variables whose running values a deployment may lose.
+    pub dropped: Vec<String>,
     /// The choice of files is not explained.
     pub is_quiet: bool,
     /// The service of a one-off command. As in Compose, naming it activates its profiles.
@@ -99,6 +101,19 @@ pub struct Sources {
 }
 
 impl Sources {
+    /// Returns whether the chosen environment has a pattern of stacks, and is not production.
+    pub fn is_preview(&self) -> bool {
+        self.chosen
+            .as_ref()
+            .is_some_and(|chosen| chosen.is_preview())
+    }
+
+    #[must_use]
+    pub fn with_all_profiles(mut self) -> Self {
+        self.profile = vec!["*".to_owned()];
+        self
+    }
+
     /// Returns whether a source can be read only once.
     pub fn has_pipe(&self) -> bool {
         let is_special = |file: &String| {
@@ -243,6 +258,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         None => Environment::read(&sources.env_file, &directory, &mut report),
     };
     environment.stored.clone_from(&sources.stored);
+    report.variables.dropped.clone_from(&sources.dropped);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
         let overrides = sources.is_project && !sources.keeps_name_variable;

@@ -63,7 +63,7 @@ pub struct Report {
     /// The same for the devices of volumes, which may also start with `$PWD`.
     pub client_devices: BTreeMap<String, String>,
     /// The env files that the project uses, even if they do not exist.
-    pub(super) env_files: BTreeSet<PathBuf>,
+    pub env_files: BTreeSet<PathBuf>,
     /// The project's paths that production writes to as well, each with the error to report if
     /// it is mounted in place instead of copied.
     pub production_paths: BTreeMap<String, String>,
@@ -112,6 +112,15 @@ impl Report {
         let mut warnings = Warnings::default();
         warnings.add(subject, message, line);
         self.warnings.push((file.to_owned(), warnings));
+    }
+
+    /// Returns whether a file uses the variable without a default, although it is not set.
+    pub fn is_unset(&self, name: &str) -> bool {
+        let mut all = self
+            .warnings
+            .iter()
+            .flat_map(|(_, warnings)| warnings.0.keys());
+        all.any(|(subject, message)| subject == name && message == super::interpolate::UNSET)
     }
 
     /// Records fields with invalid values, to suppress the errors that follow from them.

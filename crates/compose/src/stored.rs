@@ -4,6 +4,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     mem::take,
+    path::PathBuf,
 };
 
 use super::{
@@ -42,6 +43,12 @@ pub struct Findings {
     pub uses: BTreeMap<String, Uses>,
     /// The env files that do not exist, each with whether it is required.
     pub missing: BTreeMap<String, bool>,
+    /// A copy of [`Sources::dropped`](crate::Sources::dropped).
+    pub dropped: Vec<String>,
+    /// The env files of services that have no variables.
+    pub empty: BTreeSet<String>,
+    /// The absolute paths of the env files that fill `${KEY}`.
+    pub sources: BTreeSet<PathBuf>,
     /// The service, if it is known, the variable and the key.
     fixed: BTreeSet<(String, String, String)>,
 }
@@ -211,6 +218,14 @@ impl Findings {
         for (name, service) in &mut project.services.0 {
             let short = name.replace('.', "-");
             let mut uses = entries(service);
+            let sources = uses.env_files.iter().filter(|file| {
+                *file != ".env"
+                    && self
+                        .sources
+                        .iter()
+                        .any(|path| path.ends_with(file.trim_start_matches("../")))
+            });
+            uses.sources = sources.cloned().collect();
             steps(service, &short, environment, &mut uses);
 
             for used in &service.secrets.0 {

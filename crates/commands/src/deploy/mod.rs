@@ -123,6 +123,14 @@ pub(crate) struct DeployArgs {
         reason = "clap's type for a flag with an optional value"
     )]
     pub(crate) rollback: Option<Option<u64>>,
+    /// Let the services lose the values of these variables, which this machine does not set
+    #[arg(
+        long,
+        value_name = "list",
+        value_delimiter = ',',
+        conflicts_with = "rollback"
+    )]
+    pub(crate) unset: Vec<String>,
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
@@ -186,7 +194,11 @@ impl Start {
             let (api, stack) = (session.for_stack(name).api, Stack(name));
             tokio::join!(
                 Survey::read(&api, &stack).boxed_local(),
-                variables::read(&api, name),
+                variables::read_for(
+                    &api,
+                    name,
+                    args.expires > Some(0) || args.sources.is_preview()
+                ),
                 expiry::plan(&api, name, args.expires),
             )
         };

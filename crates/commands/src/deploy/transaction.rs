@@ -295,6 +295,11 @@ impl Transaction<'_> {
             )
         })?;
 
+        if matches!(self.plan.steps[..], [Step::Variables(_)]) {
+            return output::line(format!(
+                "Stored the variables of {stack}. No service was updated"
+            ));
+        }
         let Some(number) = number else {
             output::note(
                 "WARNING: --rollback may not find this deployment, whose record may be too large",

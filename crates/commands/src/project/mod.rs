@@ -2,7 +2,7 @@
 
 mod cluster;
 mod dismiss;
-mod env;
+pub(crate) mod env;
 mod exec;
 mod forward;
 pub(crate) mod hints;
@@ -15,15 +15,19 @@ mod restart;
 mod run;
 mod scale;
 pub(crate) mod selection;
+mod similar;
 
 use clap::{Args, Subcommand};
-use shoal_api_types::wire::Service;
+use shoal_api_types::wire::{Service, Variable};
 
 use crate::{
     error::{CliError, Result},
     session::Session,
     spelling::nearest,
-    stack::{compose::Sources, convert::Stack},
+    stack::{
+        compose::{self, Loaded, Sources},
+        convert::Stack,
+    },
 };
 
 #[derive(Debug, Args)]
@@ -33,6 +37,8 @@ pub(crate) struct ProjectArgs {
     name: String,
     #[arg(skip)]
     sources: Box<Sources>,
+    #[arg(skip)]
+    is_named_after_directory: bool,
     #[command(subcommand)]
     command: ProjectCommand,
 }
@@ -71,8 +77,9 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         session,
         name,
         sources: &args.sources,
+        is_named_after_directory: args.is_named_after_directory,
     };
-    match &args.command {
+    let result = match &args.command {
         ProjectCommand::Env(args) => Box::pin(env::run(project, args)).await,
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
@@ -84,6 +91,10 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
+    };
+    match result {
+        Err(error) => Err(similar::explain(project, error).await),
+        done => done,
     }
 }
 
@@ -93,11 +104,20 @@ pub(crate) struct Project<'a> {
     pub(crate) name: String,
     /// The project's files, which may not exist.
     sources: &'a Sources,
+    /// Neither a flag nor the files have set the name.
+    is_named_after_directory: bool,
 }
 
 impl Project<'_> {
     pub(crate) fn stack(&self) -> Stack<'_> {
         Stack(&self.name)
+    }
+
+    /// Loads the services of all profiles as the stack `name`, with the `stored` variables.
+    fn load(&self, name: &str, stored: Vec<Variable>) -> Result<Loaded> {
+        let mut sources = self.sources.clone().with_all_profiles();
+        (sources.is_quiet, sources.stored) = (true, stored);
+        Ok(compose::load_project(&sources, Some(name))?)
     }
 
     /// Returns the stack's services, sorted by name. Fails if there are none.

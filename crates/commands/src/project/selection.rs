@@ -83,14 +83,20 @@ pub(crate) fn apply(
             flags.check_variables(&values(matches, "env"))?;
 
             let (name, cluster) = flags.resolve(target, config)?;
-            check_new_name(&name)?;
-            args.name = name;
-            if matches!(
-                args.command,
-                super::ProjectCommand::Env(_) | super::ProjectCommand::Run(_)
-            ) {
+            let is_env = matches!(args.command, super::ProjectCommand::Env(_));
+            check_new_name(name.strip_suffix("-*").filter(|_| is_env).unwrap_or(&name))?;
+            if is_env || matches!(args.command, super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)) {
                 *args.sources = flags.sources();
             }
+            if is_env && let Ok(outline) = flags.outline() {
+                args.is_named_after_directory = outline.is_named_after_directory
+                    && flags.name.is_none()
+                    && outline.name().ok() == Some(&name);
+                for file in values(matches, "from_file") {
+                    outline.check_import(flags.environment.as_deref(), &name, &file)?;
+                }
+            }
+            args.name = name;
             Ok(cluster)
         }
         _ => Ok(None),
@@ -102,6 +108,7 @@ fn for_deploy(
     target: &Target<'_>,
     config: &Config,
 ) -> Result<Option<Selection>> {
+    args.sources.0.dropped.clone_from(&args.unset);
     let flags = Flags {
         environment: args.env.clone(),
         name: args.project_name.clone(),
@@ -211,8 +218,10 @@ impl Flags {
     }
 
     fn sources(&self) -> Sources {
-        let of_environment =
-            |outline: Outline| Some(outline.sources(self.environment_in(&outline).ok()??));
+        let of_environment = |outline: Outline| {
+            let owner = self.name.as_deref().and_then(|name| outline.owner(name));
+            Some(outline.sources(self.environment_in(&outline).unwrap_or(owner)?))
+        };
         self.outline()
             .ok()
             .and_then(of_environment)

@@ -21,7 +21,7 @@ use super::{
     file::parse_yaml,
     file_variable,
     interpolate::Expansion,
-    node::Node,
+    node::{Entry, Node},
     project::name_of,
     report::Report,
     values::{pairs, string_or_list},
@@ -66,6 +66,22 @@ fn is_production(name: &str) -> bool {
     matches!(name, "production" | "prod")
 }
 
+fn resembles_production(name: &str) -> bool {
+    is_production(&name.to_lowercase()) || nearest(name, ["production"].into_iter()).is_some()
+}
+
+/// Many files have `x-environment` as an anchor for variables, so the content decides.
+fn is_misspelled(entry: &Entry) -> bool {
+    let is_environment = |inner: &Entry| {
+        let has = |key: &&str| inner.value.get(key).is_some();
+        ["context", "stack"].iter().any(has)
+            || (resembles_production(&inner.key) && KEYS.iter().any(has))
+    };
+    let is_near =
+        entry.key.starts_with("x-env") || nearest(&entry.key, [KEY].into_iter()).is_some();
+    is_near && entry.value.entries().iter().any(is_environment)
+}
+
 /// The environment that a project is loaded for.
 #[derive(Debug, Clone)]
 pub(super) struct Chosen {
@@ -86,6 +102,7 @@ pub struct Outline {
     report: Report,
     /// `x-environments` has one of our keys. Older files may use that name for a YAML anchor.
     pub has_environments: bool,
+    pub is_named_after_directory: bool,
 }
 
 impl Outline {
@@ -128,6 +145,17 @@ impl Outline {
                     expanded => Some(expanded.unwrap_or_default()),
                 };
             }
+            for entry in root
+                .entries()
+                .iter()
+                .filter(|entry| root.get(KEY).is_none() && is_misspelled(entry))
+            {
+                has_environments = true;
+                report.error(
+                    Some((file, entry.line)),
+                    format!("{} has no effect: write {KEY}", entry.key),
+                );
+            }
             if let Some(node) = root.get(KEY) {
                 let mut keys = node
                     .entries()
@@ -148,6 +176,7 @@ impl Outline {
                 is_project: true,
                 ..given.clone()
             },
+            is_named_after_directory: name.is_none(),
             name: name.unwrap_or_else(|| name_of(&directory)),
             directory,
             environments,
@@ -191,6 +220,7 @@ impl Outline {
     pub fn implied(&self, stack: Option<&str>) -> Result<Option<&str>> {
         if self.has_environments {
             self.report.check()?;
+            self.check_production(stack)?;
         }
         let Some(stack) = stack else {
             return Ok(self.production());
@@ -202,6 +232,65 @@ impl Outline {
             ))),
             None => Ok(None),
         }
+    }
+
+    /// An entry that looks like production's would be ignored, and so would its cluster.
+    fn check_production(&self, stack: Option<&str>) -> Result {
+        let near = self
+            .environments
+            .keys()
+            .find(|name| resembles_production(name));
+        match near {
+            Some(name)
+                if self.production().is_none() && stack.is_none_or(|stack| stack == self.name) =>
+            {
+                Err(LoadError::message(format!(
+                    "{KEY}.{name} is not used without --env: call it production, or pass --env {name}"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the env file at `path` belongs only to other environments than that of `stack`.
+    pub fn check_import(&self, environment: Option<&str>, stack: &str, path: &str) -> Result {
+        let own = environment.or_else(|| self.owners(stack).first().copied());
+        let (Some(own), Ok(file)) = (own, Path::new(path).canonicalize()) else {
+            return Ok(());
+        };
+
+        let is_file = |other: &PathBuf| other.canonicalize().is_ok_and(|other| other == file);
+        let reads = |name: &&str| {
+            let loaded = super::load(&self.sources(name).with_all_profiles(), stack, true);
+            loaded.is_ok_and(|loaded| loaded.report.env_files.iter().any(is_file))
+        };
+        let mut shared = self
+            .environments
+            .get(own)
+            .into_iter()
+            .flat_map(|own| &own.shared);
+        if reads(&own) || shared.any(|item| is_file(&self.directory.join(item))) {
+            return Ok(());
+        }
+
+        let production = self.production().unwrap_or("production");
+        let Some(owner) = self
+            .environments
+            .keys()
+            .map(String::as_str)
+            .chain([production])
+            .find(reads)
+        else {
+            return Ok(());
+        };
+        let fix = if owner == production {
+            "omit --env".to_owned()
+        } else {
+            format!("pass --env {owner}")
+        };
+        Err(LoadError::message(format!(
+            "{path} belongs to the environment {owner}, but would change {own}: {fix}, or add the file to {KEY}.{own}.shared"
+        )))
     }
 
     /// Returns the entry of `x-environments` that claims `stack`.
@@ -361,6 +450,10 @@ fn definitions(node: &Node) -> Result<BTreeMap<String, Definition>, Faults> {
 }
 
 impl Chosen {
+    pub(super) fn is_preview(&self) -> bool {
+        self.production.is_some() && self.definition.stack.ends_with('*')
+    }
+
     /// Reads the variables. The project's `.env` is not among them, unless the environment names it.
     pub(super) fn variables(
         &self,

@@ -153,3 +153,55 @@ fn a_computed_variable_records_its_inputs() {
             .contains("DB_PASSWORD")
     );
 }
+
+#[test]
+fn a_misspelled_production_is_not_ignored() {
+    for (text, is_refused) in [
+        ("x-environments: {Production: {context: other}}", true),
+        ("x-environment: {production: {host: other}}", true),
+        ("x-environment: {host: db, context: web}", false),
+    ] {
+        let (_root, sources) = project(text);
+        assert_eq!(
+            Outline::read(&sources).unwrap().implied(None).is_err(),
+            is_refused,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn an_env_file_is_imported_only_into_its_environment() {
+    let (root, sources) = project("x-environments: {production: {}, staging: {}}");
+    let outline = Outline::read(&sources).unwrap();
+    for (environment, file, is_allowed) in [
+        ("production", ".env", true),
+        ("production", ".env.staging", false),
+        ("staging", ".env", false),
+        ("staging", "new.env", true),
+    ] {
+        let path = root.path().join(file);
+        std::fs::write(&path, "A=1").unwrap();
+        let checked = outline.check_import(Some(environment), "shop", path.to_str().unwrap());
+        assert_eq!(checked.is_ok(), is_allowed, "{environment} {file}");
+    }
+}
+
+#[test]
+fn misplaced_protection_gets_a_warning() {
+    for (text, count) in [
+        ("x-protect: true\nvolumes: {a: {x-backup: daily}}", 2),
+        ("x-protect: &all true\nvolumes: {a: {x-protect: *all}}", 0),
+    ] {
+        let (_root, sources) = project(text);
+        let warnings = crate::load_project(&sources, None)
+            .unwrap()
+            .report
+            .warnings();
+        assert_eq!(
+            warnings.concat().matches("has no effect").count(),
+            count,
+            "{warnings:?}"
+        );
+    }
+}

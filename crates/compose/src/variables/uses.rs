@@ -18,6 +18,8 @@ pub struct Uses {
     pub passed: BTreeSet<String>,
     /// The paths in `env_file`. A later file takes precedence.
     pub env_files: Vec<String>,
+    /// Those that also fill `${KEY}`, as with `--env-file`. `.env` is not listed.
+    pub sources: BTreeSet<String>,
     /// The entries that came from those files, each with its path.
     pub listed: BTreeMap<String, String>,
     /// The variables that fill secrets, by the secret's target.
@@ -34,6 +36,8 @@ pub struct Uses {
     pub local: BTreeSet<String>,
     /// The entries that a stored variable of the same name has added or replaced.
     pub replaced: BTreeMap<String, Original>,
+    /// The stored variables that were meant for other services, which no longer name them.
+    pub withheld: BTreeSet<String>,
 }
 
 /// What the key `environment` gives to an entry.
@@ -72,10 +76,21 @@ impl Uses {
 
     /// Returns the variables that the files refer to.
     pub fn references(&self) -> BTreeSet<String> {
+        self.interpolated(|_| false)
+    }
+
+    /// Returns the precedence of an env file, if the service reads it.
+    pub fn position(&self, path: &str) -> Option<usize> {
+        self.env_files.iter().rposition(|file| file == path)
+    }
+
+    /// Like [`Self::references`], without those inside the env files that `skips` selects.
+    pub fn interpolated(&self, skips: impl Fn(&str) -> bool) -> BTreeSet<String> {
         let expressions = self
             .computed
-            .values()
-            .flat_map(|tokens| text::expressions(tokens));
+            .iter()
+            .filter(|(key, _)| !self.listed.get(*key).is_some_and(|file| skips(file)))
+            .flat_map(|(_, tokens)| text::expressions(tokens));
         let mut names: BTreeSet<String> = expressions.map(|used| used.name.clone()).collect();
         names.extend(self.passed.iter().chain(&self.steps).cloned());
         names.extend(self.files.values().chain(self.fixed.keys()).cloned());

@@ -8,6 +8,7 @@ use cluster_tests::{
 };
 use serde_json::json;
 
+use super::previews::Job;
 use crate::access::deploy_tokens::{Holder, manager};
 
 const COMPOSE: &str = r#"
@@ -28,6 +29,7 @@ services:
   db:
     <<: *fast
     command: sleep 1000
+    environment: [PW]
     secrets: [password]
     volumes: ['data:/data']
 volumes: {data: }
@@ -62,6 +64,7 @@ fn stored_variables_replace_the_env_file_and_stay_hidden() {
         &format!("project env set --from-file {env_file} LEVEL=debug"),
     );
     assert_eq!(host.wait_running("shop_db", 1), database);
+    contains_all(&run(host, "deploy --plan"), &["No changes"]);
 
     let mut shown = run(host, "project env set PW=hunter{{.Task.ID}}$x");
     assert!(!shown.contains("pre-start"), "{shown}");
@@ -142,4 +145,59 @@ fn a_tokens_variables_reach_only_services_it_may_update() {
         );
     }
     contains_all(&run(host, "deploy --plan"), &["No changes"]);
+}
+
+#[test]
+fn only_previews_get_the_variables_of_their_pattern() {
+    let host = &Host::local();
+    let (job, file) = (
+        Job::enable(host, "--stack pr-* --stack-expires 1d"),
+        host.path("compose.yaml"),
+    );
+    fs::write(
+        &file,
+        "services: {web: {image: busybox:1, deploy: {replicas: 0}}}",
+    )
+    .unwrap();
+    run(host, "project -p pr-* env set KEY=test");
+
+    job.ok(host, &format!("deploy --yes -f {file} -p pr-1"));
+    run(host, "deploy --yes -p pr-2 --expires 1h");
+    run(host, "deploy --yes -p pr-production");
+    for (stack, has_key) in [("pr-1", true), ("pr-2", true), ("pr-production", false)] {
+        let spec = shoal(host, &format!("service inspect {stack}_web"));
+        assert_eq!(spec.contains("${stored:KEY}"), has_key, "{stack}");
+    }
+
+    refused(
+        &job.run(host, "project -p pr-* env set KEY=other"),
+        "access denied",
+    );
+    job.ok(host, "project -p pr-1 env set KEY=own");
+    job.ok(host, "project -p pr-1 env unset KEY");
+    job.ok(host, "stack rm --volumes pr-1");
+    assert_eq!(run(host, "project -p pr-* env ls -q"), "KEY\n");
+}
+
+#[test]
+fn a_clone_is_not_taken_for_a_new_project() {
+    let host = &Host::local();
+    load_busybox(host);
+    let file = host.path("blog-main/compose.yaml");
+    fs::create_dir(host.path("blog-main")).unwrap();
+    fs::write(
+        &file,
+        "services: {web: {image: busybox:1, deploy: {replicas: 0}}}",
+    )
+    .unwrap();
+    shoal(host, &format!("deploy --yes -f {file} -p blog"));
+
+    let project = |line: &str| try_shoal(host, &format!("project -f {file} {line}"));
+    refused(&project("ps"), "--project-name blog?");
+    refused(&project("env set A=1"), "blog has its services");
+    assert!(
+        !project("-p blog env set --stage A=1")
+            .success("stage")
+            .contains("Deployed")
+    );
 }

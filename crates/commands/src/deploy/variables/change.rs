@@ -66,6 +66,14 @@ impl Current {
         if self.services().is_empty() || self.is_half_deployed() {
             api.update_variables(stack.0, &apply).await?;
             update.lines().iter().try_for_each(output::line)?;
+            if stack.0.ends_with('*') {
+                output::note(format!(
+                    "Each preview that matches {} gets the change with its next deployment",
+                    stack.0
+                ));
+                return Ok(());
+            }
+
             let state = if self.services().is_empty() {
                 "is not deployed"
             } else {
@@ -104,6 +112,7 @@ impl Current {
             api.endpoint(),
             plan.lines().join("\n  ")
         ))?;
+        notes.iter().for_each(output::note);
 
         let transaction = Transaction {
             submitter: Submitter {
@@ -122,9 +131,7 @@ impl Current {
             origin,
             quiet,
         };
-        Box::pin(transaction.run(None)).await?;
-        notes.iter().for_each(output::note);
-        Ok(())
+        Box::pin(transaction.run(None)).await
     }
 
     /// Returns whether an unfinished deployment has changed more than variables. Recording the
@@ -182,12 +189,13 @@ impl Current {
                 .filter(|c| c.spec.service.is_empty() || c.spec.service == short);
             let own: BTreeSet<&str> = own.map(|change| change.spec.name.as_str()).collect();
             let mut spec = old.spec.clone();
-            layout.bind(&mut spec, after, &own).map_err(|error| {
+            layout.update(&mut spec, Some(&old.spec), after, &own).map_err(|error| {
                 error.wrap("", "\nNothing was changed. Pass --stage to leave the services to the next shoal deploy")
             })?;
             plan.notes
                 .extend(precedence_notes(short, &old.spec, &spec, &changes, after));
             used.extend(values(&spec).into_keys());
+            used.extend(Uses::of(&spec).replaced.into_keys());
 
             let is_changed = spec != old.spec;
             let is_once = defaults::runs_once(&spec) || self.now.has_completed(&old.spec);
@@ -228,7 +236,7 @@ fn effective(update: &VariableUpdate, before: &[Variable], after: &[Variable]) -
         let [old, new] = [before, after].map(|all| {
             let found = find(all, &change.spec.service, &change.spec.name);
             found
-                .filter(|v| v.spec.service == change.spec.service)
+                .filter(|v| v.spec.service == change.spec.service && v.pattern.is_empty())
                 .map(|v| (v.id.clone(), v.spec.clone()))
         });
         if old != new {
@@ -313,7 +321,7 @@ fn precedence_notes(
             return is_written.then(|| format!("{name} overrides the Compose file's value in {service} until you unset it"));
         }
         (is_written || uses.listed.contains_key(name)).then(|| {
-            format!("{service} keeps the {name} that its files give it. To override that, run: shoal project env set {name}")
+            format!("{service} keeps the {name} that its files give it. To override that, run: shoal project env set --service {service} {name}")
         })
     });
     notes.collect()

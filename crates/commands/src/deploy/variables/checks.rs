@@ -11,7 +11,7 @@ use crate::stack::{
     },
     convert::Stack,
     step::{Plan, Step},
-    variables::{Layout, Uses, find, values},
+    variables::{Layout, Uses, find, is_service_file, leftover_note, values},
 };
 
 /// Returns the value that this machine has for a variable of the whole project.
@@ -47,7 +47,8 @@ pub(super) fn local_values(loaded: &mut Loaded, stored: &[Variable], equal: &BTr
     {
         let name = variable.spec.name.as_str();
         if !equal.contains(&variable.id) {
-            ignored.push(name);
+            // The cluster compares only the stack's own variables.
+            ignored.extend(variable.pattern.is_empty().then_some(name));
         } else if loaded.local_variable(name).is_some() {
             continue;
         }
@@ -85,14 +86,69 @@ pub(super) fn local_values(loaded: &mut Loaded, stored: &[Variable], equal: &BTr
     }
 }
 
-/// Reports the env files that nothing stands in for, and the values that would be lost because this
-/// machine lacks the files of the last deployment.
-pub(super) fn missing_values(
+/// Names the imported variables whose lines have since been removed from their file.
+pub(super) fn leftovers(loaded: &mut Loaded, stored: &[Variable]) {
+    let (files, found) = (&loaded.report.env_files, &loaded.report.variables);
+    let left = stored
+        .iter()
+        .map(|variable| &variable.spec)
+        .filter(|variable| {
+            let mut services = loaded.project.services.0.values();
+            let is_defined = if found
+                .sources
+                .iter()
+                .any(|path| path.ends_with(&variable.file))
+            {
+                loaded.local_variable(&variable.name).is_some()
+            } else {
+                services.any(|service| service.environment.0.contains_key(&variable.name))
+            };
+            !is_defined
+                && !variable.overrides
+                && !variable.file.is_empty()
+                && found.missing.is_empty()
+                && files.iter().any(|path| path.ends_with(&variable.file))
+        });
+
+    for variable in left.collect::<Vec<_>>() {
+        loaded
+            .report
+            .warning("WARNING", &variable.name, &leftover_note(variable), 0);
+    }
+}
+
+/// Refuses to fill `${KEY}` with a value from a service's env file, unless `old` already has it.
+pub(super) fn foreign_values(
     loaded: &mut Loaded,
     layout: &Layout,
     new: &ServiceSpec,
     old: Option<&ServiceSpec>,
+    equal: &BTreeSet<String>,
 ) {
+    let (service, uses) = (layout.short_name(new), Uses::of(new));
+    let had = old.map(Uses::of).unwrap_or_default();
+    for name in uses.references() {
+        let Some(variable) = find(loaded.stored(), service, &name) else {
+            continue;
+        };
+
+        let file = layout.file_of(&variable.spec);
+        let is_foreign = variable.spec.service.is_empty()
+            && is_service_file(file, loaded.report.variables.uses.values())
+            && uses.interpolated(|other| other == file).contains(&name);
+        let is_same = equal.contains(&variable.id) && uses.local.contains(&name);
+        let is_given = had.references().contains(&name) && !had.local.contains(&name);
+        if is_foreign && !is_same && !is_given {
+            let message = format!(
+                "uses ${{{name}}}, but the stored {name} belongs to the services that read {file}. To limit it to them, run: shoal project env set --from-file {file}"
+            );
+            loaded.report.problem(&["services", service], message);
+        }
+    }
+}
+
+/// Reports the env files that are missing, and that no stored variable stands in for.
+pub(super) fn missing_files(loaded: &mut Loaded, layout: &Layout, new: &ServiceSpec) {
     let (service, uses) = (layout.short_name(new), Uses::of(new));
     let (stored, missing) = (loaded.stored(), &loaded.report.variables.missing);
     let mut problems = Vec::new();
@@ -108,35 +164,6 @@ pub(super) fn missing_values(
         if !stored.iter().any(stands_in) {
             problems.push(format!("needs the missing file {file}. Store it with: shoal project env set --from-file {file}"));
         }
-    }
-
-    let before = old.map(Uses::of).unwrap_or_default();
-    let written = loaded
-        .project
-        .services
-        .0
-        .get(service)
-        .map(|own| &own.environment.0);
-    let mut lost = BTreeSet::new();
-    for (name, file) in &before.listed {
-        let has_value = uses.replaced.contains_key(name)
-            || (written.is_some_and(|own| own.contains_key(name))
-                && !uses.listed.contains_key(name));
-        if missing.contains_key(file) && uses.env_files.contains(file) && !has_value {
-            lost.insert(name.clone());
-        }
-    }
-    if !loaded.has_env_file() {
-        let used = (&before.local & &uses.references()).into_iter();
-        lost.extend(
-            used.filter(|name| !uses.local.contains(name) && find(stored, service, name).is_none()),
-        );
-    }
-    if !lost.is_empty() {
-        problems.push(format!(
-            "would lose {}, which the last deployment took from its own machine. Store each with shoal project env set, or deploy with that env file",
-            lost.into_iter().collect::<Vec<_>>().join(", ")
-        ));
     }
 
     for problem in problems {

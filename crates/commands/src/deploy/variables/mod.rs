@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 mod checks;
+mod lost;
 #[cfg(test)]
 mod tests;
 
@@ -27,13 +28,24 @@ use crate::{
         compose::{Loaded, Sources},
         convert::Stack,
         desired::{Desired, DesiredService},
+        pre_start,
         variables::{Layout, Uses, find, reference},
     },
 };
 
 /// Returns `None` if the cluster is too old to have variables.
 pub(crate) async fn read(api: &Client, stack: &str) -> Result<Option<Vec<Variable>>> {
-    match api.clone().with_stack(stack).variables(stack).await {
+    read_for(api, stack, false).await
+}
+
+/// With `is_preview`, the stack inherits the variables of its pattern even if it does not expire yet.
+pub(super) async fn read_for(
+    api: &Client,
+    stack: &str,
+    is_preview: bool,
+) -> Result<Option<Vec<Variable>>> {
+    let call = api.clone().with_stack(stack).variables(stack);
+    match call.flag("preview", is_preview).await {
         Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Ok(None),
         stored => Ok(Some(stored?)),
     }
@@ -143,6 +155,7 @@ fn convert(
 ) -> Result<Desired> {
     let stored = loaded.stored().to_vec();
     checks::local_values(loaded, &stored, equal);
+    checks::leftovers(loaded, &stored);
     skip_stored_secrets(loaded, &stored);
     let mut desired = Desired::of(loaded, stack)?;
 
@@ -166,12 +179,12 @@ fn convert(
             uses.store(&mut new.spec);
         }
     }
-    if stored.is_empty() {
-        return Ok(desired);
-    }
 
     let specs: Vec<_> = desired.services.iter().map(|new| &new.spec).collect();
-    let layout = Layout::of(stack, &specs);
+    let deployed = services.iter().map(|old| &old.spec);
+    let deployed: Vec<_> = deployed.filter(|spec| !pre_start::is_job(spec)).collect();
+    let [before, layout] = Layout::of_deployment(stack, &deployed, &specs);
+    let earlier = lost::Earlier::of(&deployed);
     for new in &mut desired.services {
         let old = services
             .iter()
@@ -187,8 +200,16 @@ fn convert(
                 .all(|secret| secret.name != file.source())
         });
 
-        bind(new, &layout, &stored, &kept)?;
-        checks::missing_values(loaded, &layout, &new.spec, old);
+        let service = layout.short_name(&new.spec).to_owned();
+        if !stored.is_empty() {
+            checks::foreign_values(loaded, &layout, &new.spec, old, equal);
+            for name in layout.withhold(&before, old, &mut new.spec, &stored) {
+                loaded.report.plan_notes.push(format!("{service} does not get the stored {name}, which was meant for other services. To pass it, list it under environment"));
+            }
+            bind(new, old, &layout, &stored, &kept)?;
+        }
+        checks::missing_files(loaded, &layout, &new.spec);
+        earlier.check(loaded, &service, &new.spec, old);
     }
     loaded.report.check()?;
     Ok(desired)
@@ -227,6 +248,7 @@ fn skip_stored_secrets(loaded: &mut Loaded, stored: &[Variable]) {
 /// `mounted` has the secrets of the deployed service.
 fn bind(
     new: &mut DesiredService,
+    old: Option<&wire::ServiceSpec>,
     layout: &Layout,
     stored: &[Variable],
     mounted: &[wire::FileReference],
@@ -249,7 +271,7 @@ fn bind(
 
     let names = stored.iter().map(|variable| variable.spec.name.as_str());
     let names = names.filter(|name| find(stored, &service, name).is_some());
-    layout.bind(&mut spec, stored, &names.collect())?;
+    layout.update(&mut spec, old, stored, &names.collect())?;
 
     let container = spec.container_mut();
     container.configs.clear();

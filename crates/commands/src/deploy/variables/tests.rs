@@ -1,4 +1,4 @@
-use shoal_api_types::wire::{ServiceSpec, VariableSpec};
+use shoal_api_types::wire::{ServiceSpec, VariableOccurrence, VariableSpec};
 
 use super::{change::Current, *};
 use crate::{
@@ -56,6 +56,7 @@ fn deploy(
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("compose.yaml");
     std::fs::write(&file, compose).unwrap();
+    std::fs::write(file.with_file_name("stats.env"), "URL=stats").unwrap();
     if let Some(text) = local {
         std::fs::write(file.with_file_name(".env"), text).unwrap();
     }
@@ -250,4 +251,151 @@ fn a_label_file_never_uses_an_outdated_value() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("uses PW in label_file"), "{error}");
+}
+
+/// Returns what `env set` stores for one variable, which comes from `file` unless that is empty.
+fn set(services: &[Service], name: &str, file: &str) -> Result<Vec<Variable>> {
+    let mut given = VariableChange {
+        spec: variable(name).spec,
+        ..VariableChange::default()
+    };
+    (given.spec.file, given.spec.overrides) = (file.to_owned(), file.is_empty());
+    let (changes, _) = crate::project::env::set::changes(
+        &STACK,
+        &[String::new()],
+        &[given],
+        &[],
+        services,
+        BTreeMap::new(),
+    )?;
+    Ok(changes
+        .into_iter()
+        .map(|change| Variable {
+            spec: change.spec,
+            ..variable(name)
+        })
+        .collect())
+}
+
+fn environments(services: &[Service]) -> Vec<String> {
+    services
+        .iter()
+        .map(|service| environment(&service.spec))
+        .collect()
+}
+
+#[test]
+fn a_value_is_not_lost_although_nothing_is_stored() {
+    let file = |keys: &str| format!("services: {{web: {{image: x, {keys}}}}}");
+    for keys in [
+        "environment: [PW]",
+        "environment: {A: 'a${PW}'}",
+        "environment: {A: '${PW:-changeme}'}",
+        "command: 'serve ${PW}'",
+    ] {
+        let recorded = deploy(&file(keys), Some("PW=1"), &[], &[]).unwrap();
+        let mut migrated = recorded.clone();
+        Uses::default().store(&mut migrated[0].spec);
+
+        for old in [recorded, migrated] {
+            for local in [None, Some("OTHER=1")] {
+                let error = deploy(&file(keys), local, &[], &old).unwrap_err();
+                assert!(error.to_string().contains("--unset PW"), "{error}");
+            }
+            deploy(&file(keys), Some("PW="), &[], &old).unwrap();
+        }
+        let never_set = deploy(&file(keys), None, &[], &[]).unwrap();
+        deploy(&file(keys), None, &[], &never_set).unwrap();
+    }
+
+    let optional = file("env_file: [{path: .env, required: false}]");
+    let old = deploy(&optional, Some("A=1\nB=2"), &[], &[]).unwrap();
+    for (local, is_allowed) in [(None, false), (Some(""), false), (Some("A=1"), true)] {
+        assert_eq!(deploy(&optional, local, &[], &old).is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn a_variable_gains_no_recipient_when_its_last_use_goes() {
+    for (db, web, file) in [
+        ("environment: [URL]", "", ""),
+        ("environment: {URL: written}", "", ""),
+        ("env_file: stats.env", "env_file: .env", "stats.env"),
+    ] {
+        let mut stored = [variable("URL")];
+        stored[0].spec.file = file.to_owned();
+        let compose =
+            format!("services: {{db: {{image: postgres, {db}}}, web: {{image: x, {web}}}}}");
+        let mut services = deploy(&compose, Some(""), &stored, &[]).unwrap();
+
+        let edited = compose.replace(db, "");
+        for compose in [&edited, &edited, &edited.replace("web", "www")] {
+            services = deploy(compose, Some(""), &stored, &services).unwrap();
+            assert_eq!(environments(&services), ["", ""], "{db}");
+        }
+    }
+}
+
+#[test]
+fn a_services_env_file_and_interpolation_keep_their_own_values() {
+    let compose = "services: {stats: {image: x, env_file: stats.env}, web: {image: x, environment: {URL: $URL}}}";
+    let old = deploy(compose, Some("URL=shop"), &[], &[]).unwrap();
+    for (file, expected) in [
+        ("stats.env", ["URL=${stored:URL}", "URL=shop"]),
+        ("", ["URL=stats", "URL=${stored:URL}"]),
+    ] {
+        let stored = set(&old, "URL", file).unwrap();
+        let changed = change(&old, &stored, &stored).unwrap();
+        assert_eq!(environments(&changed), expected);
+        assert_eq!(
+            changed,
+            deploy(compose, Some("URL=shop"), &stored, &changed).unwrap()
+        );
+    }
+
+    let earlier = set(&old[..1], "URL", "stats.env").unwrap();
+    let error = deploy(compose, Some("URL=shop"), &earlier, &old).unwrap_err();
+    assert!(error.to_string().contains("read stats.env"), "{error}");
+}
+
+#[test]
+fn an_entry_that_only_shares_the_name_keeps_its_value() {
+    let compose =
+        "services: {web: {image: x, ports: ['${PORT}:3'], environment: {PORT: 3, PW: $OTHER}}}";
+    let mut stored = [variable("PORT")];
+    stored[0].value = Some("81".to_owned());
+    let services = deploy(compose, Some("OTHER=o"), &stored, &[]).unwrap();
+
+    assert_eq!(environments(&services), ["PORT=3 PW=o"]);
+    assert!(
+        set(&services, "PW", "")
+            .unwrap_err()
+            .to_string()
+            .contains("set OTHER")
+    );
+}
+
+#[test]
+fn storing_the_running_value_replaces_no_task() {
+    let compose = "services: {db: {image: x, environment: {URL: 'u:${PW}@db'}}}";
+    let old = deploy(compose, Some("PW=abc"), &[], &[]).unwrap();
+    for (end, is_same) in [(5, true), (4, false)] {
+        let mut stored = [variable("PW")];
+        let (service, key) = ("s_db".to_owned(), "URL".to_owned());
+        stored[0].occurrences = vec![VariableOccurrence {
+            service,
+            key,
+            start: 2,
+            end,
+        }];
+
+        let changed = change(&old, &stored, &stored).unwrap();
+        assert_eq!(
+            changed[0].spec.task_template == old[0].spec.task_template,
+            is_same
+        );
+        for running in [&old, &changed] {
+            assert_eq!(changed, deploy(compose, None, &stored, running).unwrap());
+        }
+    }
 }

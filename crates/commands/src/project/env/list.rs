@@ -80,7 +80,8 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
         } else {
             "(hidden)"
         };
-        let scope = variable.spec.service.as_str();
+        let scope = format!("{} {}", variable.pattern, variable.spec.service);
+        let scope = scope.trim();
         rows.push(
             Row::default()
                 .with("Name", &variable.spec.name)
@@ -132,7 +133,7 @@ fn user(
     let mut bound = spec.clone();
     let is_fixed = variable.spec.service.is_empty() && uses.fixed.contains_key(name);
     if layout
-        .bind(&mut bound, stored, &[name.as_str()].into())
+        .update(&mut bound, Some(spec), stored, &[name.as_str()].into())
         .is_err()
         || bound.task_template != spec.task_template
         || (is_fixed && !uses.has_applied(name, Some(variable)))

@@ -1,7 +1,8 @@
 //! `shoal project env`: the variables that the cluster stores for a project.
 
 mod list;
-mod set;
+mod recipients;
+pub(crate) mod set;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Variable, VariableChange, VariableUpdate};
@@ -11,6 +12,7 @@ use super::Project;
 use crate::{
     deploy::variables::{self, change::Current},
     error::{CliError, Result},
+    output,
     spelling::nearest,
     stack::variables::values,
 };
@@ -38,7 +40,7 @@ struct ChangeFlags {
     #[arg(short, long)]
     quiet: bool,
     /// Change the variables of this service only
-    #[arg(short, long, value_name = "list")]
+    #[arg(short, long, value_name = "list", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Vec<String>,
     /// Update no service until the next deployment
     #[arg(long)]
@@ -54,7 +56,7 @@ struct UnsetArgs {
 }
 
 pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
-    let (flags, given) = match &args.command {
+    let (flags, mut given) = match &args.command {
         EnvCommand::Ls(args) => return list::run(project, args).await,
         EnvCommand::Set(args) => (&args.flags, set::read(args)?),
         EnvCommand::Unset(args) => (&args.flags, Vec::new()),
@@ -62,9 +64,17 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
 
     let (session, stack) = (project.session, project.stack());
     let (stored, current) = tokio::try_join!(stored(project), Current::read(session, &stack))?;
-    let changes = match &args.command {
-        EnvCommand::Unset(args) => removals(project, args, &stored, &current)?,
-        _ => set::changes(project, flags, &given, &stored, current.services())?,
+    let changes = if let EnvCommand::Unset(args) = &args.command {
+        removals(project, args, &stored, &current)?
+    } else {
+        let (local, services) = (set::local_uses(project, &mut given), current.services());
+        if services.is_empty() && stored.is_empty() {
+            super::similar::check(project, &local).await?;
+        }
+        let (changes, notes) =
+            set::changes(&stack, &flags.scopes(), &given, &stored, services, local)?;
+        notes.iter().for_each(output::note);
+        changes
     };
 
     let update = VariableUpdate { changes };
@@ -118,6 +128,15 @@ fn removals(
         let is_left = named.is_empty() && services.any(|s| values(&s.spec).contains_key(name));
 
         for scope in args.flags.scopes() {
+            if let Some(inherited) = named
+                .iter()
+                .find(|v| v.spec.service == scope && !v.pattern.is_empty())
+            {
+                return Err(CliError::message(format!(
+                    "{name} is stored for all previews: pass --project-name '{}', or set another value for this one",
+                    inherited.pattern
+                )));
+            }
             if is_left || named.iter().any(|variable| variable.spec.service == scope) {
                 let mut change = VariableChange::default();
                 (change.spec.name, change.spec.service) = (name.clone(), scope);

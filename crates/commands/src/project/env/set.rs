@@ -9,17 +9,18 @@ use clap::Args;
 use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
 
-use super::{ChangeFlags, check_name};
+use super::{
+    ChangeFlags, check_name,
+    recipients::{NO_FILE, Recipients},
+};
 use crate::{
     error::{CliError, Result},
     input_files, output,
     project::Project,
     stack::{
-        compose::{
-            self,
-            stored::{INDIRECT, TESTED, file_name, is_local, read_env_file},
-        },
-        variables::{Uses, find},
+        compose::stored::{INDIRECT, TESTED, file_name, is_local, read_env_file},
+        convert::Stack,
+        variables::{DEFAULT_FILE, Uses, leftover_note},
     },
 };
 
@@ -137,121 +138,97 @@ fn ask(name: &str) -> Result<String> {
     Ok(value)
 }
 
-pub(super) fn changes(
-    project: &Project<'_>,
-    flags: &ChangeFlags,
+/// Returns the changes that store `given`, and the notes for the user. `local` has the uses in the
+/// Compose files, which know the services that are not deployed yet.
+pub(crate) fn changes(
+    stack: &Stack<'_>,
+    scopes: &[String],
     given: &[VariableChange],
     stored: &[Variable],
     services: &[Service],
-) -> Result<Vec<VariableChange>> {
-    // The files know the services that are not deployed yet.
-    let mut uses = local_uses(project, given);
-    for service in services {
-        uses.insert(
-            project.short_name(&service.spec.name).to_owned(),
-            Uses::of(&service.spec),
-        );
-    }
-
-    let mut changes = Vec::new();
-    for scope in flags.scopes() {
-        let is_known = uses.contains_key(&scope) || (uses.is_empty() && !scope.is_empty());
-        if !flags.service.is_empty() && !is_known {
-            let names: Vec<_> = uses.keys().map(String::as_str).collect();
-            return Err(CliError::message(format!(
-                "project {} has no service {scope:?}\nIts services are: {}",
-                project.name,
-                names.join(", ")
-            )));
-        }
-
+    local: BTreeMap<String, Uses>,
+) -> Result<(Vec<VariableChange>, Vec<String>)> {
+    let recipients = Recipients::of(stack, services, local, stored);
+    let (mut changes, mut notes) = (Vec::new(), Vec::new());
+    for scope in scopes {
+        recipients.check_service(stack, scope)?;
         for mut change in given.iter().cloned() {
-            change.spec.service.clone_from(&scope);
-            let old = find(stored, &scope, &change.spec.name).map(|old| &old.spec);
-            let old = old.filter(|old| old.service == scope);
-            choose_file(&mut change.spec, old, &uses)?;
-            if let Some(note) = choose_visibility(&mut change.spec, old, &uses) {
-                output::note(note);
+            change.spec.service.clone_from(scope);
+            let old = recipients.stored(scope, &change.spec.name);
+            for mut change in recipients.assign(change)? {
+                notes.extend(choose_visibility(&mut change.spec, old, &recipients));
+                changes.push(change);
             }
-            changes.push(change);
         }
     }
 
     let is_given = |name: &String| given.iter().any(|change| change.spec.name == *name);
-    for other in stored
-        .iter()
+    let is_imported = |file: &String| {
+        file != NO_FILE
+            && given
+                .iter()
+                .any(|change| !change.spec.overrides && change.spec.file == *file)
+    };
+    let others = stored.iter().filter(|other| other.pattern.is_empty());
+    for other in others
         .map(|other| &other.spec)
         .filter(|other| !is_given(&other.name))
     {
-        if let Some(input) = other.inputs.iter().find(|input| is_given(input)) {
-            output::note(format!(
+        if is_imported(&other.file) {
+            notes.push(format!("WARNING: {} {}", other.name, leftover_note(other)));
+        } else if let Some(input) = other.inputs.iter().find(|input| is_given(input)) {
+            notes.push(format!(
                 "WARNING: {} keeps the {input} that it had when it was imported. Set it too",
                 other.name
             ));
         }
     }
-    Ok(changes)
+    Ok((changes, notes))
 }
 
-/// Reads the Compose files, if there are any. Their errors are left to the deployment.
-fn local_uses(project: &Project<'_>, given: &[VariableChange]) -> BTreeMap<String, Uses> {
-    let mut sources = project.sources.clone();
-    sources.is_quiet = true;
+/// Reads the Compose files, if there are any, and gives the imported file the name that they use
+/// for it. Their errors are left to the deployment.
+pub(super) fn local_uses(
+    project: &Project<'_>,
+    given: &mut [VariableChange],
+) -> BTreeMap<String, Uses> {
     let assumed = |change: &VariableChange| Variable {
         spec: change.spec.clone(),
         ..Variable::default()
     };
-    sources.stored = given.iter().map(assumed).collect();
-
-    let loaded = compose::load_project(&sources, Some(&project.name));
-    loaded
-        .map(|loaded| loaded.report.variables.uses)
-        .unwrap_or_default()
-}
-
-/// A value that is set by name keeps going to the services that read its env file.
-fn choose_file(
-    new: &mut VariableSpec,
-    old: Option<&VariableSpec>,
-    uses: &BTreeMap<String, Uses>,
-) -> Result {
-    let is_read = |file: &str| {
-        uses.values()
-            .flat_map(|uses| &uses.env_files)
-            .any(|other| other == file)
+    let Ok(loaded) = project.load(&project.name, given.iter().map(assumed).collect()) else {
+        return BTreeMap::new();
     };
-    let earlier = old
-        .map(|old| &old.file)
-        .filter(|file| uses.is_empty() || is_read(file));
-    if new.overrides {
-        let listed = uses.values().find_map(|uses| uses.listed.get(&new.name));
-        new.file = earlier.or(listed).cloned().unwrap_or_default();
-        return Ok(());
-    }
 
-    new.overrides = old.is_some_and(|old| old.overrides);
-    match (old, earlier) {
-        (_, Some(file)) if *file != new.file && is_read(&new.file) && new.service.is_empty() => {
-            return Err(CliError::message(format!(
-                "{} is already stored from {file}. To give each service its own value, import {} with --service",
-                new.name, new.file
-            )));
+    let uses = loaded.report.variables.uses;
+    let names = uses
+        .values()
+        .flat_map(|uses| &uses.env_files)
+        .map(String::as_str);
+    let by_path: BTreeMap<_, _> = names
+        .chain([DEFAULT_FILE])
+        .filter_map(|name| Some((loaded.directory.join(name).canonicalize().ok()?, name)))
+        .collect();
+    for file in given.iter_mut().map(|change| &mut change.spec.file) {
+        if let Some(name) = std::fs::canonicalize(&file)
+            .ok()
+            .and_then(|path| by_path.get(&path))
+        {
+            (*name).clone_into(file);
         }
-        (Some(old), _) if !is_read(&new.file) => new.file.clone_from(&old.file),
-        _ => {}
     }
-    Ok(())
+    uses
 }
 
 /// Makes a variable plain if plans show its value anyway. Returns a note for the user.
 fn choose_visibility(
     new: &mut VariableSpec,
     old: Option<&VariableSpec>,
-    uses: &BTreeMap<String, Uses>,
+    recipients: &Recipients<'_>,
 ) -> Option<String> {
     let name = &new.name;
-    let keys = uses
-        .values()
+    let keys = recipients
+        .uses()
         .filter_map(|uses| uses.fixed.get(name))
         .flatten();
     let mut keys: BTreeSet<&str> = keys.map(String::as_str).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
+    client::DataKind,
     convert::options,
     wire::{File, FileReference, ServiceSpec, Variable, VariableSpec},
 };
@@ -16,13 +17,14 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
+    object,
     stack::{
         changes::{holds_data, mounts},
         convert::{IMAGE, Stack},
     },
 };
 
-const DEFAULT_FILE: &str = ".env";
+pub(crate) const DEFAULT_FILE: &str = ".env";
 /// The images that keep data even without a volume in the Compose file.
 const DATABASES: &str = "mariadb memcached mongo mysql postgres rabbitmq redis valkey";
 
@@ -50,6 +52,12 @@ pub(crate) struct Layout {
     pub(crate) env_files: BTreeSet<String>,
     /// The services that get a variable that no service names.
     applications: BTreeSet<String>,
+    /// The variables that the Compose files refer to, as in `${KEY}`.
+    interpolated: BTreeSet<String>,
+    /// The services that have a stored value as an entry, each with the name of its secret.
+    holders: BTreeSet<(String, String)>,
+    /// The variables that any service is [kept from getting](Uses::withheld).
+    withheld: BTreeSet<String>,
 }
 
 impl Layout {
@@ -65,7 +73,20 @@ impl Layout {
             let written = keys.filter(|key| uses.original(spec, key) != Original::Absent);
             layout.named.extend(written.map(str::to_owned));
             layout.named.extend(uses.references());
+            layout.interpolated.extend(uses.interpolated(|_| true));
             layout.named.extend(uses.listed.into_keys());
+            layout.withheld.extend(uses.withheld);
+            for file in object::files(spec, DataKind::Secret) {
+                if uses
+                    .replaced
+                    .keys()
+                    .any(|name| file.target() == target(name))
+                {
+                    layout
+                        .holders
+                        .insert((spec.name.clone(), file.source().to_owned()));
+                }
+            }
 
             let built = format!("{}-{}", stack.0, layout.short_name(spec)).to_lowercase();
             if specs.len() == 1
@@ -85,6 +106,51 @@ impl Layout {
         layout
     }
 
+    /// Returns the layouts before and after a deployment that replaces `old` with `new`.
+    pub(crate) fn of_deployment(
+        stack: &Stack<'_>,
+        old: &[&ServiceSpec],
+        new: &[&ServiceSpec],
+    ) -> [Self; 2] {
+        let mut before = Self::of(stack, if old.is_empty() { new } else { old });
+        let mut after = Self::of(stack, new);
+        after.holders.clone_from(&before.holders);
+
+        let is_added = |name: &&String| old.iter().all(|spec| spec.name != **name);
+        before
+            .applications
+            .extend(after.applications.iter().filter(is_added).cloned());
+        [before, after]
+    }
+
+    /// Keeps out of `spec` the variables that it would get only because the project no longer says
+    /// where they go. `old` is its deployed spec. Returns their names.
+    pub(crate) fn withhold(
+        &self,
+        before: &Self,
+        old: Option<&ServiceSpec>,
+        spec: &mut ServiceSpec,
+        stored: &[Variable],
+    ) -> BTreeSet<String> {
+        let (mut uses, had) = (Uses::of(spec), old.map(Uses::of).unwrap_or_default());
+        let gained = stored
+            .iter()
+            .map(|variable| &variable.spec)
+            .filter(|variable| {
+                variable.service.is_empty()
+                    && !had.replaced.contains_key(&variable.name)
+                    && !uses.env_files.contains(&variable.file)
+                    && entry(spec, &variable.name).is_none()
+                    && self.adds(spec, &uses, variable)
+                    && (before.withheld.contains(&variable.name)
+                        || !before.adds(spec, &uses, variable))
+            });
+
+        uses.withheld = gained.map(|variable| variable.name.clone()).collect();
+        uses.store(spec);
+        &uses.withheld - &had.withheld
+    }
+
     pub(crate) fn short_name<'a>(&self, spec: &'a ServiceSpec) -> &'a str {
         spec.name.strip_prefix(&self.prefix).unwrap_or(&spec.name)
     }
@@ -98,6 +164,45 @@ impl Layout {
         }
     }
 
+    /// Like [`Self::bind`], but the tasks of the `running` spec stay if they already have all
+    /// values. Their environment then keeps them as text.
+    pub(crate) fn update(
+        &self,
+        spec: &mut ServiceSpec,
+        running: Option<&ServiceSpec>,
+        stored: &[Variable],
+        names: &BTreeSet<&str>,
+    ) -> Result {
+        self.bind(spec, stored, names)?;
+        let Some(running) = running else {
+            return Ok(());
+        };
+
+        let own = names
+            .iter()
+            .filter_map(|name| find(stored, self.short_name(running), name));
+        let inline: Vec<_> = own
+            .filter_map(|variable| as_text(variable, running))
+            .collect();
+        let mut kept = spec.clone();
+        self.bind(
+            &mut kept,
+            &inline,
+            &inline.iter().map(|v| v.spec.name.as_str()).collect(),
+        )?;
+
+        let container = kept.container_mut();
+        keep_order(environment(running), &mut container.env);
+        keep_order(
+            object::files(running, DataKind::Secret),
+            &mut container.secrets,
+        );
+        if container.env == environment(running) {
+            *spec = kept;
+        }
+        Ok(())
+    }
+
     /// Gives `spec` the values that `stored` has for `names`. A name without one is unset.
     pub(crate) fn bind(
         &self,
@@ -109,6 +214,9 @@ impl Layout {
         let before = spec.container_mut().clone();
         for name in names {
             let variable = find(stored, &service, name);
+            if variable.is_none() {
+                uses.withheld.remove(*name);
+            }
             let bound = self
                 .bind_entry(spec, &mut uses, name, variable)
                 .and_then(|()| bind_parts(spec, &mut uses, name, variable))
@@ -162,7 +270,7 @@ impl Layout {
         name: &str,
         variable: Option<&Variable>,
     ) -> Result<(), String> {
-        if let Some(variable) = variable.filter(|v| self.has_entry(spec, uses, &v.spec)) {
+        if let Some(variable) = variable.filter(|v| self.has_entry(spec, uses, v)) {
             uses.replaced
                 .insert(name.to_owned(), uses.original(spec, name));
             uses.computed.remove(name);
@@ -185,27 +293,58 @@ impl Layout {
         Ok(())
     }
 
-    fn has_entry(&self, spec: &ServiceSpec, uses: &Uses, variable: &VariableSpec) -> bool {
-        let name = &variable.name;
+    fn has_entry(&self, spec: &ServiceSpec, uses: &Uses, stored: &Variable) -> bool {
+        let (variable, name) = (&stored.spec, &stored.spec.name);
+        let is_scoped = !variable.service.is_empty();
+        // A value for `${PORT}` is not meant for every entry that happens to have that name.
+        let overrides = variable.overrides
+            && (is_scoped
+                || !self.interpolated.contains(name)
+                || self
+                    .holders
+                    .contains(&(spec.name.clone(), stored.secret_name.clone())));
+
         if uses.original(spec, name) != Original::Absent {
-            return variable.overrides && uses.has_own_value(spec, name);
+            return overrides && uses.has_own_value(spec, name);
         }
         if uses.passed.contains(name) {
             return true;
         }
-
-        let position = |path: &str| uses.env_files.iter().rposition(|file| file == path);
-        let own = position(self.file_of(variable));
-        let is_scoped = !variable.service.is_empty();
         if let Some(file) = uses.listed.get(name) {
-            return is_scoped || variable.overrides || own >= position(file);
+            return is_scoped
+                || overrides
+                || uses.position(self.file_of(variable)) >= uses.position(file);
         }
 
-        let is_new = variable.file.is_empty() && !self.named.contains(name);
-        own.is_some()
-            || (is_scoped && !uses.files.values().any(|other| other == name))
+        (is_scoped && !uses.files.values().any(|other| other == name))
+            || (self.adds(spec, uses, variable) && !uses.withheld.contains(name))
+    }
+
+    /// Returns whether the service gets a variable that it does not name.
+    fn adds(&self, spec: &ServiceSpec, uses: &Uses, variable: &VariableSpec) -> bool {
+        let is_new = variable.file.is_empty() && !self.named.contains(&variable.name);
+        uses.position(self.file_of(variable)).is_some()
             || (is_new && self.applications.contains(&spec.name))
     }
+}
+
+/// Returns the variable without its secret, if `running` has its value only as text.
+fn as_text(variable: &Variable, running: &ServiceSpec) -> Option<Variable> {
+    let mut files = object::files(running, DataKind::Secret).iter();
+    if files.any(|file| file.target() == target(&variable.spec.name)) {
+        return None;
+    }
+
+    let found = variable
+        .occurrences
+        .iter()
+        .find(|found| found.service == running.name)?;
+    let range = usize::try_from(found.start).ok()?..usize::try_from(found.end).ok()?;
+    Some(Variable {
+        value: Some(entry(running, &found.key)?.get(range)?.to_owned()),
+        secret_name: String::new(),
+        ..variable.clone()
+    })
 }
 
 /// Replaces the variable within other entries, such as the password in a URL.

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
-    wire::{FileReference, ServiceSpec, Variable, VariableUpdate},
+    wire::{FileReference, ServiceSpec, Variable, VariableSpec, VariableUpdate},
 };
 use shoal_types::variable::{PLACEHOLDER, TARGET, USES_LABEL};
 
-pub(crate) use self::bind::{Layout, reference};
+pub(crate) use self::bind::{DEFAULT_FILE, Layout, reference};
 use crate::object;
 pub(crate) use shoal_compose::variables::{Uses, find, text, text_of, uses};
 
@@ -65,6 +65,28 @@ fn is_variable(file: &FileReference) -> bool {
 /// Returns whether `variable` is the one that applies to the service with this short name.
 pub(crate) fn applies(stored: &[Variable], variable: &Variable, service: &str) -> bool {
     find(stored, service, &variable.spec.name).is_some_and(|found| found.spec == variable.spec)
+}
+
+/// Returns whether `file` only sets the environment of some services, and fills no `${KEY}`.
+pub(crate) fn is_service_file<'a>(
+    file: &str,
+    mut all: impl Iterator<Item = &'a Uses> + Clone,
+) -> bool {
+    file != DEFAULT_FILE
+        && all.clone().any(|uses| uses.position(file).is_some())
+        && !all.any(|uses| uses.sources.contains(file))
+}
+
+/// Returns the warning that follows the name of a variable whose env file has lost its line.
+pub(crate) fn leftover_note(variable: &VariableSpec) -> String {
+    let scope = match variable.service.as_str() {
+        "" => String::new(),
+        service => format!("--service {service} "),
+    };
+    format!(
+        "is no longer in {}, but stays stored. Remove it with: shoal project env unset {scope}{}",
+        variable.file, variable.name
+    )
 }
 
 /// Describes the differences in stored variables, and removes them from both specs.

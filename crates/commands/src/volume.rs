@@ -1,6 +1,6 @@
 //! `shoal volume …`.
 
-mod archive;
+pub(crate) mod archive;
 mod cluster;
 mod failover;
 mod merge;

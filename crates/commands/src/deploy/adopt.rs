@@ -53,7 +53,7 @@ pub(crate) async fn prepare(session: &Session, name: &str, file: &Value) -> Resu
 }
 
 /// Waits for the stack's services, and records them as a deployment. A failure undoes nothing.
-pub(crate) async fn finish(session: &Session, name: &str) -> Result {
+pub(crate) async fn finish(session: &Session, name: &str, cause: &str) -> Result {
     let (api, stack) = (&session.api, Stack(name));
     let services = transaction::snapshot(api, &stack).await?.services;
     let mut plan = Plan::default();
@@ -67,7 +67,7 @@ pub(crate) async fn finish(session: &Session, name: &str) -> Result {
     migrated::check_finished(&transaction::snapshot(api, &stack).await?.services)?;
 
     let history = History::read(api, &stack).await?;
-    let details = Origin::caused_by("shoal migrate").details(&plan, &Mask::of(&plan, &services));
+    let details = Origin::caused_by(cause).details(&plan, &Mask::of(&plan, &services));
     let lease = Lease::acquire(api, &stack, &history, None, local_user(), details, 0).await?;
     let lasting = services
         .iter()

@@ -73,6 +73,7 @@ struct Report {
 impl Transaction<'_> {
     /// Reports the `urls` after a success. Signals stay caught, so they are handled then too.
     pub(super) async fn run(&self, urls: Option<urls::Report>) -> Result {
+        crate::stack::held::check(self.stack.0, self.planned)?;
         let (mask, report) = (Mask::of(self.plan, self.planned), Report::default());
         let details = self.origin.details(self.plan, &mask);
         let user = self.origin.user.clone().unwrap_or_else(local_user);

@@ -282,7 +282,9 @@ async fn perform(
         Phase::Finish => {
             output::note("Waiting for the services");
             for name in &names {
-                adopt::finish(target.session, name).boxed_local().await?;
+                adopt::finish(target.session, name, "shoal migrate")
+                    .boxed_local()
+                    .await?;
             }
             host.ask(&Request::Finish(names)).await?;
         }

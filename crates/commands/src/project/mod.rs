@@ -11,6 +11,7 @@ mod logs;
 pub(crate) mod maintenance;
 mod ps;
 mod remove;
+mod rename;
 mod restart;
 mod run;
 mod scale;
@@ -27,6 +28,7 @@ use crate::{
     stack::{
         compose::{self, Loaded, Sources},
         convert::Stack,
+        held,
     },
 };
 
@@ -55,6 +57,8 @@ enum ProjectCommand {
     Exec(exec::ExecArgs),
     /// List the project's tasks on all nodes
     Ps(ps::PsArgs),
+    /// Give the project another name, with its data
+    Rename(rename::RenameArgs),
     /// Replace the tasks of services with a rolling update
     Restart(restart::RestartArgs),
     /// Remove the project from every node
@@ -85,6 +89,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::Exec(args) => Box::pin(exec::run(project, args)).await,
         ProjectCommand::Ps(args) => Box::pin(ps::run(project, args)).await,
+        ProjectCommand::Rename(args) => Box::pin(rename::run(project, args)).await,
         ProjectCommand::Restart(args) => Box::pin(restart::run(project, args)).await,
         ProjectCommand::Rm(args) => Box::pin(remove::run(project, args)).await,
         ProjectCommand::Scale(args) => Box::pin(scale::run(project, args)).await,
@@ -117,7 +122,7 @@ impl Project<'_> {
     fn load(&self, name: &str, stored: Vec<Variable>) -> Result<Loaded> {
         let mut sources = self.sources.clone().with_all_profiles();
         (sources.is_quiet, sources.stored) = (true, stored);
-        Ok(compose::load_project(&sources, Some(name))?)
+        compose::load_project(&sources, Some(name))
     }
 
     /// Returns the stack's services, sorted by name. Fails if there are none.
@@ -127,17 +132,14 @@ impl Project<'_> {
         if services.is_empty() {
             return Err(self.not_deployed());
         }
+        held::check(&self.name, &services)?;
 
         services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
         Ok(services)
     }
 
     /// Returns the service that the Compose file calls `short`.
-    pub(crate) async fn service(&self, short: &str) -> Result<Service> {
-        self.find(&self.services().await?, short).cloned()
-    }
-
-    /// Like [`Self::service`], without a request. The full name is accepted too.
+    /// The full name is accepted too.
     pub(crate) fn find<'s>(&self, services: &'s [Service], short: &str) -> Result<&'s Service> {
         let named = |name: &str| services.iter().find(|service| service.spec.name == name);
         // A deployment replaces the dots in a name.

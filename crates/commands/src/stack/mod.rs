@@ -13,6 +13,7 @@ mod dependencies;
 pub(crate) mod desired;
 pub(crate) mod expiry;
 mod file_keys;
+pub(crate) mod held;
 pub(crate) mod migrated;
 pub(crate) mod objects;
 mod order;

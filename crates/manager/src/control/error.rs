@@ -104,9 +104,17 @@ impl From<Rejection> for ControlError {
             | Rejection::VniTaken { .. }
             | Rejection::IngressExists { .. } => Self::Precondition { message },
             Rejection::PortTaken { .. } => Self::invalid("EndpointSpec.Ports", message),
-            Rejection::HostTaken { .. }
-            | Rejection::RouteTaken { .. }
-            | Rejection::RouterPortTaken { .. } => Self::invalid("Labels", message),
+            Rejection::HostTaken {
+                claimant, owner, ..
+            } => {
+                let rename = owner.strip_prefix("stack ").map(|stack| {
+                    format!(". To rename that project with its data, run: shoal project -p {stack} rename {claimant}")
+                });
+                Self::invalid("Labels", message + &rename.unwrap_or_default())
+            }
+            Rejection::RouteTaken { .. } | Rejection::RouterPortTaken { .. } => {
+                Self::invalid("Labels", message)
+            }
             Rejection::SubnetOverlap { .. } => Self::invalid("IPAM.Config.Subnet", message),
             Rejection::ModeChange { .. } => Self::NotSupported {
                 message: "service mode change is not allowed".to_owned(),

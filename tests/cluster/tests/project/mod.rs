@@ -13,5 +13,6 @@ mod one_off;
 mod one_off_slow;
 mod preview_removal;
 mod previews;
+mod rename;
 mod variable_lifetime;
 mod variables;

@@ -246,6 +246,10 @@ fn deployments() -> Vec<Operation> {
                  uncompressed and start with the entry `.`.",
             )
             .with(archive)
+            .optional::<String>(
+                "copy",
+                "An image of files that replaces the body and digest.",
+            )
             .accepts(TAR)
             .returns(200, json::<wire::Committed>()),
         Operation::new("GET /project-files", "findProjectFiles")

@@ -2,9 +2,12 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use shoal_engine::image::{Digest, ProjectFiles};
+use shoal_engine::image::{Digest, Hasher, ProjectFiles};
 use shoal_types::spec::MAX_STACK_NAME;
 use shoal_types::text::error_chain;
+use tokio::fs::File;
+use tokio_stream::StreamExt as _;
+use tokio_util::io::ReaderStream;
 
 use crate::{
     server::{
@@ -13,6 +16,7 @@ use crate::{
         body::{Json, reader},
         error::{ApiError, ApiResult},
         query::Query,
+        routes::secrets::require_admin,
     },
     wire,
 };
@@ -23,7 +27,7 @@ pub(crate) async fn find(
     caller: Caller,
     query: Query,
 ) -> ApiResult<Json<wire::Committed>> {
-    let files = identity(&backend, &caller, &query)?;
+    let files = identity(&backend, &caller, &query, query.text("digest"))?;
     let image = backend.engine.images().get(&files.name());
     let image = image.map_err(|_| ApiError::not_found("archive", files.digest.as_str()))?;
     let id = image.id.to_string();
@@ -37,14 +41,53 @@ pub(crate) async fn store(
     query: Query,
     body: Body,
 ) -> ApiResult<Json<wire::Committed>> {
-    let files = identity(&backend, &caller, &query)?;
+    if !query.text("copy").is_empty() {
+        return copy(&backend, &caller, &query).await;
+    }
+
+    let files = identity(&backend, &caller, &query, query.text("digest"))?;
     let images = backend.engine.images();
     let stored = images.store_project_files(files, reader(body)).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }
 
-fn identity(backend: &Backend, caller: &Caller, query: &Query) -> ApiResult<ProjectFiles> {
+/// Stores the archive of another stack's image, which only that stack's tasks may use.
+async fn copy(
+    backend: &Backend,
+    caller: &Caller,
+    query: &Query,
+) -> ApiResult<Json<wire::Committed>> {
+    require_admin(caller, "copy the files of a stack")?;
+    let (images, source) = (backend.engine.images(), query.text("copy"));
+    let image = images.get(source).ok();
+    let path = image.and_then(|image| images.project_archive(&image, image.files_stack()?));
+    let path = path.ok_or_else(|| ApiError::not_found("archive", source))?;
+
+    let unreadable = |error: std::io::Error| {
+        let message = format!("failed to read archive {source}: {error}");
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    };
+    let mut hasher = Hasher::default();
+    let mut chunks =
+        ReaderStream::with_capacity(File::open(&path).await.map_err(unreadable)?, 128 << 10);
+    while let Some(chunk) = chunks.next().await {
+        hasher.update(&chunk.map_err(unreadable)?);
+    }
+
+    let files = identity(backend, caller, query, hasher.finish().as_str())?;
+    let archive = File::open(&path).await.map_err(unreadable)?;
+    let stored = images.store_project_files(files, archive).await;
+    let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
+    Ok(Json(wire::Committed { id: id.to_string() }))
+}
+
+fn identity(
+    backend: &Backend,
+    caller: &Caller,
+    query: &Query,
+    digest: &str,
+) -> ApiResult<ProjectFiles> {
     let invalid = |field: &str, message: &str| ApiError::bad_request(message).with_field(field);
     let stack = query.text("stack");
     if !(1..=MAX_STACK_NAME).contains(&stack.len()) {
@@ -55,7 +98,7 @@ fn identity(backend: &Backend, caller: &Caller, query: &Query) -> ApiResult<Proj
             format!("access denied: a token for stack {own} cannot use the files of stack {stack}");
         return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
-    let digest = query.text("digest").parse();
+    let digest = digest.parse();
     let digest = digest.map_err(|_| invalid("digest", "digest must have the form sha256:HEX"))?;
 
     let state = backend.manager()?.local_state();

@@ -1,0 +1,61 @@
+//! `shoal project rename`.
+
+use std::fs;
+
+use cluster_tests::{
+    Host,
+    line::{contains_all, load_busybox, refused, try_shoal},
+};
+
+use super::variables::run;
+
+const COMPOSE: &str = r"
+name: shop
+services:
+  db:
+    image: busybox:1
+    command: httpd -f
+    restart: always
+    stop_grace_period: 0s
+    environment: [PW]
+    secrets: [key]
+    volumes: ['data:/named', './data:/data', /anonymous, './key.txt:/shipped:ro']
+    x-routes: ['http://shop.test:80']
+    deploy: {update_config: {monitor: 200ms}}
+volumes: {data: }
+x-shoal-mounts: {./key.txt: files, ./data: data}
+secrets: {key: {file: key.txt}}
+";
+
+#[test]
+fn a_renamed_project_keeps_its_data_and_a_way_back() {
+    let host = &Host::local();
+    load_busybox(host);
+    let (file, rows) = (
+        host.path("compose.yaml"),
+        "/named/row /data/row /anonymous/row",
+    );
+    fs::write(&file, COMPOSE).unwrap();
+    fs::write(host.path("key.txt"), "the key").unwrap();
+    run(host, "project env set PW=password");
+    run(host, "deploy --yes --no-check");
+    run(host, &format!("project exec db touch {rows}"));
+    let deploy = |name: &str| try_shoal(host, &format!("deploy --yes -f {file} -p {name}"));
+    refused(&deploy("store"), "shoal project -p shop rename store");
+
+    run(host, "project rename --yes typo");
+    run(host, "project rename --yes --undo typo");
+    run(host, "project rename --yes store");
+    refused(&deploy("shop"), "is now called store");
+    run(host, "project rm --volumes --yes");
+
+    contains_all(&run(host, "deploy -p store --plan"), &["No changes"]);
+    assert_eq!(
+        run(
+            host,
+            &format!("project -p store exec db cat {rows} /run/secrets/key /shipped")
+        ),
+        "the key".repeat(2)
+    );
+    contains_all(&run(host, "project -p store exec db env"), &["PW=password"]);
+}

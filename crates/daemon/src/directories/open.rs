@@ -29,6 +29,7 @@ use super::{
 const STOPPING: &str = " is stopping";
 /// How long a new daemon waits for one that is shutting down.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(20);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 const STOPPING_POLL: Duration = Duration::from_millis(10);
 
 /// A daemon's data root and exec root, locked until this is dropped.
@@ -173,7 +174,20 @@ fn instance_name(
 /// Claims an instance name by binding an abstract socket (unix(7)), which the kernel releases when the process exits.
 fn claim(data: &Path, instance: &str) -> Result<UnixDatagram, DirectoryError> {
     let addr = UnixAddr::from_abstract_name(format!("shoal-{instance}"));
-    let claimed = addr.and_then(|addr| UnixDatagram::bind_addr(&addr));
+    let claimed = addr.and_then(|addr| {
+        // A child of the previous daemon holds the socket until it has executed its program.
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
+        loop {
+            match UnixDatagram::bind_addr(&addr) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline =>
+                {
+                    std::thread::sleep(STOPPING_POLL);
+                }
+                bound => return bound,
+            }
+        }
+    });
     claimed.map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => DirectoryError::Copy {
             path: data.to_owned(),
@@ -186,6 +200,17 @@ fn claim(data: &Path, instance: &str) -> Result<UnixDatagram, DirectoryError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_claim_waits_for_the_last_copy_of_the_previous_socket() {
+        let (data, name) = (Path::new("data"), format!("test{}", rand::random::<u64>()));
+        let inherited = claim(data, &name).unwrap();
+        std::thread::spawn(move || {
+            std::thread::sleep(5 * STOPPING_POLL);
+            drop(inherited);
+        });
+        claim(data, &name).unwrap();
+    }
 
     #[test]
     fn a_second_daemon_is_refused_and_told_who_holds_the_directory() {

@@ -71,6 +71,14 @@ pub(crate) fn for_transport(error: &ClientError) -> &'static str {
         ClientError::Unreachable { .. } if !cfg!(target_os = "linux") => {
             "\nThe daemon runs only on Linux. Select a server with --host ssh://USER@HOST, or set one up with: shoal node add USER@HOST"
         }
+        // This completes the command at the end of the message.
+        ClientError::Unreachable {
+            endpoint: Endpoint::Unix(path),
+            ..
+        } if crate::platform::rootless_exec_root().is_some_and(|root| path.starts_with(root)) => {
+            " --rootless"
+        }
+
         _ => "",
     }
 }

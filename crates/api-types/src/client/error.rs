@@ -21,8 +21,7 @@ pub enum ClientError {
     #[error("a name or ID cannot be empty")]
     EmptyName,
     #[error(
-        "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon{}",
- if endpoint.to_string().starts_with("unix:///run/user/") { " --rootless" } else { "" }
+        "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon"
     )]
     Unreachable {
         endpoint: Endpoint,

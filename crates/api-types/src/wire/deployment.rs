@@ -35,7 +35,7 @@ object! {
         service: String = "Service";
         target: String = "Target" omitempty;
         image: String = "Image" omitempty;
-        /// The mounts, as `SERVICE:TARGET`, that stayed and so do not count as a new use.
+        /// The mounts, as `SERVICE:TARGET:SUBPATH`, that stayed and so do not count as a new use.
         remaining: Vec<String> = "Remaining" omitempty;
         /// The volume name in the Compose file that stands for this data.
         alias: String = "Alias" omitempty;

@@ -31,7 +31,7 @@ pub struct Entry {
     pub service: String,
     pub target: String,
     pub image: String,
-    /// The mounts, as `SERVICE:TARGET`, that stayed and so do not count as a new use.
+    /// The mounts, as `SERVICE:TARGET:SUBPATH`, that stayed and so do not count as a new use.
     pub remaining: Vec<String>,
     /// The volume name in the Compose file that stands for this data. Empty for detached data.
     pub alias: String,
@@ -60,19 +60,24 @@ impl Entry {
                     .trim_end_matches('/')
                     .to_owned()
             };
-            let is_new = |target: &str| {
+            let is_new = |target: &str, subpath: &str| {
                 !self
                     .remaining
-                    .contains(&format!("{}:{target}", service.spec.name))
+                    .contains(&format!("{}:{target}:{subpath}", service.spec.name))
             };
 
-            let mut named = mounts.iter().filter(|mount| source(mount) != Some(""));
-            let inherits = self.source.starts_with(&service.anonymous_prefix())
-                && named.all(|mount| target(mount) != self.target);
-            (inherits && is_new(&self.target))
-                || mounts
-                    .iter()
-                    .any(|mount| source(mount) == Some(&self.source) && is_new(&target(mount)))
+            // A shipped path needs its mount, whereas an image may declare an anonymous volume.
+            let there = mounts.iter().find(|mount| target(mount) == self.target);
+            let is_anonymous = there.map_or_else(
+                || !self.subpath.starts_with("shipped/"),
+                |mount| source(mount) == Some(""),
+            );
+            (is_anonymous
+                && self.source.starts_with(&service.anonymous_prefix())
+                && is_new(&self.target, &self.subpath))
+                || mounts.iter().any(|mount| {
+                    source(mount) == Some(&self.source) && is_new(&target(mount), subpath(mount))
+                })
         });
         self.alias.is_empty() && !is_used && self.exists(state)
     }
@@ -83,6 +88,13 @@ fn source(mount: &Mount) -> Option<&str> {
         MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } => Some(name),
         MountKind::Bind(bind) => Some(bind.source.to_str()?.trim_end_matches('/')),
         MountKind::Tmpfs(_) | MountKind::Image { .. } => None,
+    }
+}
+
+fn subpath(mount: &Mount) -> &str {
+    match &mount.kind {
+        MountKind::Volume { subpath, .. } | MountKind::PluginVolume { subpath, .. } => subpath,
+        _ => "",
     }
 }
 
@@ -119,8 +131,8 @@ pub fn entries(state: &State, stack: &str) -> Vec<Entry> {
     entries
 }
 
-/// Returns the change that stores `added`, and drops the entries that no longer apply.
-pub(super) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Option<Change> {
+/// Returns the changes that store `added`, and drop the entries that no longer apply.
+pub(super) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Vec<Change> {
     let mut all = entries(state, stack);
     all.retain(|old| !added.iter().any(|new| new.replaces(old)));
     all.extend_from_slice(added);
@@ -128,24 +140,16 @@ pub(super) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) 
     all.drain(..all.len().saturating_sub(MAX_ENTRIES));
 
     let body = File::new(serde_json::json!(all).to_string().as_str());
-    match config(state, stack) {
-        None if all.is_empty() => None,
-        None => Some(Change::create_named(Config::new(
-            id,
-            format!("{PREFIX}{stack}"),
-            body,
-        ))),
-        Some(old) if all.is_empty() => Some(Change::remove_named(Kind::Config, old.id.erase())),
-        Some(old) if old.body == body => None,
-        Some(old) => Some(Change::update_named(
-            old.meta.version,
-            Config {
-                body,
-                ..Config::clone(old)
-            }
-            .into(),
-        )),
+    let old = config(state, stack);
+    if old.is_some_and(|old| old.body == body) {
+        return Vec::new();
     }
+
+    // An update would change only the config's labels.
+    let removal = old.map(|old| Change::remove_named(Kind::Config, old.id.erase()));
+    let creation = (!all.is_empty())
+        .then(|| Change::create_named(Config::new(id, format!("{PREFIX}{stack}"), body)));
+    removal.into_iter().chain(creation).collect()
 }
 
 /// Returns the existing volumes among `recorded` and those that the stack uses or has detached, each
@@ -172,17 +176,28 @@ pub fn volumes(state: &State, stack: &str, recorded: BTreeSet<String>) -> Vec<(S
     found.collect()
 }
 
-/// Returns whether an earlier deployment of `stack` had a secret that `matches`, and the last one
-/// has none.
-pub fn is_retired(state: &State, stack: &str, matches: impl Fn(&Secret) -> bool) -> bool {
+/// Returns whether the secret that `is_same` selects had the content `data` before its current one.
+pub fn is_retired(
+    state: &State,
+    stack: &str,
+    data: &[u8],
+    is_same: impl Fn(&Secret) -> bool,
+) -> bool {
     let records = records(state, stack);
-    let mut uses = records.iter().rev().map(|record| {
+    let contents = records.iter().filter_map(|record| {
         let mut secrets = record
             .body
             .files
             .iter()
             .filter_map(|id| state.get::<kind::Secret>((*id).into()));
-        secrets.any(|secret| matches(secret))
+        secrets
+            .find(|secret| is_same(secret))
+            .map(|secret| &secret.body.data[..])
     });
-    uses.next() == Some(false) && uses.any(|is_used| is_used)
+    let contents: Vec<_> = contents.collect();
+
+    let mut earlier = contents
+        .iter()
+        .take_while(|content| Some(*content) != contents.last());
+    earlier.any(|content| *content == data)
 }

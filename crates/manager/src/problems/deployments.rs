@@ -26,8 +26,8 @@ fn check_data(findings: &mut Findings<'_>) {
             .filter(|entry| entry.alias.is_empty() && !entry.is_accepted)
         {
             let message = format!(
-                "a deployment has detached this data from {}. To use it again, restore its mount in \
-                 the Compose file, or run shoal deploy --rollback. Otherwise remove it, or accept the change",
+                "a deployment has detached data in it from {}. To use that data again, revert the \
+                 change or run shoal deploy --rollback. If you no longer need it, accept the change",
                 entry.service
             );
             let command = format!(

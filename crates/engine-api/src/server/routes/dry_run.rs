@@ -79,8 +79,8 @@ pub(super) async fn check(
         found = problems("Secrets", request.secrets, |spec| {
             let stack = shoal_types::spec::stack_of(&spec.labels).unwrap_or_default();
             if caller.sees(&spec.labels)
-                && shoal_manager::deployments::data::is_retired(&state, stack, |old| {
-                    old.name == spec.name && old.body.data == spec.data
+                && shoal_manager::deployments::data::is_retired(&state, stack, &spec.data, |old| {
+                    old.name == spec.name
                 })
             {
                 verdict.reverted_secrets.push(spec.name.clone());

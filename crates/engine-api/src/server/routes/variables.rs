@@ -200,10 +200,16 @@ fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>)
             secret_name: secret.name.clone(),
             updated_at: convert::updated(&secret.meta),
             is_empty: value.is_empty(),
-            is_reverted: shoal_manager::deployments::data::is_retired(state, stack, |other| {
-                let mut names = other.extensions.variable.iter().map(|other| &other.name);
-                other.body == secret.body && names.any(|name| *name == settings.name)
-            }),
+            is_reverted: shoal_manager::deployments::data::is_retired(
+                state,
+                stack,
+                &secret.body.data,
+                |other| {
+                    other.extensions.variable.iter().any(|other| {
+                        other.name == settings.name && other.service == settings.service
+                    })
+                },
+            ),
             value: is_readable(&settings, caller).then(|| value.to_owned()),
             copies: copies.map(|other| other.id.to_string()).collect(),
             occurrences: occurrences(state, stack, value),

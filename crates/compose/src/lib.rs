@@ -210,6 +210,13 @@ impl Loaded {
     }
 }
 
+/// Expands the variables in `text`. Returns `None` if its syntax is invalid.
+pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+    interpolate::Expansion::default()
+        .substitute(text, lookup)
+        .ok()
+}
+
 /// Returns the default Compose file of the working directory.
 fn default_file() -> Option<&'static str> {
     let names = [
@@ -366,6 +373,7 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
     project.services.0.retain(|name, service| {
         let stays = service.profiles.is_empty() || service.profiles.iter().any(is_active);
         if !stays {
+            report.inactive.push(name.replace('.', "-"));
             report.forget(&["services", name, "env_file"]);
             let profiles = service.profiles.join(", ");
             report.warning(

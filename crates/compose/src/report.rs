@@ -69,6 +69,10 @@ pub struct Report {
     pub production_paths: BTreeMap<String, String>,
     /// The commands that Compose's rules have changed: the service, the new and the original words.
     pub rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
+    /// The keys of the services whose profiles are not active.
+    pub inactive: Vec<String>,
+    /// Lines to print after the warnings, even if the plan is empty.
+    pub notices: Vec<String>,
     /// Informational lines for the plan of `shoal deploy`.
     pub plan_notes: Vec<String>,
     pub variables: super::stored::Findings,

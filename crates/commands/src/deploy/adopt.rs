@@ -1,18 +1,18 @@
 //! The steps of a deployment that `shoal migrate` uses, so that its stacks are ordinary ones.
 
-use clap::{Args as _, Command, FromArgMatches as _};
 use futures_util::FutureExt as _;
 use serde_json::Value;
 use shoal_api_types::wire::LeaseRelease;
 
 use super::{
-    DeployArgs, defaults,
+    defaults,
     history::History,
     journal::{Mask, Origin},
     lease::{Lease, local_user},
     prepare, submitter,
     survey::Survey,
     transaction,
+    translate::Options,
 };
 use crate::{
     error::Result,
@@ -27,18 +27,13 @@ use crate::{
     },
 };
 
-pub(super) fn default_args() -> DeployArgs {
-    let matches = DeployArgs::augment_args(Command::new("deploy")).get_matches_from(["deploy"]);
-    DeployArgs::from_arg_matches(&matches).expect("the command has no required argument")
-}
-
 /// Converts a Compose file without builds, variables or relative paths. It changes nothing.
 pub(crate) async fn prepare(session: &Session, name: &str, file: &Value) -> Result<Desired> {
     let loaded = compose::generated(name, file);
     let survey = Survey::read(&session.api, &Stack(name)).boxed_local().await;
     let prepared = prepare::run(
         session,
-        &default_args(),
+        &Options::default(),
         loaded,
         survey,
         Ok(false),
@@ -62,7 +57,7 @@ pub(crate) async fn finish(session: &Session, name: &str, cause: &str) -> Result
         plan.steps
             .push(Step::Await(service.spec.name.clone(), Until::Ready));
     }
-    let mut rollout = Rollout::watched(submitter(session, &default_args()), &stack, false);
+    let mut rollout = Rollout::watched(submitter(session, &Options::default()), &stack, false);
     plan.execute(&mut rollout).await?;
     migrated::check_finished(&transaction::snapshot(api, &stack).await?.services)?;
 

@@ -2,16 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::{
-    client::{Client, Filters},
-    convert::options,
-    wire::ServiceSpec,
-};
+use shoal_api_types::{client::Client, convert::options, wire::ServiceSpec};
 
 use super::{defaults::Cluster, service_list};
 use crate::{
     session::concurrently,
-    stack::{desired::Desired, plan::Existing, step::Step},
+    stack::{desired::Desired, plan::Existing},
 };
 
 /// Returns the lines. The volumes of an image are known only if the manager has that image.
@@ -54,71 +50,6 @@ pub(super) async fn notes(
         ));
     }
     lines
-}
-
-/// Returns the lines about the anonymous volumes of the services that a deployment prunes.
-pub(super) async fn removal_notes(
-    api: Option<&Client>,
-    desired: &Desired,
-    existing: &Existing,
-) -> Vec<String> {
-    let removed = existing
-        .services
-        .iter()
-        .filter(|old| !desired.has_service(&old.spec.name));
-    let note = removal_note(removed.clone().map(|old| &old.spec));
-    // A token cannot list the volumes.
-    let Some(api) = api.filter(|_| note.is_some()) else {
-        return Vec::from_iter(note);
-    };
-
-    let volumes = api
-        .swarm_volumes(&Filters::default())
-        .await
-        .unwrap_or_default();
-    let lines = removed.filter_map(|old| {
-        let name = &old.spec.name;
-        let prefix = shoal_types::anonymous::service_prefix(name, old.id.parse().ok()?);
-        volumes
-            .iter()
-            .any(|volume| volume.name.starts_with(&prefix))
-            .then(|| format!("The anonymous volumes of {name} stay in {prefix}*"))
-    });
-    note.into_iter().chain(lines).collect()
-}
-
-/// Returns the lines for the services that a rollback removes or creates again. It does not depend
-/// on their mounts, because only a node is sure to know the volumes of an image.
-pub(super) fn rollback_notes(steps: &[Step]) -> Vec<String> {
-    let (mut removed, mut created) = (Vec::new(), Vec::new());
-    for step in steps {
-        match step {
-            Step::Remove(service) => removed.push(&service.spec),
-            Step::Submit(new) if new.old.is_none() => created.push(&new.spec),
-            _ => {}
-        }
-    }
-
-    let created = lasting_names(created).map(|names| {
-        format!(
-            "WARNING: any anonymous volumes of {names} start empty, including an image's VOLUME"
-        )
-    });
-    removal_note(removed).into_iter().chain(created).collect()
-}
-
-fn removal_note<'a>(removed: impl IntoIterator<Item = &'a ServiceSpec>) -> Option<String> {
-    let names = lasting_names(removed)?;
-    Some(format!(
-        "If a failure or a rollback restores {names}, any anonymous volumes start empty"
-    ))
-}
-
-/// Lists the services that are not jobs, if there are any.
-fn lasting_names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> Option<String> {
-    let lasting = specs.into_iter().filter(|spec| !spec.mode.is_job());
-    let names: Vec<_> = lasting.map(|spec| spec.name.as_str()).collect();
-    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Lists the paths of a service's anonymous volumes.

@@ -42,8 +42,8 @@ pub(super) async fn history(api: &Client, stack: &Stack<'_>) -> Result<History> 
     records.sort_by_key(|record| record.number);
     Ok(History {
         records,
-        unfinished: None,
         uses_configs: true,
+        ..History::default()
     })
 }
 

@@ -24,6 +24,8 @@ pub(super) struct Cluster {
     pub(super) has_volume_policy: bool,
     /// No node is older than release 0.4.0.
     pub(super) supports_projects: bool,
+    /// No node is older than release 0.5.0.
+    pub(super) supports_changes: bool,
     pub(super) reads_traefik_labels: bool,
 }
 

@@ -14,6 +14,7 @@ use shoal_types::project_files;
 
 use super::{
     defaults::{self, Cluster},
+    hazards::Stranded,
     host_paths,
     proxies::{self, Reach},
 };
@@ -39,6 +40,55 @@ pub(super) struct Forecaster<'a> {
     pub(super) prunes: bool,
 }
 
+/// What the leader expects to happen to the data.
+#[derive(Debug, Default)]
+pub(super) struct Forecast {
+    pub(super) empty_volumes: Vec<String>,
+    pub(super) stranded: Vec<Stranded>,
+    /// The plan's lines, by the name of their volume.
+    pub(super) lines: BTreeMap<String, String>,
+}
+
+impl Forecast {
+    fn of(verdict: &DeploymentVerdict, has_own_line: impl Fn(&str) -> bool) -> Self {
+        let empty = verdict
+            .empty_volumes
+            .iter()
+            .filter(|name| !has_own_line(name));
+        let mut lines: BTreeMap<_, _> = empty
+            .map(|name| (name.clone(), format!("Volume {name} starts empty")))
+            .collect();
+
+        let mut stranded = Vec::new();
+        for group in verdict.groups.iter().filter(|group| !group.node.is_empty()) {
+            let to = &group.node;
+            for volume in group
+                .volumes
+                .iter()
+                .filter(|volume| volume.nodes.iter().any(|node| node != to))
+            {
+                lines.insert(
+                    volume.name.clone(),
+                    format!("Volume {} moves to {to}", volume.name),
+                );
+            }
+            for path in &group.paths {
+                let others = path.nodes.iter().filter(|node| *node != to);
+                stranded.extend(others.map(|from| Stranded {
+                    source: path.name.clone(),
+                    from: from.clone(),
+                    to: to.clone(),
+                }));
+            }
+        }
+        Self {
+            empty_volumes: verdict.empty_volumes.clone(),
+            stranded,
+            lines,
+        }
+    }
+}
+
 /// Fails if a group cannot run on any node.
 pub(super) async fn plan(
     deployment: &mut Deployment<'_>,
@@ -46,13 +96,13 @@ pub(super) async fn plan(
     loaded: &mut Loaded,
     cluster: Cluster,
     forecaster: Forecaster<'_>,
-) -> Result {
+) -> Result<Forecast> {
     if !cluster.supports_projects {
         loaded
             .report
             .plan_notes
             .extend(notes_without_groups(&deployment.desired));
-        return Ok(());
+        return Ok(Forecast::default());
     }
     resolve_links(&mut deployment.desired, &deployment.stack, loaded);
     loaded.report.check()?;
@@ -87,7 +137,7 @@ pub(super) async fn plan(
             let note =
                 "The project is too large to plan its groups; they get their nodes as they start";
             loaded.report.plan_notes.push(note.to_owned());
-            return Ok(());
+            return Ok(Forecast::default());
         };
         verdict = answer;
         let mut refused = verdict
@@ -121,11 +171,6 @@ pub(super) async fn plan(
     loaded.report.check()?;
 
     let notes = &mut loaded.report.plan_notes;
-    let empty = verdict
-        .empty_volumes
-        .iter()
-        .filter(|name| !is_filled(&deployment.desired, name));
-    notes.extend(empty.map(|name| format!("Volume {name} starts empty")));
     for group in &verdict.groups {
         if is_settled(group) {
             loaded.report.standing_notes.extend(describe(group));
@@ -139,7 +184,9 @@ pub(super) async fn plan(
             .map(|(proxy, others)| proxy_note(proxy, others)),
     );
     set_nodes(&mut deployment.desired, existing, &verdict.groups);
-    Ok(())
+    Ok(Forecast::of(&verdict, |name| {
+        is_filled(&deployment.desired, name)
+    }))
 }
 
 /// Asks the nodes for the files in the host paths, and restricts the services accordingly.
@@ -245,7 +292,7 @@ fn keep_ungrouped(
 
 /// Describes the groups that a rollback moves, and the volumes that it finds empty. Fails if a
 /// group could not run on any node.
-pub(super) async fn check_rollback(api: &Client, plan: &Plan) -> Result<Vec<String>> {
+pub(super) async fn check_rollback(api: &Client, plan: &mut Plan) -> Result<Forecast> {
     let mut request = DeploymentCheck::default();
     for step in &plan.steps {
         match step {
@@ -258,7 +305,7 @@ pub(super) async fn check_rollback(api: &Client, plan: &Plan) -> Result<Vec<Stri
         }
     }
     let verdict = match api.check_deployment(&request).await {
-        Err(error) if error.status() == Some(413) => return Ok(Vec::new()),
+        Err(error) if error.status() == Some(413) => return Ok(Forecast::default()),
         verdict => verdict?,
     };
 
@@ -272,12 +319,11 @@ pub(super) async fn check_rollback(api: &Client, plan: &Plan) -> Result<Vec<Stri
             refusal(group)
         )));
     }
-    let empty = verdict
-        .empty_volumes
-        .iter()
-        .map(|name| format!("Volume {name} starts empty"));
     let moved = verdict.groups.iter().filter(|group| !stays(group));
-    Ok(empty.chain(moved.flat_map(describe)).collect())
+    plan.notes.extend(moved.flat_map(describe));
+    let forecast = Forecast::of(&verdict, |_| false);
+    plan.data.extend(forecast.lines.values().cloned());
+    Ok(forecast)
 }
 
 impl Forecaster<'_> {

@@ -2,11 +2,11 @@
 
 use shoal_api_types::{
     client::Client,
-    wire::{Lease, Service, ServiceSpec, Time},
+    wire::{DeploymentCommit, DeploymentResult, Lease, Service, ServiceSpec, Time},
 };
 use shoal_types::object::Deployer;
 
-use super::{configs, defaults};
+use super::{configs, defaults, places::Storage};
 use crate::{
     error::{CliError, Result},
     output::human,
@@ -26,8 +26,11 @@ pub(super) struct Record {
     pub(super) confined: String,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct History {
+    pub(super) storage: Storage,
+    /// The commit of the last successful deployment.
+    pub(super) commit: Option<DeploymentCommit>,
     /// Oldest first.
     pub(super) records: Vec<Record>,
     /// The lease of a deployment that has changed the stack, and has not finished.
@@ -45,6 +48,20 @@ impl History {
             deployments => deployments?,
         };
 
+        let mut commit = deployments.commit;
+        // Release 0.4.0 reports neither the volumes nor the commit here.
+        if deployments.volumes.is_none() {
+            let mut entries = api
+                .deployment_history(stack.0)
+                .await
+                .unwrap_or_default()
+                .entries
+                .into_iter();
+            commit = entries
+                .find(|entry| entry.result == DeploymentResult::Deployed)
+                .and_then(|entry| entry.commit);
+        }
+
         let records = deployments.records.into_iter().map(|record| Record {
             id: record.id,
             number: record.number,
@@ -60,6 +77,12 @@ impl History {
             records: records.collect(),
             unfinished: deployments.lease.filter(|lease| lease.is_partial),
             uses_configs: false,
+            commit,
+            storage: Storage {
+                volumes: deployments.volumes,
+                entries: deployments.data,
+                ..Storage::default()
+            },
         })
     }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The flags that apply to all builds.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Options {
     pub(super) no_cache: bool,
     pub(super) pull: bool,

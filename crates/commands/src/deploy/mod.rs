@@ -6,6 +6,7 @@ mod adapt;
 mod addresses;
 pub(crate) mod adopt;
 mod anonymous;
+mod carry;
 mod certificate_wait;
 mod completed;
 mod configs;
@@ -13,6 +14,7 @@ mod defaults;
 mod differences;
 mod file_modes;
 mod groups;
+mod hazards;
 mod history;
 mod host_paths;
 mod images;
@@ -25,23 +27,31 @@ mod notes;
 pub(crate) mod one_shot;
 pub(crate) mod page;
 pub(crate) mod paths;
+mod places;
 #[cfg(test)]
 mod plan_tests;
 mod platforms;
 mod prepare;
 mod probe;
+mod program;
 mod proxies;
 mod pull_policy;
 mod queue;
+mod release;
+mod renames;
 mod restore;
 mod rollback;
 mod route_keys;
+mod safety;
 mod service_list;
 mod snapshots;
+mod subset;
+mod summary;
 mod survey;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod translate;
 pub(crate) mod undeployed;
 mod undo;
 mod upgraded;
@@ -51,31 +61,18 @@ mod watch;
 
 use clap::Args;
 use futures_util::FutureExt as _;
+use shoal_api_types::wire::DataEntry;
 
 use self::{
-    history::History,
-    journal::Origin,
-    prepare::Prepared,
-    restore::Restore,
-    survey::{Manager, Survey},
-    transaction::Transaction,
+    journal::Origin, restore::Restore, safety::Safety, summary::Summary, transaction::Transaction,
+    translate::Options,
 };
 use crate::{
-    build,
     error::{CliError, Result},
     opts::Consent,
     output,
     session::Session,
-    stack::{
-        compose::{self, Loaded},
-        convert::Stack,
-        deploy::check_new_name,
-        expiry, migrated,
-        plan::{self, Mode},
-        retry::retry,
-        route_order,
-        submit::Submitter,
-    },
+    stack::{compose, convert::Stack, deploy::check_new_name, expiry, submit::Submitter},
 };
 
 #[derive(Debug, Args)]
@@ -134,6 +131,37 @@ pub(crate) struct DeployArgs {
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
+    #[command(flatten)]
+    safety: Safety,
+    /// Give each renamed or newly named volume the data of the volume that it replaces
+    #[arg(long, conflicts_with = "rollback")]
+    carry_data: bool,
+    /// With --rollback, keep the current values of variables and secrets
+    #[arg(long, requires = "rollback")]
+    keep_variables: bool,
+    /// Also show internal labels and defaults in the plan
+    #[arg(long)]
+    verbose: bool,
+    /// Deploy only these services, with their migrations and missing dependencies
+    #[arg(value_name = "SERVICE", conflicts_with_all = ["prune", "rollback"])]
+    services: Vec<String>,
+}
+
+impl DeployArgs {
+    fn options(&self) -> Options {
+        Options {
+            images: images::Options {
+                no_cache: self.no_cache,
+                pull: self.pull,
+                quiet: self.quiet,
+            },
+            prunes: self.prune,
+            with_registry_auth: self.with_registry_auth,
+            lifetime: self.expires,
+            services: self.services.clone(),
+            carried: Vec::new(),
+        }
+    }
 }
 
 pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
@@ -163,9 +191,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
 async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     let Some(number) = args.rollback else {
-        let start = Start::read(session, args).boxed_local().await?;
-        let session = &session.for_stack(&start.loaded.name);
-        return deploy(session, args, start).boxed_local().await;
+        return release::run(session, args).boxed_local().await;
     };
     // A rollback needs only the name, so errors in the files do not prevent it.
     let name = match given {
@@ -178,173 +204,6 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
         .await
 }
 
-/// The project and the state of its cluster. The errors of the cluster are reported later, so that
-/// errors in the files are found even without one.
-struct Start {
-    loaded: Loaded,
-    survey: Result<Survey>,
-    supports_variables: Result<bool>,
-    /// The plan's line about the stack's expiry.
-    expiry: Result<Option<String>>,
-}
-
-impl Start {
-    async fn read(session: &Session, args: &DeployArgs) -> Result<Self> {
-        let read = async |name: &str| {
-            let (api, stack) = (session.for_stack(name).api, Stack(name));
-            tokio::join!(
-                Survey::read(&api, &stack).boxed_local(),
-                variables::read_for(
-                    &api,
-                    name,
-                    args.expires > Some(0) || args.sources.is_preview()
-                ),
-                expiry::plan(&api, name, args.expires),
-            )
-        };
-
-        let given = args.project_name.as_deref();
-        let (name, first) = if let Some(name) = given {
-            (name.to_owned(), None)
-        } else {
-            let first = compose::load_project(&args.sources, None)?;
-            (first.name.clone(), Some(first))
-        };
-        if first.as_ref().is_none_or(images::has_builds) {
-            session.api.open_connections(build::CONNECTIONS);
-        }
-        let (mut survey, stored, mut expiry) = read(&name).await;
-
-        let deployed = survey.as_ref().map(|survey| &survey.existing.services[..]);
-        let (loaded, supports_variables) = variables::load(
-            &args.sources,
-            given,
-            first,
-            stored,
-            deployed.unwrap_or_default(),
-        )?;
-        // The name in the files may depend on a stored variable.
-        if loaded.name != name {
-            (survey, _, expiry) = read(&loaded.name).await;
-        }
-
-        Ok(Self {
-            loaded,
-            survey,
-            supports_variables,
-            expiry,
-        })
-    }
-}
-
-async fn deploy(session: &Session, args: &DeployArgs, start: Start) -> Result {
-    let Start {
-        loaded,
-        survey,
-        supports_variables,
-        expiry,
-    } = start;
-    let (api, name) = (&session.api, loaded.name.clone());
-    check_new_name(&name)?;
-    let expiry = expiry?;
-    // The user may continue to work during the build.
-    let commit = journal::commit(&loaded.directory).await;
-    let ignored = loaded.report.ignored_override.clone();
-    let explain_override = || ignored.iter().for_each(output::note);
-
-    let prepared = prepare::run(
-        session,
-        args,
-        loaded,
-        survey,
-        supports_variables,
-        Stack(&name),
-    );
-    let Prepared {
-        mut deployment,
-        mut existing,
-        history,
-        architectures,
-        notes,
-        snapshot_volumes,
-    } = prepared
-        .boxed_local()
-        .await
-        .inspect_err(|_| explain_override())?;
-    migrated::check_finished(&existing.services)?;
-
-    let (stack, desired) = (&deployment.stack, &mut deployment.desired);
-    let submitter = submitter(session, args);
-    let (pins, completed) = tokio::try_join!(
-        submitter.pin_all(desired, &existing),
-        completed::find(api, &existing),
-    )?;
-    for (note, is_pinned) in pins {
-        // The user knows that a built image is in no registry.
-        if !is_pinned {
-            output::note(note);
-        }
-    }
-    let restrictions = architectures.check(desired, &existing)?;
-    existing.completed = completed;
-    let completions = completed::keep(desired, &existing);
-
-    plan::initializers_first(&mut desired.services);
-    route_order::apply(&mut desired.services, &existing.services);
-    let mut plan = plan::plan(desired, &existing, Mode::Project, args.prune);
-    snapshots::add(&mut plan, &snapshot_volumes);
-
-    let mut lines = plan.lines();
-    if lines.is_empty() {
-        explain_override();
-        completions
-            .iter()
-            .chain(&restrictions)
-            .chain(&expiry)
-            .for_each(output::note);
-    } else {
-        lines.extend(expiry);
-        lines.extend(completions);
-        lines.extend(restrictions);
-        lines.extend(
-            notes
-                .lines(api, args, &plan, desired, &existing)
-                .boxed_local()
-                .await,
-        );
-        if !differences::is_routine(&plan, &existing.networks) {
-            explain_override();
-        }
-    }
-    if !confirm(session, args, &name, &lines)? {
-        return Ok(());
-    }
-
-    let history = match history {
-        Some(history) => history,
-        None => retry(async |_| History::read(api, stack).await).await?,
-    };
-    let specs = desired.services.iter().map(|service| &service.spec);
-    let lasting =
-        specs.filter(|spec| !defaults::runs_once(spec) && !desired.must_complete(&spec.name));
-    let transaction = Transaction {
-        submitter,
-        stack,
-        plan: &plan,
-        planned: &existing.services,
-        history: &history,
-        restored: None,
-        origin: Origin {
-            commit,
-            lifetime: args.expires.unwrap_or(0),
-            ..Origin::default()
-        },
-        names: lasting.map(|spec| spec.name.clone()).collect(),
-        quiet: args.quiet,
-    };
-    apply(&transaction, args).await
-}
-
 async fn roll_back(
     session: &Session,
     args: &DeployArgs,
@@ -352,23 +211,30 @@ async fn roll_back(
     number: Option<u64>,
 ) -> Result {
     let api = &session.api;
-    Manager::read(api).await?;
-    let restore = Box::pin(Restore::plan(api, stack, number)).await?;
-    let Restore { record, plan, .. } = &restore;
+    let restore = Box::pin(Restore::plan(api, stack, number, args.keep_variables)).await?;
+    let (record, mut safety) = (&restore.record, args.safety.clone());
 
     output::line(format!(
         "Returning to deployment {} from {}. Migrations are not undone.",
         record.number,
         record.origin()
     ))?;
-    if !confirm(session, args, stack.0, &plan.lines())? {
+    let answer = confirm(
+        session,
+        args,
+        stack.0,
+        &restore.summary(args.verbose),
+        &mut safety,
+    )?;
+    if !matches!(answer, Answer::Apply) {
         return Ok(());
     }
 
     let transaction = restore.transaction(
-        submitter(session, args),
+        submitter(session, &args.options()),
         stack,
         Origin::default(),
+        &safety,
         args.quiet,
     );
     apply(&transaction, args).await
@@ -382,24 +248,61 @@ async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
     transaction.run(Some(report)).boxed_local().await
 }
 
-fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {
+fn submitter<'a>(session: &'a Session, options: &Options) -> Submitter<'a> {
     Submitter {
         session,
         api: &session.api,
         // As with `docker compose up`, a deployment does not upgrade the database unless the user asks for it.
-        resolve_image: if args.pull { "always" } else { "changed" },
-        with_registry_auth: args.with_registry_auth,
+        resolve_image: if options.images.pull {
+            "always"
+        } else {
+            "changed"
+        },
+        with_registry_auth: options.with_registry_auth,
         confined: "",
     }
 }
 
-/// Shows the plan, and returns whether to apply it. Fails if the user declines.
-fn confirm(session: &Session, args: &DeployArgs, stack: &str, plan: &[String]) -> Result<bool> {
-    let place = format!("{stack} on {}", session.api.endpoint());
-    if plan.is_empty() {
+enum Answer {
+    Apply,
+    /// The user only wanted to see the plan.
+    Stop,
+    /// The user wants a new plan with this alias.
+    Carry(DataEntry),
+}
+
+/// Shows the plan, and asks what the flags leave open. Fails if the plan is refused.
+fn confirm(
+    session: &Session,
+    args: &DeployArgs,
+    stack: &str,
+    summary: &Summary<'_>,
+    safety: &mut Safety,
+) -> Result<Answer> {
+    let (place, lines) = (
+        format!("{stack} on {}", session.api.endpoint()),
+        summary.lines(),
+    );
+    if lines.is_empty() {
         output::line(format!("No changes to {place}"))?;
-        return Ok(!args.consent.preview.plan);
+    } else {
+        output::line(format!("\nPlan for {place}:\n  {}\n", lines.join("\n  ")))?;
     }
-    output::line(format!("\nPlan for {place}:\n  {}\n", plan.join("\n  ")))?;
-    args.consent.applies("Nothing was deployed")
+    safety
+        .notes(summary.hazards, summary.storage)
+        .iter()
+        .for_each(output::note);
+    safety.check(summary.hazards)?;
+
+    let confirmation = args.consent.confirmation;
+    if args.consent.preview.plan {
+        return Ok(Answer::Stop);
+    }
+    if !confirmation.yes && !safety.safe && !lines.is_empty() {
+        if let Some(entry) = safety.ask(summary.hazards)? {
+            return Ok(Answer::Carry(entry));
+        }
+        confirmation.ask("Apply this plan?", "Nothing was deployed")?;
+    }
+    Ok(Answer::Apply)
 }

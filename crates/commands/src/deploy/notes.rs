@@ -13,7 +13,10 @@ use crate::stack::{
     step::Plan,
 };
 
+#[derive(Default)]
 pub(super) struct Notes {
+    /// Lines about the volumes whose data was carried over from another name.
+    pub(super) carried: Vec<String>,
     /// Lines for any plan that changes something.
     pub(super) changing: Vec<String>,
     /// Lines that the plan of a routine release omits.
@@ -42,11 +45,9 @@ impl Notes {
     ) -> Vec<String> {
         let inspector = self.sees_cluster.then_some(api);
         let dns = (!args.no_check).then(|| urls::dns(desired));
-        let removals = (args.prune).then(|| anonymous::removal_notes(inspector, desired, existing));
-        let (dns, volumes, removals, differences) = tokio::join!(
+        let (dns, volumes, differences) = tokio::join!(
             OptionFuture::from(dns),
             anonymous::notes(inspector, desired, &self.images, existing, self.cluster),
-            OptionFuture::from(removals),
             differences::notes(inspector, plan, desired),
         );
         if desired.services.iter().all(|new| is_compose(&new.spec)) {
@@ -66,14 +67,12 @@ impl Notes {
         }
         lines.extend(self.protection);
         if !differences::is_routine(plan, &existing.networks) {
-            lines.extend(self.standing);
+            lines.extend(self.carried.into_iter().chain(self.standing));
         }
         lines.extend(self.changing);
-        lines.extend(removals.unwrap_or_default());
         lines.extend(defaults::encryption_note(desired, existing, self.cluster));
 
-        let mut names = desired.services.iter().map(|new| &new.spec.name);
-        if names.any(|name| existing.service(name).is_none()) && !self.defaults.is_empty() {
+        if args.verbose && !self.defaults.is_empty() {
             lines.push("Defaults that differ from stack deploy:".to_owned());
             lines.extend(self.defaults.iter().map(|line| format!("  {line}")));
         }

@@ -14,7 +14,13 @@ use tokio::{
     time::timeout,
 };
 
-use super::{journal::Origin, restore::Restore};
+use super::{
+    hazards::{self, View},
+    journal::Origin,
+    restore::Restore,
+    safety::Safety,
+    summary::Summary,
+};
 use crate::{
     config::Config,
     error::{CliError, Result},
@@ -33,7 +39,13 @@ static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS as usize);
 pub(crate) fn register() {
     let deployer = Deployer {
         roll_back,
-        describe: |old, new| changes::describe(Some(old), new, &[]),
+        describe: |old, new| {
+            let hazards = hazards::find(&View::of_update(old, new)).into_iter();
+            hazards
+                .map(|hazard| format!("WARNING: {}", hazard.text))
+                .chain(changes::describe(Some(old), new, &[]))
+                .collect()
+        },
     };
     deployer.register();
 }
@@ -90,7 +102,7 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
         context: String::new(),
     };
     let (api, stack) = (&session.api, &Stack(&request.stack));
-    let planning = Restore::plan(api, stack, request.number).boxed_local();
+    let planning = Restore::plan(api, stack, request.number, false).boxed_local();
     let restore = timeout(PLAN_TIMEOUT, planning).await.map_err(too_slow)??;
 
     let plan = shown(&restore);
@@ -103,6 +115,20 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
             "The stack has changed since this plan was shown, so nothing was rolled back. Reload the page.",
         ));
     }
+
+    if request.accepted < restore.hazards.len() {
+        return Err(CliError::message(
+            "Nothing was rolled back. Accept each hazard first.",
+        ));
+    }
+    let safety = Safety {
+        accept: restore
+            .hazards
+            .iter()
+            .map(|hazard| hazard.id.clone())
+            .collect(),
+        safe: true,
+    };
 
     let on_start = || reply(Ok(plan.clone()));
     let origin = Origin {
@@ -117,25 +143,38 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
         with_registry_auth: false,
         confined: "",
     };
-    let transaction = restore.transaction(submitter, stack, origin, true);
+    let transaction = restore.transaction(submitter, stack, origin, &safety, true);
     timeout(TIMEOUT, transaction.run(None).boxed_local())
         .await
         .map_err(too_slow)?
 }
 
 fn shown(restore: &Restore) -> RollbackPlan {
-    let lines = restore.plan.lines();
+    let lines = Summary {
+        hazards: &[],
+        ..restore.summary(false)
+    }
+    .lines();
+    let hazards: Vec<_> = restore
+        .hazards
+        .iter()
+        .map(|hazard| hazard.text.clone())
+        .collect();
     let services = restore.now.services.iter();
     let mut versions: Vec<_> = services
         .map(|service| (&service.id, service.version))
         .collect();
     versions.sort_unstable();
 
-    let text = format!("{} {versions:?} {lines:?}", restore.record.id);
+    let text = format!(
+        "{} {versions:?} {hazards:?} {:?}",
+        restore.record.id,
+        restore.plan.lines()
+    );
     RollbackPlan {
         number: restore.record.number,
         digest: Digest::of(text.as_bytes()).hex().to_owned(),
         lines,
-        hazards: Vec::new(),
+        hazards,
     }
 }

@@ -258,7 +258,8 @@ fn fail_at_every_step(seeds: std::ops::Range<u64>) {
             (before.version, &before.configs) == (complete.version, &complete.configs)
         );
 
-        let undo_of = |model: &Model| undo(&before.stack, &model.stack, &names, false).unwrap();
+        let undo_of =
+            |model: &Model| undo(&before.stack, &model.stack, &names, &deployed()).unwrap();
         let whole_undo = undo_of(&complete);
         let deployments = faults(&plan).map(|fault| (fault, before.after(&plan, Some(fault))));
         let undos =
@@ -271,8 +272,11 @@ fn fail_at_every_step(seeds: std::ops::Range<u64>) {
         }
 
         let record = record(before.specs().into_values().cloned().collect());
-        let rollback_of =
-            |model: &Model| rollback::plan(&record, &History::default(), &model.stack).0;
+        let rollback_of = |model: &Model| {
+            rollback::plan(&record, &History::default(), &model.stack, true)
+                .unwrap()
+                .0
+        };
         let rollback = rollback_of(&complete);
         for fault in faults(&rollback) {
             let failed = complete.after(&rollback, Some(fault));
@@ -281,6 +285,13 @@ fn fail_at_every_step(seeds: std::ops::Range<u64>) {
                 assert_eq!(finished.specs()[name], spec, "seed {seed}, {fault:?}");
             }
         }
+    }
+}
+
+fn deployed() -> History {
+    History {
+        records: vec![Record::default()],
+        ..History::default()
     }
 }
 
@@ -307,7 +318,7 @@ fn running(specs: &[&ServiceSpec]) -> Snapshot {
 
 /// Returns the specs that a rollback submits, and its notes.
 fn roll_back(recorded: Vec<ServiceSpec>, now: &Snapshot) -> (Vec<ServiceSpec>, String) {
-    let (plan, _) = rollback::plan(&record(recorded), &History::default(), now);
+    let (plan, _) = rollback::plan(&record(recorded), &History::default(), now, true).unwrap();
     let specs = plan.steps.into_iter().filter_map(|step| match step {
         Step::Submit(submission) => Some(submission.spec),
         _ => None,
@@ -320,64 +331,21 @@ fn volume(source: &str, target: &str) -> Value {
 }
 
 #[test]
-fn a_rollback_keeps_the_current_volume_or_warns() {
-    let bind = json!([{"Type": "bind", "Source": "/srv", "Target": "/d"}]);
-    let new = || volume("new", "/d");
-    for (recorded, current, source, note) in [
-        (
-            volume("old", "/d"),
-            new(),
-            "new",
-            "keeps the current data of the volume new",
-        ),
-        (volume("", "/d"), new(), "new", "used an anonymous volume"),
-        (
-            volume("old", "/e"),
-            new(),
-            "old",
-            "the volume old at /e again",
-        ),
-        (
-            json!([]),
-            new(),
-            "",
-            "no longer sees the data of the volume new",
-        ),
-        (
-            volume("old", "/d"),
-            bind,
-            "old",
-            "no longer sees the data of /srv",
-        ),
-        (volume("new", "/e"), new(), "new", ""),
+fn a_rollback_returns_to_the_recorded_volume_unless_it_was_deleted() {
+    let now = running(&[&spec("db", "db:2", volume("new", "/d"))]);
+    let record = record(vec![spec("db", "db:1", volume("old", "/d"))]);
+    for (existing, expected) in [
+        (json!({"old": true, "new": true}), "old"),
+        (json!({"new": true}), "new"),
     ] {
-        let now = running(&[&spec("db", "db:2", current)]);
-        let (specs, notes) = roll_back(vec![spec("db", "db:1", recorded)], &now);
-        assert_eq!(
-            mounts(&specs[0]).first().map_or("", |mount| &mount.source),
-            source
-        );
+        let mut history = History::default();
+        history.storage.volumes = typed(existing);
+
+        let (plan, _) = rollback::plan(&record, &history, &now, true).unwrap();
         assert!(
-            notes.contains(note) && notes.is_empty() == note.is_empty(),
-            "{notes}"
+            matches!(&plan.steps[0], Step::Submit(new) if mounts(&new.spec)[0].source == expected)
         );
     }
-}
-
-#[test]
-fn a_service_that_a_rollback_creates_shares_the_current_volume() {
-    let mut current = spec("db", "db:1", volume("new", "/d"));
-    current.labels = typed(json!({"shoal.compose": "true"}));
-    let recorded = vec![
-        spec("db", "db:1", volume("old", "/d")),
-        spec("backup", "db:1", volume("old", "/b")),
-    ];
-
-    let (specs, _) = roll_back(recorded, &running(&[&current]));
-    let [backup] = &specs[..] else {
-        panic!("{specs:?}")
-    };
-    assert!(is_compose(backup) && mounts(backup)[0].source == "new");
 }
 
 #[test]
@@ -394,7 +362,7 @@ fn a_completed_one_shot_is_not_restored_but_a_stopped_worker_is() {
         );
         now.tasks.clone_from(&before.tasks);
 
-        let undone = undo(&before, &now, &["seed".to_owned()], false).unwrap();
+        let undone = undo(&before, &now, &["seed".to_owned()], &deployed()).unwrap();
         assert_eq!(!undone.steps.is_empty(), is_restored);
         assert_eq!(
             !roll_back(vec![old.clone()], &now).0.is_empty(),
@@ -409,9 +377,9 @@ fn the_services_of_a_failed_first_deployment_stay() {
         running(&[&spec("db", "db:1", json!([]))]),
         ["db".to_owned()],
     );
-    assert!(undo(&Snapshot::default(), &now, &names, true).is_none());
+    assert!(undo(&Snapshot::default(), &now, &names, &History::default()).is_none());
     assert_eq!(
-        undo(&Snapshot::default(), &now, &names, false)
+        undo(&Snapshot::default(), &now, &names, &deployed())
             .unwrap()
             .lines(),
         ["Remove service db"]
@@ -442,23 +410,6 @@ fn a_rollback_keeps_a_service_on_the_node_of_its_host_path() {
             kind == "bind"
         );
     }
-}
-
-#[test]
-fn a_rollback_announces_the_empty_anonymous_volumes_of_a_service_that_it_creates_or_removes() {
-    let [web, cache] = ["web", "cache"].map(|name| spec(name, "app:1", json!([])));
-    let now = running(&[&web]);
-    let (_, notes) = roll_back(vec![web, cache], &now);
-    assert!(
-        notes.contains("anonymous volumes of cache start empty"),
-        "{notes}"
-    );
-
-    let removal = Step::Remove(Box::new(now.services[0].clone()));
-    assert_eq!(
-        super::anonymous::rollback_notes(&[removal]),
-        ["If a failure or a rollback restores web, any anonymous volumes start empty"]
-    );
 }
 
 #[test]

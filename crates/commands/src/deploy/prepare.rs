@@ -1,24 +1,31 @@
-//! Turns a loaded project into the objects to deploy: adapts it to the cluster, checks it, and
-//! builds its images.
+//! Reads the cluster's facts, [translates](super::translate) the project, lets the leader check the
+//! result, and then uploads and builds.
 
 use std::mem::take;
 
+use shoal_api_types::client::Client;
+
 use super::{
-    DeployArgs, adapt, addresses, defaults, file_modes, groups, history::History, images,
-    isolation, labels, notes::Notes, one_shot, paths, platforms::Architectures, pull_policy,
-    route_keys, submitter, survey::Survey, upgraded, variables,
+    groups::{self, Forecast},
+    history::History,
+    images, isolation,
+    notes::Notes,
+    paths,
+    platforms::Architectures,
+    pull_policy, route_keys, submitter, subset,
+    survey::Survey,
+    translate::{Facts, Options, Translation, translate},
+    variables,
 };
 use crate::{
-    error::{CliError, Result},
+    error::Result,
     session::Session,
     stack::{
-        compose::Loaded,
+        compose::{self, Loaded},
         convert::Stack,
         deploy::{Deployment, read_existing},
-        desired::Desired,
-        dry_run, migrated,
+        dry_run,
         plan::Existing,
-        route_order,
     },
 };
 
@@ -26,8 +33,8 @@ use crate::{
 pub(super) struct Prepared<'a> {
     pub(super) deployment: Deployment<'a>,
     pub(super) existing: Existing,
-    /// `None` if it could not be read.
-    pub(super) history: Option<History>,
+    pub(super) history: History,
+    pub(super) forecast: Forecast,
     pub(super) architectures: Architectures,
     pub(super) notes: Notes,
     /// The existing volumes that support snapshots.
@@ -36,67 +43,51 @@ pub(super) struct Prepared<'a> {
 
 pub(super) async fn run<'a>(
     session: &'a Session,
-    args: &DeployArgs,
+    options: &Options,
     mut loaded: Loaded,
     survey: Result<Survey>,
     supports_variables: Result<bool>,
     stack: Stack<'a>,
 ) -> Result<Prepared<'a>> {
     let api = &session.api;
+    let read = async {
+        let survey = survey?;
+        let (history, sees_cluster) = (survey.history.clone(), survey.sees_cluster);
+        Ok((
+            read_facts(api, &loaded, survey, supports_variables?).await?,
+            history,
+            sees_cluster,
+        ))
+    };
+    let read: Result<_> = Box::pin(read).await;
+
     // Errors in the files are reported first, even if there is no cluster.
-    let reached = survey.as_ref().ok();
-    let assumed = defaults::Cluster {
-        supports_projects: true,
-        ..defaults::Cluster::default()
-    };
-    let cluster = reached.map_or(assumed, |survey| survey.manager.cluster());
-
-    labels::apply(&mut loaded, cluster);
-    route_keys::apply(&mut loaded, cluster);
-    pull_policy::check(&mut loaded);
-    adapt::services(&mut loaded);
-    let facts = match reached {
-        Some(survey) => isolation::Facts::read(api, &loaded, survey).await?,
-        None => isolation::Facts::assumed(),
-    };
-    isolation::apply(&mut loaded, &facts);
-    let mut architectures = reached.map(Architectures::of).unwrap_or_default();
-    architectures.constrain(&mut loaded);
-    let uploads = paths::apply(api, &mut loaded, &stack, reached).await?;
-    let options = images::Options {
-        no_cache: args.no_cache,
-        pull: args.pull,
-        quiet: args.quiet,
-    };
-    let mut builds = images::requests(&mut loaded, options);
-    super::undeployed::limit_builds(&mut builds, &loaded, &args.sources);
-    images::drop_build_secrets(&mut loaded);
-
-    // The notes so far follow from the files, so every deployment has the same ones.
-    if cluster.supports_projects {
-        loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
+    let assumed = Facts::assumed();
+    let translated = translate(
+        &mut loaded,
+        read.as_ref().map_or(&assumed, |(facts, ..)| facts),
+        options,
+    );
+    if translated.is_ok() || loaded.report.check().is_ok() {
+        compose::print_warnings(&loaded);
     }
-
-    let desired = match (supports_variables, reached) {
-        (Ok(true), _) => {
-            let deployed = reached.map_or(&[][..], |survey| &survey.existing.services);
-            Box::pin(variables::desired(api, &mut loaded, &stack, deployed)).await?
-        }
-        (Err(error), Some(_)) => return Err(error),
-        _ => Desired::of(&mut loaded, &stack)?,
-    };
-    crate::stack::compose::print_warnings(&loaded);
-    if desired.services.is_empty() {
-        return Err(CliError::message(
-            "the project has no services to deploy: add one under services, or enable its profile with --profile",
-        ));
-    }
-    let Survey {
-        mut existing,
+    let Translation {
+        desired,
+        selected,
+        mut builds,
+        uploads,
+        notes,
+    } = translated?;
+    let (
+        Facts {
+            mut existing,
+            mut architectures,
+            cluster,
+            ..
+        },
         mut history,
         sees_cluster,
-        ..
-    } = survey?;
+    ) = read?;
 
     // The cluster's objections come before the builds, which may take minutes.
     let mut deployment = Deployment {
@@ -104,38 +95,11 @@ pub(super) async fn run<'a>(
         stack,
         desired,
     };
-    deployment.desired.lifetime = args.expires.unwrap_or_default();
-    migrated::keep_volumes(&mut deployment.desired, &existing);
-    labels::protect_routes(&mut loaded, &deployment.stack, &existing, cluster);
-    route_order::apply(&mut deployment.desired.services, &existing.services);
-    let service_notes = file_modes::apply(
-        &loaded,
-        &deployment.stack,
-        &mut deployment.desired,
-        &existing,
-    );
-    upgraded::keep_commands(
-        &mut deployment.desired,
-        &existing,
-        &deployment.stack,
-        &loaded.report,
-    );
-    let restarts = one_shot::apply(&mut deployment.desired, &existing, cluster);
-    loaded.report.plan_notes.extend(restarts);
-    let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
-    let warnings = addresses::apply(
-        &mut loaded,
-        &deployment.stack,
-        &mut deployment.desired,
-        &existing,
-        cluster,
-    );
-    warnings.iter().for_each(crate::output::note);
     let requests = dry_run::requests(
         &deployment.desired,
         &existing,
         &deployment.stack,
-        args.prune,
+        options.prunes,
     );
     let (support, answers, outside, uploads) = tokio::join!(
         route_keys::check_support(api, &deployment.stack, &deployment.desired),
@@ -150,21 +114,23 @@ pub(super) async fn run<'a>(
     outside.add_data(&mut existing);
     existing.replaced = replaced;
 
-    let submitter = submitter(session, args);
+    let submitter = submitter(session, options);
     architectures
         .choose(
             submitter,
             &mut deployment,
             &existing,
             &mut builds,
-            args.prune,
+            options.prunes,
         )
         .await?;
     let forecaster = groups::Forecaster {
         answers: &answers,
-        prunes: args.prune,
+        prunes: options.prunes,
     };
-    groups::plan(&mut deployment, &existing, &mut loaded, cluster, forecaster).await?;
+    let forecast =
+        groups::plan(&mut deployment, &existing, &mut loaded, cluster, forecaster).await?;
+    subset::restrict(&mut deployment.desired, &existing, &selected);
     deployment.check(&existing, &outside)?;
 
     for upload in uploads? {
@@ -182,9 +148,15 @@ pub(super) async fn run<'a>(
         );
         existing.refresh(own?);
         outside?.add_data(&mut existing);
-        history = newer.ok();
+        history = newer?;
     }
-    pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
+    pull_policy::apply(
+        session,
+        &loaded,
+        &mut deployment,
+        options.with_registry_auth,
+    )
+    .await?;
     let read_only = paths::keep_read_only(&mut deployment.desired, &existing);
     loaded.report.plan_notes.extend(read_only);
 
@@ -192,22 +164,45 @@ pub(super) async fn run<'a>(
     let notes = Notes {
         changing: take(&mut loaded.report.plan_notes),
         standing: take(&mut loaded.report.standing_notes),
-        by_service: service_notes,
         protection: protection.notes,
-        defaults,
         images: specs
             .map(|spec| (spec.name.clone(), spec.image().to_owned()))
             .collect(),
-        cluster,
         sees_cluster,
+        ..notes
     };
     Ok(Prepared {
         deployment,
         existing,
         history,
         architectures,
+        forecast,
         notes,
         snapshot_volumes: protection.snapshot_volumes,
+    })
+}
+
+async fn read_facts(
+    api: &Client,
+    loaded: &Loaded,
+    survey: Survey,
+    supports_variables: bool,
+) -> Result<Facts> {
+    let stack = Stack(&loaded.name);
+    let (isolation, paths, equal) = tokio::try_join!(
+        isolation::Facts::read(api, loaded, &survey),
+        paths::read_earlier(api, loaded, &survey),
+        variables::compare(api, loaded, &stack),
+    )?;
+
+    Ok(Facts {
+        cluster: survey.manager.cluster(),
+        architectures: Architectures::of(&survey),
+        existing: survey.existing,
+        storage: survey.history.storage,
+        isolation,
+        paths: Some(paths),
+        equal_variables: supports_variables.then_some(equal),
     })
 }
 

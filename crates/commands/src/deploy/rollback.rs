@@ -1,8 +1,6 @@
 //! `shoal deploy --rollback`: computes the steps that restore a recorded deployment.
 //!
-//! A rollback restores programs and settings, but not data: services keep their current volumes.
-
-use std::collections::BTreeMap;
+//! Services return to the volumes that the deployment used. No data is restored or deleted.
 
 use shoal_api_types::{
     client::{Client, DataKind},
@@ -11,9 +9,10 @@ use shoal_api_types::{
 };
 
 use super::{
-    anonymous,
     history::{History, Record},
     host_paths,
+    places::Storage,
+    renames,
     undo::Snapshot,
     upgraded::NAME_SOURCE,
 };
@@ -21,7 +20,7 @@ use crate::{
     error::{CliError, Result},
     stack::{
         changes::{self, holds_data, mounts},
-        desired::DesiredService,
+        desired::{Desired, DesiredService},
         plan::is_compose,
         route_order,
         step::{Plan, Step, Submission, Until},
@@ -29,41 +28,53 @@ use crate::{
 };
 
 /// Returns the steps, and the names of the record's services in the order of those steps.
-pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan, Vec<String>) {
-    // Later services may hold ports or hosts that the restored ones need.
-    let mut plan = Plan::default();
-    let added = now
-        .services
-        .iter()
-        .filter(|service| history.was_added_after(record, service));
-    plan.remove(added.collect(), true);
-
-    let desired = |spec: &ServiceSpec| DesiredService {
+pub(super) fn plan(
+    record: &Record,
+    history: &History,
+    now: &Snapshot,
+    can_inherit: bool,
+) -> Result<(Plan, Vec<String>)> {
+    let services = record.services.iter().map(|spec| DesiredService {
         spec: spec.clone(),
         ..DesiredService::default()
+    });
+    let mut desired = Desired {
+        services: services.collect(),
+        ..Desired::default()
     };
-    let mut ordered: Vec<_> = record.services.iter().map(desired).collect();
-    route_order::apply(&mut ordered, &now.services);
-    let names = ordered
-        .iter()
-        .map(|service| service.spec.name.clone())
-        .collect();
+    route_order::apply(&mut desired.services, &now.services);
+    let names = desired.specs().map(|spec| spec.name.clone()).collect();
 
-    let successors = successors(record, now);
+    // A service that ran beside that deployment is nobody's successor.
+    let older = now
+        .services
+        .iter()
+        .filter(|service| service.created_at <= record.created_at);
+    desired.spared = older.map(|service| service.spec.name.clone()).collect();
+    // The user now wants the data back, even if its loss was accepted.
+    let mut storage = history.storage.clone();
+    for entry in &mut storage.entries {
+        entry.is_accepted = false;
+    }
+    renames::apply(&mut desired, &now.services, &storage, true, can_inherit)?;
+
+    // Later services may hold ports or hosts that the restored ones need.
+    let mut plan = Plan::default();
+    let added = now.services.iter().filter(|service| {
+        history.was_added_after(record, service) || desired.renamed.contains_key(&service.spec.name)
+    });
+    plan.remove(added.collect(), true);
+    plan.hand_over(&desired.renamed);
+
     let is_project = now.services.iter().any(|service| is_compose(&service.spec));
     let (mut waits, mut unchanged) = (Vec::new(), Vec::new());
-    for DesiredService { mut spec, .. } in ordered {
+    for DesiredService { mut spec, .. } in desired.services {
         let name = spec.name.clone();
         let old = now.service(&name);
         if now.has_completed(&spec) {
             continue;
         }
 
-        plan.notes.extend(keep_volumes(
-            &mut spec,
-            old.map(|old| &old.spec),
-            &successors,
-        ));
         // Under Swarm's rules, which older records have, a shared volume could be split again.
         if is_project && old.is_none_or(|old| is_compose(&old.spec)) {
             spec.labels
@@ -74,6 +85,8 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
             if let Some(source) = old.spec.labels.get(NAME_SOURCE) {
                 spec.labels.insert(NAME_SOURCE.to_owned(), source.clone());
             }
+            plan.data
+                .extend(keep_volumes(&mut spec, &old.spec, &storage));
             host_paths::keep(&mut spec, &old.spec);
             plan.notes.extend(keep_node(&mut spec, &old.spec));
         }
@@ -89,79 +102,34 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
     }
 
     plan.steps.extend(waits.into_iter().chain(unchanged));
-    plan.notes.extend(anonymous::rollback_notes(&plan.steps));
-    (plan, names)
+    Ok((plan, names))
 }
 
-/// Returns the named volume that `current` mounts in the place of the `recorded` volume.
-fn successor<'a>(recorded: &Mount, current: &'a ServiceSpec) -> Option<&'a Mount> {
-    let mut volumes = mounts(current)
-        .iter()
-        .filter(|mount| mount.kind == "volume" && holds_data(mount));
-    let is_moved = volumes
-        .clone()
-        .any(|mount| location(mount) == location(recorded));
-    let is_data = recorded.kind == "volume" && !changes::is_shipped(recorded);
-    volumes.find(|mount| is_data && !is_moved && mount.target == recorded.target)
-}
-
-/// Returns the volumes that have replaced recorded ones, by the recorded location.
-fn successors<'a>(record: &Record, now: &'a Snapshot) -> BTreeMap<String, &'a Mount> {
-    let mut found = BTreeMap::new();
-    for spec in &record.services {
-        let Some(current) = now.service(&spec.name) else {
-            continue;
-        };
-        for mount in mounts(spec).iter().filter(|mount| holds_data(mount)) {
-            found.extend(successor(mount, &current.spec).map(|new| (location(mount), new)));
+/// Keeps the volume of `current` where the recorded one has been deleted, and would start empty.
+fn keep_volumes(spec: &mut ServiceSpec, current: &ServiceSpec, storage: &Storage) -> Vec<String> {
+    let mut lines = Vec::new();
+    for mount in spec.container_mut().mounts.iter_mut().filter(|mount| {
+        holds_data(mount)
+            && mount
+                .volume_options
+                .iter()
+                .all(|options| options.driver_config.is_none())
+            && !storage.exists(&mount.source)
+    }) {
+        let mut others = mounts(current)
+            .iter()
+            .filter(|other| holds_data(other) && other.source != mount.source);
+        if let Some(kept) = others.find(|other| other.target == mount.target) {
+            lines.push(format!(
+                "{} keeps {}, because {} no longer exists",
+                current.name,
+                location(kept),
+                location(mount)
+            ));
+            mount.clone_from(kept);
         }
     }
-    found
-}
-
-/// Points the recorded `spec` to the current volumes. Returns a warning for each of them, and for
-/// each other mount whose data changes.
-fn keep_volumes(
-    spec: &mut ServiceSpec,
-    current: Option<&ServiceSpec>,
-    successors: &BTreeMap<String, &Mount>,
-) -> Vec<String> {
-    let (name, mut warnings) = (spec.name.clone(), Vec::new());
-    let mounted = current.map(mounts).unwrap_or_default();
-    let is_in =
-        |all: &[Mount], mount: &Mount| all.iter().any(|other| location(other) == location(mount));
-
-    for mount in &mut spec.container_mut().mounts {
-        if is_in(mounted, mount) && holds_data(mount) {
-            continue;
-        }
-        let (recorded, target) = (location(mount), &mount.target);
-        let own = current.and_then(|current| successor(mount, current));
-        if let Some(kept) = own.or_else(|| successors.get(&recorded).copied()) {
-            warnings.push(format!(
-                "WARNING: {name} keeps the current data of {} at {target}, although that deployment used {recorded}. To switch, change the Compose file and deploy it",
-                location(kept)
-            ));
-            mount.source.clone_from(&kept.source);
-            mount.volume_options.clone_from(&kept.volume_options);
-        } else if holds_data(mount) {
-            warnings.push(format!(
-                "WARNING: {name} mounts {recorded} at {target} again, whose data may be outdated"
-            ));
-        }
-    }
-
-    let dropped = mounted
-        .iter()
-        .filter(|mount| holds_data(mount) && !is_in(mounts(spec), mount));
-    warnings.extend(dropped.map(|mount| {
-        format!(
-            "WARNING: {name} no longer sees the data of {} at {}",
-            location(mount),
-            mount.target
-        )
-    }));
-    warnings
+    lines
 }
 
 /// Keeps the settings of `current` that select which node's copy of the data the service sees.

@@ -23,8 +23,7 @@ pub(super) struct Survey {
     pub(super) sees_cluster: bool,
     /// `None` if they have not been read.
     pub(super) volumes: Option<Vec<SwarmVolume>>,
-    /// `None` if it could not be read. A plan does not need it.
-    pub(super) history: Option<History>,
+    pub(super) history: History,
 }
 
 /// The manager that receives the deployment.
@@ -54,7 +53,7 @@ impl Survey {
             existing: existing?,
             sees_cluster: caller?.stack.is_empty(),
             volumes: volumes.and_then(std::result::Result::ok),
-            history: history.ok(),
+            history: history?,
         })
     }
 }
@@ -100,6 +99,7 @@ impl Manager {
             can_encrypt: self.features.can_encrypt,
             has_plain_traffic: swarm.nodes > 1
                 && spec.encryption_config.encrypt_traffic != Some(true),
+            supports_changes: self.features.supports_changes,
             supports_projects: self.features.supports_projects,
             reads_traefik_labels: self.features.traefik_labels,
             has_volume_policy: labels.contains_key(options::VOLUMES),

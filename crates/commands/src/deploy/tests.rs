@@ -6,10 +6,14 @@ use shoal_api_types::{
     wire::{Route, RouterNode, Service, ServiceSpec},
 };
 
-use super::{history::Record, probe::Answer, *};
+use super::{
+    history::{History, Record},
+    probe::Answer,
+    *,
+};
 use crate::{
     json::typed,
-    stack::{desired::Desired, plan::Existing},
+    stack::{compose::Loaded, desired::Desired, plan::Existing},
 };
 
 const OPTIONS: images::Options = images::Options {

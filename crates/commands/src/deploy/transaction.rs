@@ -19,7 +19,7 @@ use super::{
     journal::{Mask, Origin},
     lease::{Lease, local_user},
     migrations::Recorder,
-    undo::{Snapshot, undo},
+    undo::{Snapshot, redo, undo},
     urls, watch,
 };
 use crate::{
@@ -146,6 +146,13 @@ impl Transaction<'_> {
             return Err(CliError::Overtaken(message.to_owned()).into());
         }
 
+        // An interrupted rename may have removed a service whose tasks still write.
+        if self.history.unfinished.is_some() {
+            let waits = super::renames::pending_stops(self.plan, &before);
+            self.execute(api, &waits, &before, &[], &Report::default())
+                .await?;
+        }
+
         let rollout = async {
             self.execute(api, self.plan, &before, &stored, report)
                 .await?;
@@ -247,24 +254,33 @@ impl Transaction<'_> {
     }
 
     /// Restores `before`, and returns the outcome with a sentence about it.
-    async fn undo(
-        &self,
-        api: &Client,
-        before: &Snapshot,
-    ) -> Result<(DeploymentOutcome, &'static str)> {
+    async fn undo(&self, api: &Client, before: &Snapshot) -> Result<(DeploymentOutcome, String)> {
         let now = snapshot(api, self.stack).await?;
-        let Some(plan) = undo(before, &now, &self.names, self.history.records.is_empty()) else {
+        let Some(mut plan) = undo(before, &now, &self.names, self.history) else {
             return Ok((
                 DeploymentOutcome::Unfinished,
-                "The services that it created are still there.",
+                "The services that it created are still there.".to_owned(),
             ));
         };
 
         if let Some(update) = self.variables() {
             retry(async |_| Ok(api.update_variables(self.stack.0, &update.undo).await?)).await?;
         }
-        self.execute(api, &plan, &now, &[], &Report::default())
-            .await?;
+        if let Err(error) = self
+            .execute(api, &plan, &now, &[], &Report::default())
+            .await
+        {
+            let after = snapshot(api, self.stack).await?;
+            let mut second = redo(before, &now, &after, &self.history.storage);
+            if second.steps.is_empty() {
+                return Err(error);
+            }
+
+            output::note(format!("\n{error}\n"));
+            self.execute(api, &second, &after, &[], &Report::default())
+                .await?;
+            plan.notes.append(&mut second.notes);
+        }
         if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
             output::note(format!(
                 "WARNING: the changes of an earlier, unfinished deployment are still live. To undo them, run: shoal deploy --rollback {}",
@@ -279,7 +295,14 @@ impl Transaction<'_> {
         } else {
             "The services are back at their previous versions, but migrations are not undone."
         };
-        Ok((DeploymentOutcome::Undone, result))
+        if plan.notes.is_empty() {
+            return Ok((DeploymentOutcome::Undone, result.to_owned()));
+        }
+        let rest = "The other services are back at their previous versions, but migrations are not undone.";
+        Ok((
+            DeploymentOutcome::Undone,
+            format!("{} {rest}", plan.notes.join(" ")),
+        ))
     }
 
     async fn commit(&self, lease: Lease<'_>, report: &Report) -> Result {

@@ -3,13 +3,13 @@
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DeploymentCheck, ServiceSpec};
 
-use super::{DeployArgs, Start, adopt::default_args, images, prepare, submitter};
+use super::{prepare, release::Start, submitter, translate::Options};
 use crate::{
     error::{CliError, Result},
     object, output,
     session::Session,
     stack::{
-        compose::{self, Loaded, Sources},
+        compose::{self, Sources},
         convert::Stack,
         migrated,
         plan::{self, Existing, Mode},
@@ -28,19 +28,21 @@ pub(crate) async fn prepare(
     with_registry_auth: bool,
 ) -> Result<Option<ServiceSpec>> {
     let (api, key) = (&session.api, service.replace('.', "-"));
-    let mut args = DeployArgs {
-        sources: compose::SourceArgs(sources.clone()),
-        project_name: Some(stack.0.to_owned()),
+    let options = Options {
+        services: vec![key.clone()],
         with_registry_auth,
-        ..default_args()
+        ..Options::default()
     };
-    args.sources.0.one_off = Some(key.clone());
+    let mut selected = sources.clone();
+    selected.one_off = Some(key.clone());
     if compose::Outline::read(sources).is_err() {
         return Ok(None);
     }
 
     // The whole project is translated, because its services share paths and variables.
-    let mut start = Start::read(session, &args).boxed_local().await?;
+    let mut start = Start::read(session, &selected, Some(stack.0), None)
+        .boxed_local()
+        .await?;
     let found = start.loaded.project.services.0.get_mut(&key);
     let Some(found) = found.filter(|found| !found.profiles.is_empty()) else {
         return Ok(None);
@@ -61,7 +63,7 @@ pub(crate) async fn prepare(
 
     let prepared = prepare::run(
         session,
-        &args,
+        &options,
         start.loaded,
         start.survey,
         start.supports_variables,
@@ -75,7 +77,7 @@ pub(crate) async fn prepare(
     let Some(own) = desired.services.iter().find(|new| new.spec.name == name) else {
         return Ok(None);
     };
-    let (mut spec, submitter) = (own.unresolved(), submitter(session, &args));
+    let (mut spec, submitter) = (own.unresolved(), submitter(session, &options));
     submitter.pin(None, &mut spec).await?;
 
     let mut plan = plan::plan(desired, existing, Mode::Project, false);
@@ -87,15 +89,6 @@ pub(crate) async fn prepare(
         "{service} is not deployed, so it runs as the local files describe it"
     ));
     rollout.bind(&Submission::new(None, spec)).await.map(Some)
-}
-
-/// Drops the builds that a one-off command does not use.
-pub(super) fn limit_builds(builds: &mut Vec<images::Request>, loaded: &Loaded, sources: &Sources) {
-    let services = &loaded.project.services.0;
-    if let Some(service) = sources.one_off.as_ref().and_then(|key| services.get(key)) {
-        let tag = service.image.trim_end_matches(":latest");
-        builds.retain(|build| build.image.trim_end_matches(":latest") == tag);
-    }
 }
 
 /// Returns whether `step` provides an object for `spec`, and changes none that is in use.

@@ -1,9 +1,16 @@
 //! Computes the steps that take a stack back to its state before a failed deployment.
 
-use shoal_api_types::wire::{Service, ServiceSpec, Task, TaskState};
+use shoal_api_types::wire::{Service, ServiceSpec, Task, TaskState, UpdateState};
 
-use super::defaults;
+use super::{
+    defaults,
+    hazards::{self, Kind, View},
+    history::History,
+    places::{Storage, prefix_of, with_volumes_of},
+    renames,
+};
 use crate::stack::{
+    changes::{holds_data, mounts},
     convert::IMAGE,
     step::{Plan, Step, Submission, Until},
 };
@@ -20,6 +27,26 @@ impl Snapshot {
         self.services
             .iter()
             .find(|service| service.spec.name == name)
+    }
+
+    /// Returns whether the service's current image has started, and has not failed in the last task.
+    fn is_healthy(&self, service: &Service) -> bool {
+        let own = self.tasks.iter().filter(|task| {
+            task.service_id == service.id
+                && task
+                    .spec
+                    .container_spec
+                    .iter()
+                    .any(|container| container.image == service.spec.image())
+        });
+        let is_paused = matches!(
+            service.update_state(),
+            UpdateState::Paused | UpdateState::RollbackPaused
+        );
+        !is_paused
+            && own.max_by_key(|task| task.created_at).is_some_and(|task| {
+                matches!(task.status.state, TaskState::Starting | TaskState::Running)
+            })
     }
 
     /// Returns whether `spec` is restarted only on failure, and has turned out to be a one-time
@@ -53,8 +80,157 @@ pub(super) fn undo(
     before: &Snapshot,
     now: &Snapshot,
     names: &[String],
-    is_first: bool,
+    history: &History,
 ) -> Option<Plan> {
+    let whole = restore_all(before, now, names, history, &[])?;
+
+    // The new version may have converted the files, which the old one could then not read.
+    let mut view = View::new(&now.services, &whole, history);
+    view.storage = history.storage.filled();
+    let mut kept = Vec::new();
+    for hazard in hazards::find(&view)
+        .iter()
+        .filter(|hazard| matches!(hazard.kind, Kind::Downgrade | Kind::Upgrade))
+    {
+        let Some(old) = before.service(&hazard.service) else {
+            continue;
+        };
+        if let Some(new) = successor(old, before, now, &history.storage)
+            .filter(|new| now.is_healthy(new) && view.is_versioned_store(&new.spec))
+        {
+            kept.push((old, new));
+        }
+    }
+    restore_all(before, now, names, history, &kept)
+}
+
+/// Returns the service that has the job of `old` after the deployment.
+fn successor<'a>(
+    old: &Service,
+    before: &Snapshot,
+    now: &'a Snapshot,
+    storage: &Storage,
+) -> Option<&'a Service> {
+    now.service(&old.spec.name).or_else(|| {
+        let specs = now.services.iter().map(|service| &service.spec);
+        let created: Vec<_> = specs
+            .filter(|spec| before.service(&spec.name).is_none())
+            .collect();
+        let old = with_volumes_of(old.spec.clone(), Some(old));
+        now.service(
+            &renames::pairs(&[&old], &created, &[], storage)
+                .first()?
+                .1
+                .name,
+        )
+    })
+}
+
+/// Returns the update that gives `old` the image of `new`. The rest of its spec is restored,
+/// because the other services return to the old name, network and passwords.
+fn with_image_of(old: &Service, new: &Service) -> ServiceSpec {
+    let mut spec = old.spec.clone();
+    if mounts(&old.spec)
+        .iter()
+        .filter(|mount| holds_data(mount))
+        .all(|mount| {
+            mounts(&new.spec)
+                .iter()
+                .any(|other| (&other.source, &other.target) == (&mount.source, &mount.target))
+        })
+    {
+        new.spec.image().clone_into(&mut spec.container_mut().image);
+    } else {
+        // The data is where the new mounts, variables and command together say.
+        spec.task_template
+            .container_spec
+            .clone_from(&new.spec.task_template.container_spec);
+    }
+    if let (Some(own), Some(other)) = (
+        &mut spec.task_template.placement,
+        &new.spec.task_template.placement,
+    ) {
+        own.platforms.clone_from(&other.platforms);
+    }
+
+    for label in [IMAGE, super::program::BASE_LABEL] {
+        spec.labels.remove(label);
+        spec.labels.extend(
+            new.spec
+                .labels
+                .get(label)
+                .map(|value| (label.to_owned(), value.clone())),
+        );
+    }
+    spec
+}
+
+/// Returns the steps that follow a failed undo. Each service that was healthy with its new image in
+/// `failed`, and has crashed since the undo, gets that version back.
+pub(super) fn redo(
+    before: &Snapshot,
+    failed: &Snapshot,
+    now: &Snapshot,
+    storage: &Storage,
+) -> Plan {
+    let (mut plan, mut waits) = (Plan::default(), Vec::new());
+    for old in &before.services {
+        let name = &old.spec.name;
+        let (Some(new), Some(current)) =
+            (successor(old, before, failed, storage), now.service(name))
+        else {
+            continue;
+        };
+        let mut later = now.tasks.iter().filter(|task| {
+            task.service_id == current.id && failed.tasks.iter().all(|other| other.id != task.id)
+        });
+        if new.spec.image() == old.spec.image() || !failed.is_healthy(new) || !later.any(has_failed)
+        {
+            continue;
+        }
+
+        let spec = if new.spec.name == *name {
+            new.spec.clone()
+        } else {
+            with_image_of(current, new)
+        };
+        plan.steps
+            .push(Step::Submit(Box::new(Submission::new(Some(current), spec))));
+        plan.notes.push(format!(
+            "{name} keeps its new image, because the old one no longer starts."
+        ));
+        waits.push(Step::Await(name.clone(), Until::Ready));
+    }
+    plan.steps.extend(waits);
+    plan
+}
+
+fn was_running(service: &Service) -> bool {
+    service
+        .service_status
+        .as_ref()
+        .is_some_and(|status| status.running_tasks > 0)
+}
+
+fn has_failed(task: &Task) -> bool {
+    matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+}
+
+/// `kept` has the old and the new version of each service that keeps its new image.
+fn restore_all(
+    before: &Snapshot,
+    now: &Snapshot,
+    names: &[String],
+    history: &History,
+    kept: &[(&Service, &Service)],
+) -> Option<Plan> {
+    let is_first = history.records.is_empty();
+    let kept_spec = |old: &Service| {
+        kept.iter()
+            .find(|pair| pair.0.id == old.id)
+            .map(|(old, new)| with_image_of(old, new))
+    };
+
     let (mut created, mut updated) = (Vec::new(), Vec::new());
     for service in names.iter().rev().filter_map(|name| now.service(name)) {
         match before.service(&service.spec.name) {
@@ -65,10 +241,21 @@ pub(super) fn undo(
             _ => {}
         }
     }
-    let removed = before.services.iter().map(|old| &old.spec);
+    let removed = before.services.iter();
     let removed: Vec<_> = removed
-        .filter(|old| now.service(&old.name).is_none())
+        .filter(|old| now.service(&old.spec.name).is_none())
         .collect();
+    // A server with `restart: "no"` is not among `names`, but its rename must be reversed too.
+    let mut renamed = Vec::new();
+    for old in &removed {
+        if let Some(new) = successor(old, before, now, &history.storage)
+            .filter(|_| was_running(old) && !old.spec.mode.is_job())
+        {
+            created.retain(|other| other.id != new.id);
+            created.push(new);
+            renamed.push(&old.id);
+        }
+    }
     if is_first && !created.is_empty() && updated.is_empty() && removed.is_empty() {
         return None;
     }
@@ -76,20 +263,34 @@ pub(super) fn undo(
     // New services go first, because they may hold a route, port or volume of an old version.
     let (mut plan, mut awaited) = (Plan::default(), Vec::new());
     plan.remove(created, true);
+    plan.await_stop(|new| {
+        prefix_of(new).is_some() && removed.iter().any(|old| prefix_of(old) == prefix_of(new))
+    });
+    plan.notes.extend(kept.iter().map(|(old, _)| {
+        format!(
+            "{} keeps its new image, because the old one may be unable to read its data now.",
+            old.spec.name
+        )
+    }));
     for (old, service) in updated {
         // Waiting for a version that did not run either would only delay the result.
-        let is_awaited = old
-            .service_status
-            .as_ref()
-            .is_some_and(|status| status.running_tasks > 0);
+        let is_awaited = was_running(old);
         awaited.extend(is_awaited.then_some(&old.spec.name));
-        plan.steps.push(restore(old, service, is_awaited));
+        plan.steps.push(match kept_spec(old) {
+            Some(spec) if spec == service.spec => Step::Keep(Box::new(service.clone())),
+            Some(spec) => Step::Submit(Box::new(Submission::new(Some(service), spec))),
+            None => restore(old, service, is_awaited),
+        });
     }
-    for spec in removed {
-        if !defaults::runs_once(spec) && !before.has_completed(spec) {
+    for old in removed {
+        let spec = &old.spec;
+        if renamed.contains(&&old.id) || (!defaults::runs_once(spec) && !before.has_completed(spec))
+        {
             awaited.push(&spec.name);
+            let owner = Some(old).filter(|old| history.storage.has_anonymous_volumes(old));
+            let spec = with_volumes_of(kept_spec(old).unwrap_or_else(|| spec.clone()), owner);
             plan.steps
-                .push(Step::Submit(Box::new(Submission::new(None, spec.clone()))));
+                .push(Step::Submit(Box::new(Submission::new(None, spec))));
         }
     }
 

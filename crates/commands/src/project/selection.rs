@@ -85,7 +85,12 @@ pub(crate) fn apply(
             let (name, cluster) = flags.resolve(target, config)?;
             let is_env = matches!(args.command, super::ProjectCommand::Env(_));
             check_new_name(name.strip_suffix("-*").filter(|_| is_env).unwrap_or(&name))?;
-            if is_env || matches!(args.command, super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)) {
+            if is_env
+                || matches!(
+                    args.command,
+                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
+                )
+            {
                 *args.sources = flags.sources();
             }
             if is_env && let Ok(outline) = flags.outline() {

@@ -1,6 +1,6 @@
 //! The desired objects of a stack, computed from its Compose files without contacting the daemon.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
@@ -31,6 +31,10 @@ pub(crate) struct Desired {
     pub(crate) configs: Vec<SecretSpec>,
     /// In the order of deployment.
     pub(crate) services: Vec<DesiredService>,
+    /// The services of the files that this deployment leaves out, such as those of inactive profiles.
+    pub(crate) spared: BTreeSet<String>,
+    /// The existing services that new ones replace, each with the name of its successor.
+    pub(crate) renamed: BTreeMap<String, String>,
     /// The value of `--expires`, or 0.
     pub(crate) lifetime: i64,
 }
@@ -44,6 +48,8 @@ pub(crate) struct DesiredService {
     pub(crate) depends_on: Vec<Dependency>,
     pub(crate) pre_start: Vec<Step>,
     pub(crate) spelling: Spelling,
+    /// The project builds its image.
+    pub(crate) is_built: bool,
 }
 
 #[derive(Debug)]
@@ -134,6 +140,7 @@ impl Desired {
                         depends_on,
                         pre_start: service.pre_start.iter().map(Step::from).collect(),
                         spelling: Spelling::of(service),
+                        is_built: false,
                     });
                 }
                 Err(more) => errors.0.extend(more.0),
@@ -152,6 +159,20 @@ impl Desired {
     pub(crate) fn has_service(&self, name: &str) -> bool {
         let mut services = self.services.iter();
         services.any(|service| service.spec.name == name || service.step_names().any(|n| n == name))
+    }
+
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.services.iter().map(|service| &service.spec)
+    }
+
+    /// Whether the service `name` is no longer in the Compose files.
+    pub(crate) fn is_obsolete(&self, name: &str) -> bool {
+        !self.has_service(name) && !self.spared.contains(name)
+    }
+
+    /// Whether the deployment removes the existing service `name`.
+    pub(crate) fn removes(&self, name: &str, prunes: bool) -> bool {
+        self.renamed.contains_key(name) || (prunes && self.is_obsolete(name))
     }
 
     /// Whether the deployment waits for the conditions of `depends_on`. `pre_start` steps rely on them, so a stack with

@@ -75,6 +75,7 @@ impl Answers {
         for (_, verdict) in &self.verdicts {
             let verdict = verdict.clone();
             replaced.secrets.extend(verdict.replaced_secrets);
+            replaced.reverted.extend(verdict.reverted_secrets);
             replaced.configs.extend(verdict.replaced_configs);
             protection.notes.extend(verdict.protection_notes);
             protection.snapshot_volumes.extend(verdict.snapshot_volumes);
@@ -138,7 +139,7 @@ pub(crate) fn services(
     let pruned = existing
         .services
         .iter()
-        .filter(|old| prunes && !desired.has_service(&old.spec.name));
+        .filter(|old| desired.removes(&old.spec.name, prunes));
     let specs = desired.services.iter().flat_map(|service| {
         let spec = service.unresolved();
         let steps = service.pre_start.iter().enumerate();

@@ -67,11 +67,14 @@ fn find<'a>(
         (!is_handled && (old == new || is_same_use)).then_some((old == new, mount))
     });
     let (_, mount) = ranked.max_by_key(|(is_exact, _)| *is_exact)?;
-    output::note(format!(
+    Some(mount)
+}
+
+fn notice(service: &str, source: &str, mount: &Mount) -> String {
+    format!(
         "{service} mounts volume {} instead of {source}, because shoal migrate copied that path",
         mount.source
-    ));
-    Some(mount)
+    )
 }
 
 /// Without a group, a task on another node would start with an empty volume.
@@ -141,6 +144,7 @@ pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
                 (&mount.source, &mount.target),
                 (false, false),
             ) {
+                output::note(notice(&name, &mount.source, old));
                 *mount = Mount {
                     target: mount.target.clone(),
                     read_only: mount.read_only,
@@ -152,8 +156,13 @@ pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
 }
 
 /// Replaces the bind mounts of `shoal deploy`.
-pub(crate) fn keep_in_project(loaded: &mut Loaded, stack: &str, deployed: &[ServiceSpec]) {
-    let (project, report) = (&mut loaded.project, &loaded.report);
+pub(crate) fn keep_in_project(
+    loaded: &mut Loaded,
+    stack: &str,
+    deployed: &[ServiceSpec],
+    has_content: fn(&Path) -> bool,
+) {
+    let (project, report) = (&mut loaded.project, &mut loaded.report);
     let deployed: Vec<_> = deployed.iter().collect();
     for (key, service) in &mut project.services.0 {
         for mount in service
@@ -166,8 +175,8 @@ pub(crate) fn keep_in_project(loaded: &mut Loaded, stack: &str, deployed: &[Serv
                 || report.pwd_sources.contains_key(&mount.source);
             let path = Path::new(&mount.source);
             let is_named = |other: &String| path_clean::clean(loaded.directory.join(other)) == path;
-            let can_ship = is_relative
-                && (project.mounts.keys().any(is_named) || crate::deploy::paths::has_content(path));
+            let can_ship =
+                is_relative && (project.mounts.keys().any(is_named) || has_content(path));
             let Some(old) = find(
                 &deployed,
                 &format!("{stack}_{key}"),
@@ -177,6 +186,9 @@ pub(crate) fn keep_in_project(loaded: &mut Loaded, stack: &str, deployed: &[Serv
                 continue;
             };
 
+            report
+                .notices
+                .push(notice(&format!("{stack}_{key}"), &mount.source, old));
             *mount = compose::Mount {
                 kind: old.kind.clone(),
                 source: old.source.clone(),

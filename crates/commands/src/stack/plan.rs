@@ -37,6 +37,8 @@ pub(crate) struct Existing {
 pub(crate) struct Replaced {
     pub(crate) secrets: Vec<String>,
     pub(crate) configs: Vec<String>,
+    /// The secrets whose new content an earlier deployment had.
+    pub(crate) reverted: Vec<String>,
     /// The leader runs Docker or an older release, which cannot replace content. The lists are empty.
     pub(crate) is_unsupported: bool,
 }
@@ -88,6 +90,7 @@ impl Existing {
         newer.replaced = Replaced {
             secrets: changed(DataKind::Secret, &newer.secrets),
             configs: changed(DataKind::Config, &newer.configs),
+            reverted: self.replaced.reverted.clone(),
             is_unsupported: self.replaced.is_unsupported,
         };
         *self = newer;
@@ -175,14 +178,13 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn prune(&mut self, prunes: bool) {
         let services = self.existing.services.iter();
-        let obsolete = services.filter(|old| !self.desired.has_service(&old.spec.name));
-        if prunes {
-            self.plan
-                .remove(obsolete.collect(), self.mode == Mode::Project);
-            return;
-        }
+        let (removed, kept): (Vec<_>, Vec<_>) =
+            services.partition(|old| self.desired.removes(&old.spec.name, prunes));
+        self.plan.remove(removed, self.mode == Mode::Project);
+        self.plan.hand_over(&self.desired.renamed);
 
-        for old in obsolete.map(|old| &old.spec) {
+        let kept = kept.into_iter().map(|old| &old.spec);
+        for old in kept.filter(|old| self.desired.is_obsolete(&old.name)) {
             let name = &old.name;
             self.plan.notes.push(format!(
                 "Keep service {name}, which is not in the Compose files (--prune removes it)"

@@ -49,7 +49,7 @@ fn auth_services(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-fn conflict(held: &[Route], wanted: &[Route]) -> bool {
+pub(crate) fn conflict(held: &[Route], wanted: &[Route]) -> bool {
     held.iter().any(|a| {
         let mut same = wanted
             .iter()

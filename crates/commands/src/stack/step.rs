@@ -4,7 +4,7 @@
 //! same value is printed and executed. No progress is stored: the plan of a second run is computed
 //! from the cluster's objects, and so contains what an interrupted run has left.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
@@ -23,6 +23,8 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
     /// Lines about what the steps leave as it is, or put at risk.
     pub(crate) notes: Vec<String>,
+    /// Lines about the data that starts empty, moves or changes hands.
+    pub(crate) data: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -190,7 +192,7 @@ impl Step {
         }
     }
 
-    fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         vec![match self {
             Self::Remove(service) => format!("Remove service {}", service.spec.name),
             Self::CreateNetwork(network) => format!("Create network {}", network.name),
@@ -232,6 +234,34 @@ impl Plan {
         let is_writable = |mount: &Mount| changes::holds_data(mount) && !mount.read_only;
         let writers = boxed().filter(|s| waits && changes::mounts(&s.spec).iter().any(is_writable));
         self.steps.extend(writers.map(Step::AwaitStop));
+    }
+
+    /// Waits for the tasks of each removed service among `services`, even if it names no volume.
+    pub(crate) fn await_stop(&mut self, services: impl Fn(&Service) -> bool) {
+        let is_awaited = |id: &str| {
+            self.steps
+                .iter()
+                .any(|step| matches!(step, Step::AwaitStop(old) if old.id == id))
+        };
+        let waits: Vec<_> = self
+            .steps
+            .iter()
+            .filter_map(|step| match step {
+                Step::Remove(old) if services(old) && !is_awaited(&old.id) => {
+                    Some(Step::AwaitStop(old.clone()))
+                }
+                _ => None,
+            })
+            .collect();
+        self.steps.extend(waits);
+    }
+
+    /// Follows [`Self::remove`] for the services that are `renamed`.
+    pub(crate) fn hand_over(&mut self, renamed: &BTreeMap<String, String>) {
+        self.await_stop(|old| renamed.contains_key(&old.spec.name));
+        self.data.extend(renamed.iter().map(|(old, new)| {
+            format!("{new} takes over from {old}, after that service has stopped")
+        }));
     }
 
     /// Describes the changes in the order of their execution, followed by the notes.

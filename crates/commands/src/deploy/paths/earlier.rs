@@ -16,15 +16,15 @@ pub(super) const WRITABLE_LABEL: &str = "shoal.path.writable";
 
 /// The state of the cluster that the handling of a path depends on.
 #[derive(Debug, Default)]
-pub(super) struct Earlier {
+pub(in crate::deploy) struct Earlier {
     /// The stack's services.
-    pub(super) services: Vec<ServiceSpec>,
+    pub(in crate::deploy) services: Vec<ServiceSpec>,
     /// The names of the volumes that some node has. `None` if the caller may not list them.
-    pub(super) volumes: Option<BTreeSet<String>>,
+    pub(in crate::deploy) volumes: Option<BTreeSet<String>>,
     /// This machine's ID, if it is the cluster's only node.
-    pub(super) local_node: Option<String>,
+    pub(in crate::deploy) local_node: Option<String>,
     /// Every node can update files that a service writes to.
-    pub(super) supports_updates: bool,
+    pub(in crate::deploy) supports_updates: bool,
 }
 
 impl Earlier {

@@ -5,7 +5,7 @@
 
 mod content;
 mod decide;
-mod earlier;
+pub(super) mod earlier;
 mod guess;
 mod identity;
 mod rewrite;
@@ -45,41 +45,53 @@ const MAX_BYTES: u64 = 2_000_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Uploads(Vec<(String, Content)>);
 
-/// Rewrites the project's mounts. Errors and plan lines go to its report. `survey` is `None` if
-/// no manager answers.
-pub(super) async fn apply(
-    api: &Client,
+/// Rewrites the project's mounts. Errors and plan lines go to its report.
+pub(super) fn apply(
     loaded: &mut Loaded,
     stack: &Stack<'_>,
-    survey: Option<&Survey>,
-) -> Result<Uploads> {
-    let Some(survey) = survey else {
-        return Ok(Uploads::default());
-    };
-    let mut earlier = Earlier::of(api, survey);
-    identity::keep_home(loaded, &earlier);
-    identity::keep_devices(loaded, stack, &earlier);
+    earlier: &Earlier,
+    supports_projects: bool,
+) -> Uploads {
+    identity::keep_home(loaded, earlier);
+    identity::keep_devices(loaded, stack, earlier);
 
-    let services = loaded.project.services.0.values();
-    let mut mounts = services.flat_map(|service| &service.volumes.0);
-    if !mounts.any(|mount| mount.kind == "bind") {
-        return Ok(Uploads::default());
+    if !has_binds(loaded) {
+        return Uploads::default();
     }
-    if !survey.manager.features.supports_projects {
+    if !supports_projects {
         adapt::mounts(loaded, earlier.local_node.as_deref());
-        return Ok(Uploads::default());
+        return Uploads::default();
     }
-    earlier.read_volumes(api, survey).await?;
-    Ok(convert(loaded, stack, &earlier))
+    convert(loaded, stack, earlier)
+}
+
+fn has_binds(loaded: &Loaded) -> bool {
+    let services = loaded.project.services.0.values();
+    services
+        .flat_map(|service| &service.volumes.0)
+        .any(|mount| mount.kind == "bind")
+}
+
+/// Reads the facts that [`apply`] needs.
+pub(super) async fn read_earlier(
+    api: &Client,
+    loaded: &Loaded,
+    survey: &Survey,
+) -> Result<Earlier> {
+    let mut earlier = Earlier::of(api, survey);
+    if has_binds(loaded) && survey.manager.features.supports_projects {
+        earlier.read_volumes(api, survey).await?;
+    }
+    Ok(earlier)
 }
 
 /// Returns whether this machine has more than placeholders at `path`.
-pub(crate) fn has_content(path: &Path) -> bool {
+fn has_content(path: &Path) -> bool {
     content::survey(path).has_content()
 }
 
 fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
-    migrated::keep_in_project(loaded, stack.0, &earlier.services);
+    migrated::keep_in_project(loaded, stack.0, &earlier.services, has_content);
     let (sources, host_paths) = sources::collect(loaded, stack, earlier);
     rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
     let kinds = decide::decide(stack, &sources, &host_paths, earlier);
@@ -322,6 +334,18 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
 }
 
 impl Uploads {
+    /// Makes the mounts refer to the number and size of the files, without a cluster.
+    #[cfg(test)]
+    pub(super) fn assume_stored(&self, desired: &mut Desired) {
+        for (path, content) in &self.0 {
+            pin(
+                desired,
+                path,
+                Digest::of(content.size().as_bytes()).as_str(),
+            );
+        }
+    }
+
     /// Asks the manager which contents it has.
     pub(super) async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
         let lookups = self.0.into_iter().map(async |(path, content)| {

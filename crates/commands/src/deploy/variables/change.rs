@@ -7,8 +7,11 @@ use shoal_api_types::wire::{Service, ServiceSpec, Variable, VariableChange, Vari
 use crate::{
     deploy::{
         defaults,
+        hazards::{self, View},
         history::History,
         journal::Origin,
+        safety::Safety,
+        summary::Summary,
         transaction::{self, Transaction},
         undo::Snapshot,
     },
@@ -25,10 +28,24 @@ use crate::{
     },
 };
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct Flags {
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    safety: Safety,
+    #[command(flatten)]
+    confirmation: crate::opts::Confirmation,
+    /// Update no service until the next deployment
+    #[arg(long)]
+    pub(crate) stage: bool,
+}
+
 /// The state of a stack before a change.
 pub(crate) struct Current {
-    pub(super) now: Snapshot,
-    pub(super) history: History,
+    pub(in crate::deploy) now: Snapshot,
+    pub(in crate::deploy) history: History,
 }
 
 impl Current {
@@ -50,9 +67,9 @@ impl Current {
         stack: &Stack<'_>,
         before: &[Variable],
         apply: VariableUpdate,
-        is_staged: bool,
-        quiet: bool,
+        flags: &Flags,
     ) -> Result {
+        let (is_staged, quiet, mut safety) = (flags.stage, flags.quiet, flags.safety.clone());
         let api = &session.api;
         let mut after = api.check_variables(stack.0, &apply).await?;
         for new in after
@@ -97,7 +114,7 @@ impl Current {
             return output::line(format!("No changes to {}", stack.0));
         }
 
-        let origin = Origin::caused_by(cause(&apply));
+        let mut origin = Origin::caused_by(cause(&apply));
         plan.steps.insert(
             0,
             Step::Variables(Box::new(Update {
@@ -106,13 +123,29 @@ impl Current {
             })),
         );
         let notes = std::mem::take(&mut plan.notes);
+        let mut view = View::new(self.services(), &plan, &self.history);
+        view.variables = &after;
+        let hazards = hazards::find(&view);
+        let summary = Summary {
+            plan: &plan,
+            hazards: &hazards,
+            storage: &self.history.storage,
+            networks: &[],
+            is_verbose: false,
+        };
         output::line(format!(
             "Plan for {} on {}:\n  {}\n",
             stack.0,
             api.endpoint(),
-            plan.lines().join("\n  ")
+            summary.lines().join("\n  ")
         ))?;
         notes.iter().for_each(output::note);
+
+        safety.check(&hazards)?;
+        if !flags.confirmation.yes {
+            safety.ask(&hazards)?;
+        }
+        origin.data = safety.entries(&hazards, &self.history.storage);
 
         let transaction = Transaction {
             submitter: Submitter {
@@ -152,7 +185,7 @@ impl Current {
     }
 
     /// Returns the updates of the services, and the names to record. New values have no ID yet.
-    pub(super) fn plan(
+    pub(in crate::deploy) fn plan(
         &self,
         stack: &Stack<'_>,
         changes: &[VariableChange],

@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 mod checks;
+pub(super) mod kept;
 mod lost;
 #[cfg(test)]
 mod tests;
@@ -121,13 +122,12 @@ fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
     }
 }
 
-/// Like [`Desired::of`], with the stored variables.
-pub(super) async fn desired(
+/// Returns the IDs of the stored variables that have no other value on this machine.
+pub(super) async fn compare(
     api: &Client,
-    loaded: &mut Loaded,
+    loaded: &Loaded,
     stack: &Stack<'_>,
-    deployed: &[Service],
-) -> Result<Desired> {
+) -> Result<BTreeSet<String>> {
     let mut equal = BTreeSet::new();
     if !loaded.stored().is_empty() {
         let local = loaded.stored().iter().filter_map(|variable| {
@@ -143,11 +143,11 @@ pub(super) async fn desired(
         let compared = api.check_variables(stack.0, &local).await?;
         equal.extend(compared.into_iter().map(|variable| variable.id));
     }
-    convert(loaded, stack, deployed, &equal)
+    Ok(equal)
 }
 
-/// `equal` has the IDs of the variables that have no other value on this machine.
-fn convert(
+/// Like [`Desired::of`], with the stored variables. `equal` is the result of [`compare`].
+pub(super) fn convert(
     loaded: &mut Loaded,
     stack: &Stack<'_>,
     services: &[Service],

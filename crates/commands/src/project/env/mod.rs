@@ -36,15 +36,11 @@ enum EnvCommand {
 
 #[derive(Debug, Args)]
 struct ChangeFlags {
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
+    #[command(flatten)]
+    rollout: variables::change::Flags,
     /// Change the variables of this service only
     #[arg(short, long, value_name = "list", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Vec<String>,
-    /// Update no service until the next deployment
-    #[arg(long)]
-    stage: bool,
 }
 
 #[derive(Debug, Args)]
@@ -78,7 +74,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     };
 
     let update = VariableUpdate { changes };
-    Box::pin(current.change(session, &stack, &stored, update, flags.stage, flags.quiet)).await
+    Box::pin(current.change(session, &stack, &stored, update, &flags.rollout)).await
 }
 
 async fn stored(project: &Project<'_>) -> Result<Vec<Variable>> {

@@ -70,5 +70,10 @@ pub(crate) fn load_project(sources: &Sources, name: Option<&str>) -> Result<Load
 }
 
 pub(crate) fn print_warnings(loaded: &Loaded) {
-    loaded.report.warnings().iter().for_each(output::note);
+    loaded
+        .report
+        .warnings()
+        .iter()
+        .chain(&loaded.report.notices)
+        .for_each(output::note);
 }

@@ -1,0 +1,353 @@
+//! Plans a deployment from the project's files, asks for consent, and applies it.
+
+use std::mem::take;
+
+use futures_util::FutureExt as _;
+use shoal_api_types::wire::DataEntry;
+
+use super::{
+    Answer, DeployArgs, apply, completed, confirm, defaults, differences,
+    hazards::{Hazard, View, lookup},
+    history::History,
+    images,
+    journal::{self, Origin},
+    places::Storage,
+    prepare::{self, Prepared},
+    renames,
+    safety::Safety,
+    snapshots, submitter,
+    summary::Summary,
+    survey::Survey,
+    transaction::Transaction,
+    translate::Options,
+    variables,
+};
+use crate::{
+    build,
+    error::{CliError, Result},
+    output,
+    session::Session,
+    stack::{
+        changes::mounts,
+        compose::{self, Loaded, Sources},
+        convert::Stack,
+        deploy::check_new_name,
+        desired::Desired,
+        expiry, held, migrated,
+        plan::{self, Existing, Mode},
+        route_order,
+        step::Plan,
+    },
+};
+
+/// The project and the state of its cluster. The errors of the cluster are reported later, so that
+/// errors in the files are found even without one.
+pub(super) struct Start {
+    pub(super) loaded: Loaded,
+    pub(super) survey: Result<Survey>,
+    pub(super) supports_variables: Result<bool>,
+    /// The plan's line about the stack's expiry.
+    expiry: Result<Option<String>>,
+}
+
+impl Start {
+    pub(super) async fn read(
+        session: &Session,
+        sources: &Sources,
+        given: Option<&str>,
+        expires: Option<i64>,
+    ) -> Result<Self> {
+        let read = async |name: &str| {
+            let (api, stack) = (session.for_stack(name).api, Stack(name));
+            tokio::join!(
+                Survey::read(&api, &stack).boxed_local(),
+                variables::read_for(&api, name, expires > Some(0) || sources.is_preview()),
+                expiry::plan(&api, name, expires),
+            )
+        };
+
+        let (name, first) = if let Some(name) = given {
+            (name.to_owned(), None)
+        } else {
+            let first = compose::load_project(sources, None)?;
+            (first.name.clone(), Some(first))
+        };
+        if first.as_ref().is_none_or(images::has_builds) {
+            session.api.open_connections(build::CONNECTIONS);
+        }
+        let (mut survey, stored, mut expiry) = read(&name).await;
+
+        let deployed = survey.as_ref().map(|survey| &survey.existing.services[..]);
+        let (loaded, supports_variables) =
+            variables::load(sources, given, first, stored, deployed.unwrap_or_default())?;
+        // The name in the files may depend on a stored variable.
+        if loaded.name != name {
+            (survey, _, expiry) = read(&loaded.name).await;
+        }
+
+        Ok(Self {
+            loaded,
+            survey,
+            supports_variables,
+            expiry,
+        })
+    }
+}
+
+pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
+    let (mut options, mut safety) = (args.options(), args.safety.clone());
+    loop {
+        let start = Start::read(
+            session,
+            &args.sources,
+            args.project_name.as_deref(),
+            args.expires,
+        )
+        .boxed_local()
+        .await?;
+        let session = &session.for_stack(&start.loaded.name);
+        let carried = deploy(session, args, &options, &mut safety, start)
+            .boxed_local()
+            .await?;
+        if carried.is_empty() {
+            return Ok(());
+        }
+
+        if args.sources.has_pipe() {
+            return Err(CliError::message(
+                "carrying data over reads the files again, so it cannot use a pipe: save the input to a file",
+            ));
+        }
+        options.carried.extend(carried);
+        options.images.no_cache = false;
+    }
+}
+
+/// Returns the steps, and the names of the services to record. The images must be pinned already.
+pub(super) fn plan(
+    desired: &mut Desired,
+    existing: &Existing,
+    history: &History,
+    options: &Options,
+) -> (Plan, Vec<String>) {
+    plan::initializers_first(&mut desired.services);
+    route_order::apply(&mut desired.services, &existing.services);
+    let plan = plan::plan(desired, existing, Mode::Project, options.prunes);
+
+    // The record of a deployment of some services still describes the whole stack.
+    let last = history
+        .records
+        .last()
+        .filter(|_| !options.services.is_empty());
+    let mut names: Vec<_> = last
+        .iter()
+        .flat_map(|record| &record.services)
+        .map(|spec| spec.name.clone())
+        .collect();
+    names.retain(|name| existing.service(name).is_some() && !desired.removes(name, options.prunes));
+    for spec in desired.specs() {
+        if !defaults::runs_once(spec)
+            && !desired.must_complete(&spec.name)
+            && !names.contains(&spec.name)
+        {
+            names.push(spec.name.clone());
+        }
+    }
+    (plan, names)
+}
+
+/// Returns the aliases that `--carry-data` adds. Fails if data would stay behind all the same.
+pub(super) fn carry_all(hazards: &[Hazard], safety: &Safety) -> Result<Vec<DataEntry>> {
+    let mut open = hazards
+        .iter()
+        .filter(|hazard| hazard.detached.is_some() && !safety.accepts(hazard));
+    let carried: Vec<_> = open
+        .clone()
+        .filter_map(|hazard| hazard.carry.clone())
+        .collect();
+    match open.next() {
+        Some(hazard) if carried.is_empty() => Err(CliError::message(format!(
+            "cannot carry the data over: {}. Nothing was deployed\n\
+             --carry-data needs an ordinary volume in place of the old one, at the same path and in all services, and nodes of release 0.5.0. \
+             If the new volume already has files, remove it or choose another name. Copy other data with shoal volume export and import",
+            hazard.text
+        ))),
+        _ => Ok(carried),
+    }
+}
+
+/// Fails if `--carry-data` comes after the deployment that has detached the data.
+fn check_not_too_late(storage: &Storage, desired: &Desired) -> Result {
+    let is_mounted = |source: &str| {
+        desired
+            .specs()
+            .flat_map(mounts)
+            .any(|mount| mount.source == source)
+    };
+    match storage
+        .detached()
+        .find(|entry| !entry.is_accepted && !is_mounted(&entry.source))
+    {
+        Some(entry) => Err(CliError::message(format!(
+            "an earlier deployment has already detached {}, so there is nothing to carry over. Return to that data first, with shoal deploy --rollback",
+            entry.source
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns aliases if the deployment must be planned again with them. It has then changed nothing.
+async fn deploy(
+    session: &Session,
+    args: &DeployArgs,
+    options: &Options,
+    safety: &mut Safety,
+    start: Start,
+) -> Result<Vec<DataEntry>> {
+    let Start {
+        loaded,
+        survey,
+        supports_variables,
+        expiry,
+    } = start;
+    let (api, name) = (&session.api, loaded.name.clone());
+    check_new_name(&name)?;
+    let expiry = expiry?;
+    if let Ok(survey) = &survey {
+        held::check(&name, &survey.existing.services)?;
+    }
+
+    // The user may continue to work during the build.
+    let commit = journal::commit(&loaded.directory).await;
+    let (directory, stored) = (loaded.directory.clone(), loaded.stored().to_vec());
+    let ignored = loaded.report.ignored_override.clone();
+    let explain_override = || ignored.iter().for_each(output::note);
+    let prepared = prepare::run(
+        session,
+        options,
+        loaded,
+        survey,
+        supports_variables,
+        Stack(&name),
+    );
+    let Prepared {
+        mut deployment,
+        mut existing,
+        history,
+        architectures,
+        forecast,
+        mut notes,
+        snapshot_volumes,
+    } = prepared
+        .boxed_local()
+        .await
+        .inspect_err(|_| explain_override())?;
+    migrated::check_finished(&existing.services)?;
+
+    let (stack, desired) = (&deployment.stack, &mut deployment.desired);
+    let submitter = submitter(session, options);
+    let (pins, completed) = tokio::try_join!(
+        submitter.pin_all(desired, &existing),
+        completed::find(api, &existing)
+    )?;
+    // The user knows that a built image is in no registry.
+    for (note, _) in pins.iter().filter(|(_, is_pinned)| !is_pinned) {
+        output::note(note);
+    }
+    let restrictions = architectures.check(desired, &existing)?;
+    existing.completed = completed;
+    let completions = completed::keep(desired, &existing);
+
+    let (mut plan, names) = plan(desired, &existing, &history, options);
+    snapshots::add(&mut plan, &snapshot_volumes);
+    let has_changes = !plan.lines().is_empty();
+
+    let mut view = View::new(&existing.services, &plan, &history).with_project(desired);
+    (view.variables, view.reverted) = (&stored, &existing.replaced.reverted);
+    (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
+    if let (Some(checkout), Some(live), true) = (&commit, &history.commit, has_changes) {
+        view.behind = journal::behind(&directory, checkout, live, expiry.is_some()).await;
+    }
+    let mut hazards = lookup::hazards(api, stack, view).boxed_local().await?;
+    for hazard in &mut hazards {
+        hazard.carry.take_if(|entry| {
+            !notes.cluster.supports_changes
+                || options
+                    .carried
+                    .iter()
+                    .any(|other| other.alias == entry.alias)
+        });
+    }
+
+    if args.carry_data {
+        let carried = carry_all(&hazards, safety)?;
+        if !carried.is_empty() {
+            return Ok(carried);
+        }
+        if notes.carried.is_empty() {
+            check_not_too_late(&history.storage, desired)?;
+        }
+    }
+    if !options.carried.is_empty() {
+        plan.data.extend(take(&mut notes.carried));
+    }
+
+    let remarks = expiry.into_iter().chain(completions).chain(restrictions);
+    if has_changes {
+        let used = forecast.lines.iter().filter(|(volume, _)| {
+            options.services.is_empty()
+                || desired
+                    .specs()
+                    .flat_map(mounts)
+                    .any(|mount| mount.source == **volume)
+        });
+        plan.data.extend(used.map(|(_, line)| line.clone()));
+        let lines = notes
+            .lines(api, args, &plan, desired, &existing)
+            .boxed_local()
+            .await;
+        plan.notes.extend(remarks.chain(lines));
+    } else {
+        remarks.for_each(output::note);
+    }
+    if !has_changes || !differences::is_routine(&plan, &existing.networks) {
+        explain_override();
+    }
+
+    let storage = &history.storage;
+    let summary = Summary {
+        plan: &plan,
+        hazards: &hazards,
+        storage,
+        networks: &existing.networks,
+        is_verbose: args.verbose,
+    };
+    match confirm(session, args, &name, &summary, safety)? {
+        Answer::Apply => {}
+        Answer::Stop => return Ok(Vec::new()),
+        Answer::Carry(entry) => return Ok(vec![entry]),
+    }
+
+    let data = [
+        safety.entries(&hazards, storage),
+        renames::handovers(&plan, storage),
+        options.carried.clone(),
+    ];
+    let transaction = Transaction {
+        submitter,
+        stack,
+        plan: &plan,
+        planned: &existing.services,
+        history: &history,
+        restored: None,
+        origin: Origin {
+            commit,
+            data: data.concat(),
+            lifetime: args.expires.unwrap_or(0),
+            ..Origin::default()
+        },
+        names,
+        quiet: args.quiet,
+    };
+    apply(&transaction, args).await.map(|()| Vec::new())
+}

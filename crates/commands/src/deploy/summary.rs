@@ -1,0 +1,172 @@
+//! Arranges a plan for people: its hazards, data changes and downtime come before its steps.
+
+use shoal_api_types::wire::{NetworkInspect, Service, ServiceSpec};
+
+use super::{defaults, hazards::Hazard, places::Storage, safety};
+use crate::stack::{
+    changes,
+    step::{Plan, Step, Submission},
+};
+
+/// The starts of the lines about labels and defaults that the deployment sets by itself.
+const INTERNAL_LINES: [&str; 8] = [
+    "deploy.labels.shoal-stack.",
+    "deploy.labels.shoal.group.node:",
+    "deploy.labels.shoal.restart.max-delay: (none) -> 1m",
+    "deploy.labels.shoal.volumes: (none) -> follow",
+    "deploy.rollback_config.",
+    "deploy.update_config.failure_action: (none) -> rollback",
+    "deploy.update_config.monitor: (none) -> 5s",
+    "deploy.update_config.parallelism: (none) -> 1",
+];
+/// The starts of such options in the line of a mount.
+const INTERNAL_OPTIONS: [&str; 4] = [
+    "labels.shoal.files.",
+    "labels.shoal.migrated.",
+    "labels.shoal.path.",
+    "nocopy=true",
+];
+
+pub(super) struct Summary<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) hazards: &'a [Hazard],
+    pub(super) storage: &'a Storage,
+    pub(super) networks: &'a [NetworkInspect],
+    pub(super) is_verbose: bool,
+}
+
+impl Summary<'_> {
+    pub(super) fn lines(&self) -> Vec<String> {
+        let hazards = self
+            .hazards
+            .iter()
+            .map(|hazard| format!("{} ({})", hazard.text, safety::flag(hazard)));
+        let downtime = self
+            .plan
+            .steps
+            .iter()
+            .filter_map(|step| self.downtime(step));
+        let sections: [(_, Vec<_>); 3] = [
+            ("Hazards:", hazards.collect()),
+            ("Data:", self.plan.data.clone()),
+            ("Downtime:", downtime.collect()),
+        ];
+
+        let mut lines = Vec::new();
+        for (title, items) in sections.into_iter().filter(|(_, items)| !items.is_empty()) {
+            lines.push(title.to_owned());
+            lines.extend(items.iter().map(|item| format!("  {item}")));
+        }
+        for step in &self.plan.steps {
+            lines.extend(if self.is_verbose {
+                step.lines()
+            } else {
+                without_internals(&step.lines())
+            });
+        }
+        lines.extend(self.plan.notes.iter().cloned());
+        lines
+    }
+
+    fn downtime(&self, step: &Step) -> Option<String> {
+        let runs = |old: &Service| {
+            !defaults::runs_once(&old.spec)
+                && old
+                    .service_status
+                    .iter()
+                    .any(|status| status.running_tasks > 0)
+        };
+        match step {
+            Step::Remove(old) if runs(old) => Some(format!(
+                "{} stops before the other services change",
+                old.spec.name
+            )),
+            Step::Submit(new) => {
+                let Submission { old, spec, .. } = &**new;
+                let old = old.as_ref().filter(|old| runs(old))?;
+                let update = spec.update_config.clone().unwrap_or_default();
+                let writes_shipped_files = changes::mounts(spec)
+                    .iter()
+                    .any(|mount| changes::is_shipped(mount) && !mount.read_only);
+                let stops_first = update.order != "start-first"
+                    || (self.storage.has_anonymous_volumes(old) && !writes_shipped_files);
+                let stops_all = spec.mode.global.is_none()
+                    && (spec.mode.replicas().unwrap_or(1) <= update.parallelism
+                        || update.parallelism == 0);
+
+                let updated = ServiceSpec {
+                    task_template: spec.task_template.clone(),
+                    ..old.spec.clone()
+                };
+                (stops_first && stops_all && !changes::is_same(&old.spec, &updated, self.networks))
+                    .then(|| format!("{} is unavailable while it restarts", spec.name))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn without_internals(lines: &[String]) -> Vec<String> {
+    let starts_with_any = |text: &str, starts: &[&str]| {
+        starts
+            .iter()
+            .any(|start| text.trim_start().starts_with(start))
+    };
+    let kept = lines
+        .iter()
+        .filter(|line| !starts_with_any(line, &INTERNAL_LINES));
+    let kept: Vec<String> = kept
+        .map(|line| {
+            let parts: Vec<_> = line
+                .split(", ")
+                .filter(|part| !starts_with_any(part, &INTERNAL_OPTIONS))
+                .collect();
+            parts.join(", ")
+        })
+        .collect();
+
+    // A mount that differs only in such options would appear as removed and added.
+    let has_twin = |line: &String| {
+        [
+            ("volumes: - ", "volumes: + "),
+            ("volumes: + ", "volumes: - "),
+        ]
+        .iter()
+        .any(|(own, other)| line.contains(own) && kept.contains(&line.replacen(own, other, 1)))
+    };
+    let mut shown: Vec<String> = kept
+        .iter()
+        .filter(|line| !has_twin(line))
+        .cloned()
+        .collect();
+    if shown.len() == 1 && lines.len() > 1 {
+        shown.push("  details that --verbose shows".to_owned());
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn internal_labels_and_defaults_are_left_out() {
+        let lines = [
+            "Update service db",
+            "  deploy.rollback_config.order: (none) -> stop-first",
+            "  volumes: - a:/a, labels.shoal.migrated.own=true, nocopy=true",
+            "  volumes: + a:/a",
+            "  volumes: + b:/b, nocopy=true, subpath=c",
+        ]
+        .map(str::to_owned);
+
+        assert_eq!(
+            without_internals(&lines)[1..],
+            ["  volumes: + b:/b, subpath=c"]
+        );
+        assert_eq!(
+            without_internals(&lines[..4])[1..],
+            ["  details that --verbose shows"]
+        );
+    }
+}

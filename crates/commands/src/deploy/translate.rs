@@ -1,0 +1,205 @@
+//! Turns a loaded project into the objects to deploy.
+//!
+//! The result depends only on the project's files, the facts and the options. Nothing is sent or
+//! printed: warnings and errors go to the project's report.
+
+use std::{collections::BTreeSet, mem::take};
+
+use shoal_api_types::wire::DataEntry;
+
+use super::{
+    adapt, addresses, carry,
+    defaults::{self, Cluster},
+    file_modes, images, isolation, labels,
+    notes::Notes,
+    one_shot,
+    paths::{self, Uploads, earlier::Earlier},
+    places::Storage,
+    platforms::Architectures,
+    program, pull_policy, renames, route_keys, subset, upgraded, variables,
+};
+use crate::{
+    error::{CliError, Result},
+    input_files,
+    stack::{
+        compose::Loaded, convert::Stack, desired::Desired, migrated, plan::Existing, route_order,
+    },
+};
+
+/// The state of the cluster.
+#[derive(Default)]
+pub(super) struct Facts {
+    pub(super) cluster: Cluster,
+    pub(super) existing: Existing,
+    pub(super) storage: Storage,
+    pub(super) isolation: isolation::Facts,
+    pub(super) architectures: Architectures,
+    /// `None` if no cluster answers.
+    pub(super) paths: Option<Earlier>,
+    /// The result of [`variables::compare`], or `None` if the cluster cannot store variables.
+    pub(super) equal_variables: Option<BTreeSet<String>>,
+}
+
+impl Facts {
+    /// The facts for checking the files when no cluster answers.
+    pub(super) fn assumed() -> Self {
+        Self {
+            cluster: Cluster {
+                supports_projects: true,
+                supports_changes: true,
+                ..Cluster::default()
+            },
+            isolation: isolation::Facts::assumed(),
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Options {
+    pub(super) images: images::Options,
+    pub(super) prunes: bool,
+    pub(super) with_registry_auth: bool,
+    /// The value of `--expires`.
+    pub(super) lifetime: Option<i64>,
+    /// The keys of the services to deploy. Empty for all.
+    pub(super) services: Vec<String>,
+    /// The aliases that this deployment adds.
+    pub(super) carried: Vec<DataEntry>,
+}
+
+pub(super) struct Translation {
+    /// All services, because groups and paths depend on those that are not selected too.
+    pub(super) desired: Desired,
+    pub(super) selected: BTreeSet<String>,
+    pub(super) builds: Vec<images::Request>,
+    pub(super) uploads: Uploads,
+    pub(super) notes: Notes,
+}
+
+pub(super) fn translate(
+    loaded: &mut Loaded,
+    facts: &Facts,
+    options: &Options,
+) -> Result<Translation> {
+    let (name, cluster, existing) = (loaded.name.clone(), facts.cluster, &facts.existing);
+    let stack = &Stack(&name);
+
+    labels::apply(loaded, cluster);
+    route_keys::apply(loaded, cluster);
+    pull_policy::check(loaded);
+    adapt::services(loaded);
+    isolation::apply(loaded, &facts.isolation);
+    facts.architectures.constrain(loaded);
+    let uploads = facts
+        .paths
+        .as_ref()
+        .map(|earlier| paths::apply(loaded, stack, earlier, cluster.supports_projects));
+    let mut builds = images::requests(loaded, options.images);
+    images::drop_build_secrets(loaded);
+    // The notes so far follow from the files, so every deployment has the same ones.
+    if cluster.supports_projects {
+        loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
+    }
+
+    let mut desired = match &facts.equal_variables {
+        Some(equal) => variables::convert(loaded, stack, &existing.services, equal)?,
+        None => Desired::of(loaded, stack)?,
+    };
+    if desired.services.is_empty() {
+        return Err(CliError::message(
+            "the project has no services to deploy: add one under services, or enable its profile with --profile",
+        ));
+    }
+    desired.lifetime = options.lifetime.unwrap_or_default();
+    desired.spared = loaded
+        .report
+        .inactive
+        .iter()
+        .map(|key| stack.scope(key))
+        .collect();
+    mark_builds(&mut desired, &builds);
+
+    migrated::keep_volumes(&mut desired, existing);
+    let aliases = [&options.carried[..], &facts.storage.entries].concat();
+    let carried = carry::apply(&mut desired, &aliases, &facts.storage)?;
+    renames::apply(
+        &mut desired,
+        &existing.services,
+        &facts.storage,
+        options.prunes,
+        cluster.supports_changes,
+    )?;
+    renames::check_variables(&desired, stack, loaded.stored())?;
+
+    labels::protect_routes(loaded, stack, existing, cluster);
+    route_order::apply(&mut desired.services, &existing.services);
+    let by_service = file_modes::apply(loaded, stack, &mut desired, existing);
+    upgraded::keep_commands(&mut desired, existing, stack, &loaded.report);
+    loaded
+        .report
+        .plan_notes
+        .extend(one_shot::apply(&mut desired, existing, cluster));
+    let defaults = defaults::apply(&mut desired, existing, cluster);
+    let warnings = addresses::apply(loaded, stack, &mut desired, existing, cluster);
+    loaded.report.notices.extend(warnings);
+
+    let selected = subset::select(&desired, existing, stack, &options.services)?;
+    builds.retain(|build| {
+        let services = desired
+            .services
+            .iter()
+            .filter(|new| selected.contains(&new.spec.name));
+        let mut images = services.flat_map(|new| {
+            new.pre_start
+                .iter()
+                .map(|step| step.image.as_str())
+                .chain([new.spec.image()])
+        });
+        images.any(|image| {
+            image.trim_end_matches(":latest") == build.image.trim_end_matches(":latest")
+        })
+    });
+
+    let notes = Notes {
+        carried,
+        by_service,
+        defaults,
+        cluster,
+        ..Notes::default()
+    };
+    Ok(Translation {
+        desired,
+        selected,
+        builds,
+        uploads: uploads.unwrap_or_default(),
+        notes,
+    })
+}
+
+/// Marks the services with built images. A database also gets its base image, which has its version.
+fn mark_builds(desired: &mut Desired, builds: &[images::Request]) {
+    for build in builds {
+        let text = build
+            .inline
+            .dockerfile
+            .clone()
+            .or_else(|| input_files::read_file(build.args.file.as_ref()?).ok());
+        let base = program::base_database(
+            &text.unwrap_or_default(),
+            &build.args.target,
+            &build.args.build_arg,
+        );
+        for new in desired
+            .services
+            .iter_mut()
+            .filter(|new| new.spec.image() == build.image)
+        {
+            new.is_built = true;
+            new.spec.labels.extend(
+                base.clone()
+                    .map(|base| (program::BASE_LABEL.to_owned(), base)),
+            );
+        }
+    }
+}

@@ -427,6 +427,7 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/offline.md",
         // `operations` runs the next page, which needs its cluster.
         "docs/operations.md",
+        "docs/postgres-upgrade.md",
         "docs/previews.md",
         "docs/production.md",
         "docs/routing.md",

@@ -60,6 +60,7 @@ case ${1:-} in
     status=0
     phase "images of the slow tier" tests/images.sh systems
     phase "Django image of the slow tier" tests/images.sh django || status=1
+    phase "databases of the slow tier" tests/databases.sh || status=1
     phase "Node.js image of the slow tier" tests/images.sh node || status=1
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "Traefik for the slow tier" traefik_program || status=1

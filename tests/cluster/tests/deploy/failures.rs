@@ -24,7 +24,7 @@ use crate::access::deploy_tokens::{Holder, manager, spec};
 const IDLE: &str = "image: 'busybox:1', command: sleep 1000, stop_grace_period: 0s";
 const FAST: &str = "deploy: {update_config: {monitor: 200ms}}";
 
-fn spawn(project: &Project, socket: &str) -> Child {
+pub(super) fn spawn(project: &Project, socket: &str) -> Child {
     let mut command = project.0.in_network(binary());
     command
         .args(["--host", socket])

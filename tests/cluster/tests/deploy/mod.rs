@@ -2,6 +2,8 @@
 
 mod dependencies;
 mod django_slow;
+mod edits;
+mod edits_slow;
 mod failures;
 mod groups;
 mod long_names;

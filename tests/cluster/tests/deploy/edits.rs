@@ -1,0 +1,203 @@
+//! Edits that could damage a project. `edits_slow` makes them with real databases.
+
+use std::fs;
+
+use cluster_tests::{
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    wait_for,
+};
+
+use super::Project;
+use crate::access::deploy_tokens::{Holder, manager};
+
+const FAST: &str =
+    "restart: always, stop_grace_period: 0s, deploy: {update_config: {monitor: 200ms}}";
+
+fn database(name: &str, mount: &str) -> String {
+    format!(
+        "services:\n  {name}: {{image: 'busybox:1', command: sleep 1000, {FAST}, volumes: ['{mount}']}}\nvolumes: {{old: , new: }}\n"
+    )
+}
+
+#[test]
+fn detached_data_is_reported_until_it_is_used_again_or_accepted() {
+    let project = Project::new(&database("db", "old:/data"));
+    let host = &project.0;
+    let status = || try_shoal(host, "status").stdout;
+    project.deploy("--safe");
+    shoal(host, "exec app_db.1 touch /data/orders");
+
+    project.write("compose.yaml", &database("db", "new:/data"));
+    refused(
+        &project.try_deploy("--safe --yes"),
+        "add: --accept detach:app_old",
+    );
+    refused(
+        &project.try_deploy("--safe --accept detach:app_new"),
+        "Nothing was changed",
+    );
+    contains_all(
+        &project.deploy("--yes"),
+        &[":\n  Hazards:\n", "  Data:\n", "  Downtime:\n"],
+    );
+    wait_for("the problem", status, |text| text.contains("app_old"));
+    refused(
+        &project.try_deploy("--yes --carry-data"),
+        "already detached app_old",
+    );
+
+    // The new volume has no files, so leaving it is no hazard.
+    project.deploy("--rollback --safe");
+    assert_eq!(shoal(host, "exec app_db.1 ls /data"), "orders\n");
+    wait_for("the end of the problem", status, |text| {
+        !text.contains("app_old")
+    });
+
+    project.deploy("--yes");
+    wait_for("the problem", status, |text| text.contains("app_old"));
+    project.deploy("--accept detach:app_old");
+    wait_for("the end of the problem", status, |text| {
+        !text.contains("app_old")
+    });
+    shoal(host, "project -p app rm --volumes --yes");
+    assert_eq!(shoal(host, "config ls --quiet"), "");
+}
+
+#[test]
+fn a_token_keeps_the_data_through_renames_and_a_removal_of_the_project() {
+    let host = manager();
+    load_busybox(&host);
+    let (holder, file) = (
+        Holder::new(&host, "ci", &["image=busybox"]),
+        host.path("compose.yaml"),
+    );
+    let deploy = |name: &str, mount: &str, flags: &str| {
+        fs::write(&file, database(name, mount)).unwrap();
+        holder
+            .shoal(&format!("deploy -p shop -f {file} {flags}"))
+            .success(flags);
+        assert_eq!(
+            shoal(&host, "service ls --format {{.Name}}"),
+            format!("shop_{name}\n")
+        );
+        shoal(&host, &format!("exec shop_{name}.1 ls /data"))
+    };
+    deploy("db", "/data", "--safe");
+    shoal(&host, "exec shop_db.1 touch /data/orders");
+
+    assert_eq!(deploy("store", "/data", "--safe"), "orders\n");
+    assert_eq!(deploy("db", "/data", "--safe --rollback"), "orders\n");
+    assert_eq!(deploy("db", "old:/data", "--safe --carry-data"), "orders\n");
+    assert_eq!(
+        deploy("store", "new:/data", "--safe --carry-data"),
+        "orders\n"
+    );
+    shoal(&host, "project -p shop rm --yes");
+    assert_eq!(deploy("store", "new:/data", "--safe"), "orders\n");
+
+    let alias = serde_json::json!({"Name": "shop", "Details": {"Data": [{"Source": "other_data", "Alias": "shop_new"}]}});
+    contains_all(
+        &holder.post("/swarm/leases/create", &alias),
+        &["outside the stack"],
+    );
+    fs::write(
+        &file,
+        database("other", "/other").replace("1000", "999").replace(
+            "deploy: {",
+            "deploy: {labels: {shoal-stack.anonymous-volumes: other_db.anonymous-abcdef.}, ",
+        ),
+    )
+    .unwrap();
+    refused(
+        &holder.shoal(&format!("deploy -p shop -f {file} --yes")),
+        "outside the stack",
+    );
+}
+
+#[test]
+fn neither_a_restart_nor_an_undo_leaves_a_service_with_the_wrong_image() {
+    // The build has no version, so only the failure of the old image shows that the data has changed.
+    let compose = |rest: &str| {
+        let service = "build: ., command: sh /run.sh, restart: always, stop_grace_period: 0s, volumes: ['data:/data']";
+        let check = "healthcheck: {test: 'test -e /up', interval: 200ms, retries: 500}, deploy: {update_config: {monitor: 200ms}}";
+        format!("volumes: {{data: }}\nservices:\n  db: {{{service}, {check}}}\n{rest}")
+    };
+    let project = Project::new(&compose(""));
+    let format = || shoal(&project.0, "project -p app exec db cat /up");
+    let set_version = |version: u32| {
+        project.write("run.sh", &format!("test $(cat /data/format || echo 0) -le {version} || exit 1\necho {version} | tee /data/format >/up\nexec sleep 1000"));
+    };
+    set_version(1);
+    project.deploy("--safe");
+
+    set_version(2);
+    project.deploy("--plan");
+    shoal(&project.0, "project -p app restart");
+    assert_eq!(format(), "1\n");
+
+    project.write(
+        "compose.yaml",
+        &compose("  web: {image: 'busybox:1', pre_start: [{command: /missing}], depends_on: [db]}"),
+    );
+    refused(&project.try_deploy("--safe"), "app_db keeps its new image");
+    assert_eq!(format(), "2\n");
+    project.deploy("--safe db");
+}
+
+#[test]
+fn an_interrupted_rename_still_waits_for_the_old_task_and_gets_its_data() {
+    let compose = |name: &str| {
+        format!(
+            "services:\n  {name}: {{image: 'busybox:1', command: sh /out/run.sh, restart: always, stop_grace_period: 5m, \
+         volumes: [/data, '.:/out'], deploy: {{update_config: {{monitor: 200ms}}}}}}"
+        )
+    };
+    let project = Project::new(&compose("old"));
+    project.write("run.sh", "stop() { echo stopping >/out/log; until test -e /out/go; do sleep 0.1; done; sleep 3; echo stop >>/data/log; exit; }\n\
+        trap stop TERM; echo start >>/data/log; sleep 1000 & wait");
+    project.deploy("--safe");
+
+    project.write("compose.yaml", &compose("new"));
+    let mut client = super::failures::spawn(&project, &project.0.socket());
+    wait_for("the removal", || project.log(), |log| !log.is_empty());
+    cluster_tests::send(client.id(), nix::sys::signal::Signal::SIGTERM);
+    client.wait().unwrap();
+
+    project.write("go", "");
+    project.deploy("--safe");
+    wait_for(
+        "the starts in order",
+        || shoal(&project.0, "exec app_new.1 cat /data/log"),
+        |log| log == "start\nstop\nstart\n",
+    );
+}
+
+#[test]
+fn an_earlier_secret_returns_only_if_it_is_accepted() {
+    let project = Project::new(&format!(
+        "secrets: {{key: {{file: key}}}}\nservices:\n  web: {{image: 'busybox:1', command: sleep 1000, {FAST}, secrets: [key], environment: [WORD]}}"
+    ));
+    let set = |value: &str| {
+        try_shoal(
+            &project.0,
+            &format!("project -p app env set --safe WORD={value}"),
+        )
+    };
+    for value in ["leaked", "rotated"] {
+        set(value).success("env set");
+        project.write("key", value);
+        project.deploy("--safe");
+    }
+
+    refused(&set("leaked"), "--accept secret:WORD");
+    project.write("key", "leaked");
+    refused(&project.try_deploy("--safe"), "--accept secret:key");
+    refused(
+        &project.try_deploy("--safe --rollback 1"),
+        "--accept secret:WORD --accept secret:key",
+    );
+    contains_all(
+        &project.deploy("--safe --rollback 1 --keep-variables"),
+        &["No changes"],
+    );
+}

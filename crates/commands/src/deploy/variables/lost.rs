@@ -71,7 +71,11 @@ impl Earlier {
     ) -> bool {
         let (uses, was_local) = (Uses::of(new), self.local.contains(name));
         let is_blank = loaded.report.is_unset(name) || uses.passed.contains(name);
-        let fixed = uses.fixed.get(name).cloned().unwrap_or_default();
+        let mut fixed = uses.fixed.get(name).cloned().unwrap_or_default();
+        // Host paths keep the home directory of their first deployment.
+        if name == "HOME" && !loaded.report.home_sources.is_empty() {
+            fixed.remove("volumes");
+        }
         let is_release = loaded.stored().is_empty()
             && fixed.iter().all(|key| RELEASE_KEYS.contains(&key.as_str()));
         // The earlier values outside the environment are not recorded, so they cannot be compared.

@@ -44,6 +44,8 @@ mod rollback;
 mod route_keys;
 mod safety;
 mod service_list;
+#[cfg(test)]
+mod simulation;
 mod snapshots;
 mod subset;
 mod summary;

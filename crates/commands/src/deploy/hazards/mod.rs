@@ -8,6 +8,8 @@ mod data;
 mod images;
 pub(super) mod lookup;
 mod secrets;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,6 +155,17 @@ impl<'a> View<'a> {
                     after.insert(
                         new.spec.name.clone(),
                         with_volumes_of(new.spec.clone(), new.old.as_ref()),
+                    );
+                }
+                Step::Revert {
+                    service,
+                    has_started: false,
+                    ..
+                } => {
+                    let previous = service.previous_spec.clone();
+                    after.extend(
+                        previous
+                            .map(|spec| (spec.name.clone(), with_volumes_of(spec, Some(service)))),
                     );
                 }
                 _ => {}

@@ -8,19 +8,7 @@ const TABLES: [&str; 4] = ["lifecycle", "volumes", "files", "networks"];
 pub(super) const PHASES: [&str; 3] = ["deployed", "changed", "crashed"];
 
 /// The start of every Compose file.
-const PRELUDE: &str = "\
-x-same: &same {image: box, restart: always}
-x-new: &new {image: box, restart: always, environment: {V: $V}}
-x-pulled: &pulled
-  restart: always
-  command: sleep 9999
-  stop_signal: SIGKILL
-  deploy: {placement: {constraints: [node.hostname == node1]}}
-x-often: &often {interval: 1s, retries: 120}
-x-healthy: &healthy {condition: service_healthy}
-x-completed: &completed {condition: service_completed_successfully}
-services:
-";
+const PRELUDE: &str = include_str!("../../../differential/projects/prelude.yaml");
 
 const DIRECTIVES: [&str; 11] = [
     "first", "second", "both", "crash", "in", "node", "outside", "sample", "plan", "differs",

@@ -311,7 +311,11 @@ impl Cluster {
     pub(in crate::deploy) fn record(&mut self, names: &[String]) {
         let services = names
             .iter()
-            .map(|name| self.stack.service(name).unwrap().spec.clone())
+            .map(|name| {
+                let mut spec = self.stack.service(name).unwrap().spec.clone();
+                spec.labels.remove(shoal_types::anonymous::INHERITED_LABEL);
+                spec
+            })
             .collect();
         self.history.records.push(Record {
             services,

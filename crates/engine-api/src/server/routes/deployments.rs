@@ -250,6 +250,8 @@ fn record(
             let mut spec = services::show(state, caller, service, false).spec;
             // A deployment that only starts a service again equals the previous one.
             spec.task_template.force_update = 0;
+            // So does one that follows an undone rename. A rollback finds those volumes by itself.
+            spec.labels.remove(shoal_types::anonymous::INHERITED_LABEL);
             shown.push(spec);
         }
     }

@@ -3,7 +3,7 @@
 
 use std::mem::take;
 
-use shoal_api_types::client::Client;
+use shoal_api_types::{client::Client, wire::Service};
 
 use super::{
     groups::{self, Forecast},
@@ -35,6 +35,8 @@ pub(super) struct Prepared<'a> {
     pub(super) existing: Existing,
     pub(super) history: History,
     pub(super) forecast: Forecast,
+    /// The services of all stacks that the caller can see.
+    pub(super) all_services: Vec<Service>,
     pub(super) architectures: Architectures,
     pub(super) notes: Notes,
     /// The existing volumes that support snapshots.
@@ -177,6 +179,7 @@ pub(super) async fn run<'a>(
         history,
         architectures,
         forecast,
+        all_services: outside.services,
         notes,
         snapshot_volumes: protection.snapshot_volumes,
     })

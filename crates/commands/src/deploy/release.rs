@@ -236,6 +236,7 @@ async fn deploy(
         history,
         architectures,
         forecast,
+        all_services,
         mut notes,
         snapshot_volumes,
     } = prepared
@@ -263,6 +264,7 @@ async fn deploy(
     let has_changes = !plan.lines().is_empty();
 
     let mut view = View::new(&existing.services, &plan, &history).with_project(desired);
+    view.all_services = &all_services;
     (view.variables, view.reverted) = (&stored, &existing.replaced.reverted);
     (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
     if let (Some(checkout), Some(live), true) = (&commit, &history.commit, has_changes) {

@@ -177,7 +177,7 @@ pub(crate) struct Deployment<'a> {
 /// The objects outside a stack that its deployment refers to, or may conflict with.
 pub(crate) struct Outside {
     /// The services of all stacks.
-    services: Vec<Service>,
+    pub(crate) services: Vec<Service>,
     /// The external secrets that exist.
     secrets: Vec<Secret>,
     configs: Vec<Secret>,

@@ -201,3 +201,50 @@ fn an_earlier_secret_returns_only_if_it_is_accepted() {
         &["No changes"],
     );
 }
+
+#[test]
+fn an_old_env_file_and_a_second_project_name_are_hazards() {
+    let project = Project::new(
+        &database("db", "./data:/data").replace("image:", "environment: [API_KEY], image:"),
+    );
+    let set = |arguments: &str| {
+        try_shoal(
+            &project.0,
+            &format!("project -p app env set --safe {arguments}"),
+        )
+    };
+    project.write(".env", "API_KEY=first");
+    project.deploy("--safe");
+    refused(&project.try_deploy("--safe -p copy"), "--accept writers:");
+
+    set("API_KEY=second").success("env set");
+    refused(
+        &set(&format!("--from-file {}", project.0.path("app/.env"))),
+        "--accept secret:API_KEY",
+    );
+}
+
+#[test]
+fn an_undone_rename_adds_no_record_and_an_empty_database_can_get_a_name() {
+    let redis = |name, mount| database(name, mount).replace("busybox:1", "redis:7");
+    let project = Project::new(&redis("db", "/data"));
+    shoal(&project.0, "tag busybox:1 redis:7");
+    project.deploy("--safe");
+
+    project.write(
+        "compose.yaml",
+        &redis("new", "/data").replace("image:", "user: missing, image:"),
+    );
+    refused(
+        &project.try_deploy("--safe"),
+        "back at their previous versions",
+    );
+    project.write("compose.yaml", &redis("db", "/data"));
+    contains_all(&project.deploy("--safe"), &["No changes", "(deployment 1)"]);
+
+    project.write("compose.yaml", &redis("db", "new:/data"));
+    contains_all(
+        &project.deploy("--safe --carry-data"),
+        &["Volume app_new has the data of app_db.anonymous"],
+    );
+}

@@ -152,6 +152,24 @@ pub(super) fn service_opened(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard
         }
     }
 
+    // A service that had no public route gets one at an address that it did not serve.
+    let known: Vec<_> = guarded.iter().map(|route| ("", route.clone())).collect();
+    for route in wanted
+        .iter()
+        .filter(|route| serving(&known, route).is_empty())
+    {
+        let models = guarded
+            .iter()
+            .filter(|other| other.port == route.port && other.redirect.is_none());
+        if let Some(guard) = models.map(|model| lost(model, Some(route))).min().flatten() {
+            let text = format!(
+                "{} would serve {name} without the {guard} of its other routes",
+                address(route)
+            );
+            hazards.push(Hazard::new(Kind::Expose, &address(route), name, &text));
+        }
+    }
+
     for port in new.ports() {
         let earlier = old
             .ports()

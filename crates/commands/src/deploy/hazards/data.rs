@@ -6,7 +6,7 @@ use shoal_api_types::{
     convert::options,
     wire::{DataEntry, ServiceSpec},
 };
-use shoal_types::anonymous::prefix_in;
+use shoal_types::{anonymous::prefix_in, project_files::IMAGE_LABEL};
 
 use super::{Hazard, Kind, View};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         carry::is_plain_volume,
         defaults,
         places::{Place, is_anonymous, target_of},
-        program::{command, has_same_image, image_of},
+        program::{Image, command, has_same_image, image_of},
     },
     stack::{
         changes::mounts,
@@ -113,7 +113,9 @@ fn lost(
             old.name
         ),
         (_, Some(other), _) => {
-            let empty = if view.empty_volumes.contains(&other.source) {
+            let empty = if view.empty_volumes.contains(&other.source)
+                && !new.is_some_and(|new| is_seeded(new, other))
+            {
                 "the empty "
             } else {
                 ""
@@ -146,6 +148,15 @@ fn lost(
         detached: Some(entry),
         ..Hazard::new(Kind::Detach, &place.source, name, &text)
     })
+}
+
+/// Returns whether the volume of `place` is filled with files of the project.
+fn is_seeded(spec: &ServiceSpec, place: &Place) -> bool {
+    let own = mounts(spec)
+        .iter()
+        .filter(|mount| mount.source == place.source);
+    own.flat_map(|mount| &mount.volume_options)
+        .any(|options| options.labels.contains_key(IMAGE_LABEL))
 }
 
 fn entry_of(view: &View<'_>, old: &ServiceSpec, place: &Place) -> DataEntry {
@@ -230,7 +241,10 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
             .all(|mount| target_of(mount) != other.target)
     };
     let inner = view.storage.written(new).into_iter().find(|other| {
-        is_inside(&other.target) && is_added(other) && view.empty_volumes.contains(&other.source)
+        is_inside(&other.target)
+            && other.target != place.target
+            && is_added(other)
+            && view.empty_volumes.contains(&other.source)
     });
     if let Some(inner) = inner {
         return Some(format!(
@@ -239,27 +253,44 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
         ));
     }
 
-    // Variables such as PGDATA select the directory that the program opens.
+    if option(new, "--appendonly") == Some("yes") && option(old, "--appendonly") != Some("yes") {
+        return Some(format!(
+            "{name} would ignore and then overwrite its snapshot in {place}, because --appendonly is new. First run CONFIG SET appendonly yes in the running server"
+        ));
+    }
+
+    // Variables such as PGDATA, and options such as --datadir, select the directory that the program opens.
+    let is_only_place = Image::of(old).is_database() && view.storage.written(old).len() == 1;
     let keys = environment(old)
         .iter()
         .chain(environment(new))
         .map(|entry| key_of(entry));
-    let mut keys = keys.filter(|key| {
+    let keys = keys.filter(|key| {
         ["DATA", "DATADIR", "DATA_DIR", "DATA_PATH"]
             .iter()
             .any(|end| key.ends_with(end))
     });
-    let changed = keys.find(|key| {
-        let values = [entry(old, key), entry(new, key)];
-        let [from, to] = values.map(|value| value.unwrap_or(&place.target));
-        values.iter().flatten().any(|value| is_inside(value))
-            && is_inside(from)
-            && to.starts_with('/')
-            && Path::new(from) != Path::new(to)
-    })?;
+    let changed = keys
+        .chain(["--dir", "--datadir", "--data-dir", "--dbpath", "-D"])
+        .find(|key| {
+            let values = [old, new].map(|spec| entry(spec, key).or_else(|| option(spec, key)));
+            let [from, to] = values.map(|value| value.unwrap_or(&place.target));
+            (is_only_place || values.iter().flatten().any(|value| is_inside(value)))
+                && is_inside(from)
+                && to.starts_with('/')
+                && Path::new(from) != Path::new(to)
+        })?;
     Some(format!(
         "{name} would look for its data in another directory of {place}, because {changed} changes"
     ))
+}
+
+/// Returns the value of an option in the service's command, which may be a script.
+fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+    let words = command(spec)
+        .into_iter()
+        .flat_map(|word| word.split([' ', '=']));
+    words.skip_while(|word| *word != name).nth(1)
 }
 
 /// Finds the data of the database `old` that a second copy of its program would open.
@@ -299,6 +330,26 @@ pub(super) fn writers(view: &View<'_>, old: &ServiceSpec) -> Option<Hazard> {
         old.name
     );
     Some(Hazard::new(Kind::Writers, &place.source, &old.name, &text))
+}
+
+/// Finds the database of another stack that `new` would open too, as after a change of the project's name.
+pub(super) fn intruder(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
+    let writes = |spec: &ServiceSpec, place: &Place| {
+        view.storage
+            .written(spec)
+            .iter()
+            .any(|other| other.path() == place.path())
+    };
+    view.storage.written(new).iter().find_map(|place| {
+        let mut others = view.all_services.iter().map(|service| &service.spec);
+        let owner = others.find(|other| has_same_image(other, new) && concurrent_tasks(other) > 0 && writes(other, place))?;
+        if view.before.iter().any(|old| writes(old, place)) || !view.is_versioned_store(new) {
+            return None;
+        }
+
+        let text = format!("{} would write to {place} beside {} of another stack, which corrupts a database. Give it its own volume", new.name, owner.name);
+        Some(Hazard::new(Kind::Writers, &place.source, &new.name, &text))
+    })
 }
 
 fn concurrent_tasks(spec: &ServiceSpec) -> u64 {

@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::wire::{DataEntry, Service, ServiceSpec, Variable};
+use shoal_api_types::wire::{DataEntry, Service, ServiceSpec, Variable, VariableChange};
 
 pub(super) use self::access::routes;
 use super::{
@@ -124,6 +124,10 @@ pub(super) struct View<'a> {
     records: &'a [Record],
     pub(super) storage: Storage,
     pub(super) variables: &'a [Variable],
+    /// The values that `project env set` stores.
+    pub(super) changes: &'a [VariableChange],
+    /// The services of all stacks.
+    pub(super) all_services: &'a [Service],
     /// The names of the secrets whose new content an earlier deployment had.
     pub(super) reverted: &'a [String],
     /// The new volumes that are known to have no files.
@@ -297,6 +301,7 @@ pub(super) fn find(view: &View<'_>) -> Vec<Hazard> {
         let old = lineage
             .iter()
             .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
+        hazards.extend(data::intruder(view, new));
         hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
     }
     hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {

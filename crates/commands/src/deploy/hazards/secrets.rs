@@ -39,19 +39,29 @@ pub(super) fn reverted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) ->
             view.records
                 .iter()
                 .position(|record| {
-                    record
-                        .services
-                        .iter()
-                        .any(|spec| is_own(spec) && values(spec).get(name) == Some(value))
+                    record.services.iter().any(|spec| {
+                        is_own(spec) && values(spec).values().any(|other| other == value)
+                    })
                 })
                 .unwrap_or(usize::MAX)
         };
+
+        // An earlier deployment may have had the new value as text, from an env file.
+        let given = view
+            .changes
+            .iter()
+            .find(|change| change.spec.name == *name)
+            .and_then(|change| change.value.as_ref());
+        let content = given
+            .map(|value| value.0.as_str())
+            .filter(|text| !text.is_empty())
+            .unwrap_or(value);
 
         view.reverted.iter().any(|secret| secret == value)
             || view.variables.iter().any(|variable| {
                 variable.is_reverted && (variable.id == *value || variable.secret_name == *value)
             })
-            || first_use(value) < first_use(&current[name])
+            || first_use(&content) < first_use(&current[name])
     };
     let names = changed
         .iter()

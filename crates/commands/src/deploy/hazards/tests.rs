@@ -159,6 +159,26 @@ fn only_the_older_of_two_secrets_is_a_hazard() {
 }
 
 #[test]
+fn an_option_can_hide_the_data() {
+    let db = |options| {
+        format!(
+            "db: {{image: 'redis:7', command: 'redis-server {options}', volumes: ['va:/data']}}"
+        )
+    };
+    for (options, expected) in [
+        ("--appendonly yes", "detach:s_va"),
+        ("--dir /tmp", "detach:s_va"),
+        ("--dir=/data --save 1 1", ""),
+    ] {
+        assert_eq!(
+            hazards(&[&db(""), &db(options)], false),
+            expected,
+            "{options}"
+        );
+    }
+}
+
+#[test]
 fn a_login_must_not_disappear_from_any_address() {
     for (from, to, expected) in [
         ("'a.test:80,auth=users'", "'a.test:80'", "expose:a.test"),
@@ -188,6 +208,11 @@ fn a_login_must_not_disappear_from_any_address() {
             "'a.test:80,allow=10.0.0.0/8'",
             "'a.test:80,allow=0.0.0.0/0'",
             "expose:a.test",
+        ),
+        (
+            "'a.test/x:80,auth=users'",
+            "'a.test/y:80'",
+            "expose:a.test/y",
         ),
         ("'a.test:80,auth=users'", "", ""),
     ] {

@@ -124,7 +124,7 @@ impl Current {
         );
         let notes = std::mem::take(&mut plan.notes);
         let mut view = View::new(self.services(), &plan, &self.history);
-        view.variables = &after;
+        (view.variables, view.changes) = (&after, &update.apply.changes);
         let hazards = hazards::find(&view);
         let summary = Summary {
             plan: &plan,

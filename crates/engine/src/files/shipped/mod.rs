@@ -23,7 +23,7 @@ use rustix::{
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid},
     io::Errno,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use shoal_image::HashingWriter;
 use shoal_types::project_files::{SINGLE_FILE, Update};
 
@@ -41,7 +41,10 @@ const MANIFEST: &str = ".shoal-shipped";
 const UNFINISHED: &str = ".shoal-new";
 /// A link to the replaced version of a single file, which a container may still have mounted.
 const REPLACED: &str = ".shoal-replaced";
-const MAX_MANIFEST_BYTES: u64 = 256 << 20;
+const MAX_MANIFEST_BYTES: u64 = 128 << 20;
+/// An update may delete all files of one version, and create those of the next.
+const MAX_LISTED: usize = 400_000;
+const MAX_LISTED_BYTES: u64 = 8 << 30;
 const REMEMBERED_VERSIONS: usize = 20;
 /// A file is binary if this many of its first bytes include a zero.
 const SNIFFED_BYTES: u64 = 8000;
@@ -52,10 +55,48 @@ const WRITTEN_ONCE: &str = "avif gif gz ico jpeg jpg mp3 mp4 pdf png pyc webp wo
 #[serde(default)]
 struct Manifest {
     /// The versions that were applied, newest first.
+    #[serde(deserialize_with = "bounded")]
     versions: Vec<String>,
     files: Entries,
     /// The changes of an unfinished update, each of which may have happened. `None` is a deletion.
+    #[serde(deserialize_with = "bounded")]
     pending: Vec<(String, Option<Entry>)>,
+}
+
+impl Manifest {
+    /// Files of the listed sizes are hashed, so a forged manifest could keep the daemon busy.
+    fn is_plausible(&self) -> bool {
+        let entries = self
+            .files
+            .values()
+            .chain(self.pending.iter().flat_map(|(_, entry)| entry));
+        entries.map(|entry| entry.size).fold(0, u64::saturating_add) <= MAX_LISTED_BYTES
+    }
+}
+
+/// Reads a list whose items need far more memory than their JSON does.
+fn bounded<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    struct Items<T>(Vec<T>);
+
+    impl<'de, T: Deserialize<'de>> de::Visitor<'de> for Items<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "at most {MAX_LISTED} items")
+        }
+
+        fn visit_seq<A: de::SeqAccess<'de>>(mut self, mut list: A) -> Result<Vec<T>, A::Error> {
+            while let Some(item) = list.next_element()? {
+                if self.0.len() == MAX_LISTED {
+                    return Err(de::Error::invalid_length(MAX_LISTED + 1, &self));
+                }
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+
+    from.deserialize_seq(Items(Vec::new()))
 }
 
 /// What a service has done to its copy of the shipped files.
@@ -104,7 +145,10 @@ impl Shipped {
                 let file = File::from(reopen(&found, OFlags::RDONLY)?);
                 match serde_json::from_reader(BufReader::new(file.take(MAX_MANIFEST_BYTES))) {
                     Err(error) if error.is_io() => return Err(error.into()),
-                    parsed => parsed.unwrap_or_default(),
+                    parsed => parsed
+                        .ok()
+                        .filter(Manifest::is_plausible)
+                        .unwrap_or_default(),
                 }
             }
             _ => Manifest::default(),
@@ -147,7 +191,10 @@ impl Shipped {
                 && let Some(found) = find(&self.files, path)?
             {
                 let now = File::from(found).metadata()?;
-                if (now.len(), (now.mtime(), now.mtime_nsec())) != (entry.size, entry.modified) {
+                // An export and import keeps only whole seconds.
+                let has_same_time = now.mtime() == entry.modified.0
+                    && [0, entry.modified.1].contains(&now.mtime_nsec());
+                if now.len() != entry.size || !has_same_time {
                     return Ok(Writes::State);
                 }
             }
@@ -453,6 +500,9 @@ fn read(root: &Root, path: &str, may_match: impl Fn(u64) -> bool) -> io::Result<
             _ => Format::Text,
         };
         (format, hasher.finish().1.hex().to_owned())
+    } else if metadata.is_file() && !start_of(&reopen(&found, OFlags::RDONLY)?.into())?.contains(&0)
+    {
+        (Format::Text, String::new())
     } else {
         (Format::Binary, String::new())
     };

@@ -115,7 +115,14 @@ impl Versions<'_> {
                 continue;
             }
 
-            if !is_written || update == Update::Replace {
+            // Neither a new mode nor a placeholder, such as an empty database file, is a new version.
+            let is_binary = self
+                .found
+                .get(path)
+                .is_some_and(|found| matches!(found.format, Format::Binary | Format::Sqlite));
+            let replaces =
+                update == Update::Replace && !is_same(old, new) && entry.size > 0 && !is_binary;
+            if !is_written || replaces {
                 plan.changes.push(path.clone());
             } else if !is_same(old, new) && !is_same(self.found.get(path), new) {
                 plan.conflicts.push(path.clone());

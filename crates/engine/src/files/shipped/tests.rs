@@ -181,3 +181,23 @@ fn files_that_were_copied_from_the_service_stay_its_own() {
     site.deploy("db=1", Update::Stop);
     assert_eq!(site.files(), "db=own up/a=own");
 }
+
+#[test]
+fn a_placeholder_replaces_no_data() {
+    let site = Site::new("", "a=@rows b=rows c=#rows d=edited");
+    site.deploy("a= b= c=text d=new", Update::Replace);
+    assert_eq!(site.files(), "a=@rows b=rows c=#rows d=new");
+}
+
+#[test]
+fn a_forged_manifest_with_too_much_in_it_is_ignored() {
+    let site = Site::new("a=1", "");
+    let (mut long, mut large) = (site.open(), site.open());
+    long.manifest.versions.resize(MAX_LISTED + 1, String::new());
+    large.manifest.files.get_mut("a").unwrap().size = 1 << 40;
+
+    for forged in [long, large] {
+        forged.save().unwrap();
+        assert!(!site.open().has_had("a=1"));
+    }
+}

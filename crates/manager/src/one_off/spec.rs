@@ -68,6 +68,7 @@ pub fn one_off_job(
         console_size: command.console_size,
     }));
     isolate(&mut task);
+    keep_deployed_files(state, &mut task);
     set_command(&mut task.container, command);
     check_second_copy(state, service, &task)?;
 
@@ -93,6 +94,23 @@ pub fn one_off_job(
     place(state, service, &mut job);
     let warning = limit_writers(state, service, &mut job);
     Ok((job, warning))
+}
+
+/// Keeps a command from the local checkout from updating the files in a running service's volume.
+fn keep_deployed_files(state: &State, task: &mut TaskSpec) {
+    for mount in &mut task.container.mounts {
+        let mut others = state
+            .services()
+            .flat_map(|service| &service.spec.task.container.mounts);
+        if let MountKind::Volume { name, labels, .. } = &mut mount.kind
+            && !name.is_empty()
+            && others.any(
+                |other| matches!(&other.kind, MountKind::Volume { name: used, .. } if used == name),
+            )
+        {
+            labels.remove(shoal_types::project_files::UPDATE_LABEL);
+        }
+    }
 }
 
 /// Like [`one_off_job`], for a service that is not deployed. The job is removed with `owner`.

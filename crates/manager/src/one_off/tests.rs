@@ -142,3 +142,19 @@ fn an_undeployed_service_respects_the_writers_of_its_volumes() {
     let (job, warning) = run(tool).unwrap();
     assert!(job.task.container.mounts[0].read_only && warning.is_some());
 }
+
+#[test]
+fn a_command_does_not_update_the_shipped_files_of_a_running_service() {
+    let draft = database();
+    let mut tool = (**draft.state.service(&service_id(1)).unwrap()).clone();
+    let plain = tool.spec.task.container.mounts[0].kind.clone();
+    if let MountKind::Volume { labels, .. } = &mut tool.spec.task.container.mounts[0].kind {
+        labels.insert(
+            shoal_types::project_files::UPDATE_LABEL.to_owned(),
+            "replace".to_owned(),
+        );
+    }
+
+    let (job, _) = one_off_job(&draft.state, &tool, OneOffCommand::default(), 7).unwrap();
+    assert_eq!(job.task.container.mounts[0].kind, plain);
+}

@@ -25,7 +25,11 @@ enum Place<'a> {
 impl<'a> Place<'a> {
     fn of(mount: &'a Mount) -> Vec<Self> {
         let (name, options) = match &mount.kind {
-            MountKind::Bind(bind) if is_data(&bind.source) => {
+            MountKind::Bind(bind)
+                if is_data(Path::new(
+                    &bind.source.to_string_lossy().replace("{{.Task.Slot}}", "1"),
+                )) =>
+            {
                 return vec![Self::Path(bind.source.clone())];
             }
             MountKind::Volume {
@@ -72,7 +76,15 @@ impl<'a> Place<'a> {
 
 fn written(spec: &ServiceSpec) -> impl Iterator<Item = Place<'_>> {
     let mounts = spec.task.container.mounts.iter();
-    mounts.filter(|mount| !mount.read_only).flat_map(Place::of)
+    mounts.filter(|mount| writes(mount)).flat_map(Place::of)
+}
+
+/// A node updates the shipped files in a volume even for a read-only mount.
+fn writes(mount: &Mount) -> bool {
+    !mount.read_only
+        || inventory::named_volume(mount).is_some_and(|(_, labels)| {
+            labels.contains_key(shoal_types::project_files::UPDATE_LABEL)
+        })
 }
 
 pub(super) fn expires(state: &State, stack: &str) -> bool {
@@ -184,6 +196,8 @@ fn expiring_writer<'a>(state: &'a State, place: &Place<'_>) -> Option<&'a str> {
     stacks.find(|stack| {
         expires(state, stack)
             && !matches!(place, Place::Volume(name) if is_named_after(state, name, stack))
-            && inventory::services(state, stack).any(|other| place.is_written_by(&other.spec))
+            && inventory::services(state, stack)
+                .flat_map(|other| &other.spec.task.container.mounts)
+                .any(|mount| writes(mount) && place.reaches(mount))
     })
 }

@@ -244,6 +244,7 @@ fn an_expiring_stack_cannot_write_to_the_data_of_another() {
         ("data", "data ro", true),
         ("data", "other", true),
         ("/srv/db", "/srv", false),
+        ("/srv/{{.Task.Slot}}", "/srv/{{.Task.Slot}}", false),
         ("/srv", "/srv/db", false),
         ("/srv ro", "/srv/db", true),
         ("/srv/db", "/srv/db2", true),
@@ -275,6 +276,10 @@ fn data_stays_separate_if_production_was_removed_or_comes_later() {
 
     world.add(mounting("pr-1", "data"));
     assert!(check_separation(&world.0, &mounting("shop", "data")).is_err());
+
+    let mut world = World::preview();
+    world.add(mounting("pr-1", "/srv"));
+    assert!(check_separation(&world.0, &mounting("shop", "/srv/db")).is_err());
 }
 
 #[test]

@@ -43,6 +43,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
         state.admit(shoal_types::format::FeatureLevel::CHANGES)?;
     }
     crate::stacks::check_separation(state, spec)?;
+    crate::deployments::data::check_aliases(state, spec)?;
     dormant_options(state, id, spec)?;
     networks(state, spec)?;
     ingress(state, id, spec)?;

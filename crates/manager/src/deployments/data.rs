@@ -10,11 +10,11 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     anonymous::prefix_in,
     object::{Config, ConfigId, File, Kind, NodeState, Secret, kind},
-    spec::{Mount, MountKind, stack_of},
+    spec::{Mount, MountKind, ServiceSpec, stack_of},
 };
 
 use super::records;
-use crate::volumes::anonymous;
+use crate::{ControlError, volumes::anonymous};
 
 /// The start of the config's name, which the stack's name follows.
 const PREFIX: &str = "shoal.data.";
@@ -70,7 +70,7 @@ impl Entry {
             let there = mounts.iter().find(|mount| target(mount) == self.target);
             let is_anonymous = there.map_or_else(
                 || !self.subpath.starts_with("shipped/"),
-                |mount| source(mount) == Some(""),
+                |mount| source(mount) == Some("") && !mount.read_only,
             );
             (is_anonymous
                 && self.source.starts_with(&service.anonymous_prefix())
@@ -129,6 +129,39 @@ pub fn entries(state: &State, stack: &str) -> Vec<Entry> {
     let mut entries: Vec<Entry> = stored.unwrap_or_default();
     entries.retain(|entry| !entry.alias.is_empty() || entry.is_detached(state));
     entries
+}
+
+/// Fails if `spec` would create an empty volume under a name that stands for existing data. Only
+/// `shoal deploy` resolves such names, from release 0.5.0 on.
+pub(crate) fn check_aliases(state: &State, spec: &ServiceSpec) -> Result<(), ControlError> {
+    let entries = stack_of(&spec.labels)
+        .map(|stack| entries(state, stack))
+        .unwrap_or_default();
+    for mount in &spec.task.container.mounts {
+        if let MountKind::Volume {
+            name,
+            labels,
+            driver_options,
+            ..
+        } = &mount.kind
+            && stack_of(labels).is_some()
+            && driver_options.is_empty()
+            && let Some(entry) = entries
+                .iter()
+                .find(|entry| !name.is_empty() && entry.alias == *name)
+            && copies(state, name).max() != Some(true)
+        {
+            let message = format!(
+                "volume {name} would start empty, because its data is in {0}. Use shoal deploy of release 0.5.0 or later, or give the volume name: {0}",
+                entry.source
+            );
+            return Err(ControlError::invalid(
+                "TaskTemplate.ContainerSpec.Mounts",
+                message,
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the changes that store `added`, and drop the entries that no longer apply.

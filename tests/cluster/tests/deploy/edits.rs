@@ -92,6 +92,10 @@ fn a_token_keeps_the_data_through_renames_and_a_removal_of_the_project() {
         deploy("store", "new:/data", "--safe --carry-data"),
         "orders\n"
     );
+    refused(
+        &try_shoal(&host, &format!("stack deploy -c {file} shop")),
+        "shop_new would start empty",
+    );
     shoal(&host, "project -p shop rm --yes");
     assert_eq!(deploy("store", "new:/data", "--safe"), "orders\n");
 

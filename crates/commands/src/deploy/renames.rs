@@ -25,7 +25,7 @@ use crate::{
 /// How a service of the files relates to one that is no longer in them, weakest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Likeness {
-    /// It has the same image, and other data at the same path.
+    /// It has the same image, but other data or none in its place.
     Similar,
     /// It would open data that the old service had for itself, but it runs another program.
     Rival,
@@ -80,9 +80,9 @@ fn likeness(
                 && (same_image || shared.target == place.target))
                 .then_some(Likeness::Rival),
             None if place.is_anonymous && same_program => Some(Likeness::SameProgram),
-            None => {
-                (same_image && (same_target || place.is_anonymous)).then_some(Likeness::Similar)
-            }
+            None => (same_image
+                && (same_target || place.is_anonymous || (same_program && is_exclusive)))
+                .then_some(Likeness::Similar),
         }
     });
     by_place.max()

@@ -115,6 +115,7 @@ fn data_is_detached_when_its_last_writer_goes() {
     );
     let both = format!("{db}, {backup}");
     assert_eq!(hazards(&[&both, db], true), "");
+    assert_eq!(hazards(&[db, "renamed: {image: db}"], false), "detach:s_va");
     assert_eq!(hazards(&[&both, backup], false), "");
     assert_eq!(hazards(&[&both, backup], true), "detach:s_va");
     assert_eq!(

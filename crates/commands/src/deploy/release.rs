@@ -268,6 +268,7 @@ async fn deploy(
     (view.variables, view.reverted) = (&stored, &existing.replaced.reverted);
     (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
     if let (Some(checkout), Some(live), true) = (&commit, &history.commit, has_changes) {
+        view.has_commits = true;
         view.behind = journal::behind(&directory, checkout, live, expiry.is_some()).await;
     }
     let mut hazards = lookup::hazards(api, stack, view).boxed_local().await?;
@@ -279,6 +280,12 @@ async fn deploy(
                     .iter()
                     .any(|other| other.alias == entry.alias)
         });
+    }
+
+    if !notes.cluster.supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
+        output::note(
+            "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service",
+        );
     }
 
     if args.carry_data {

@@ -97,10 +97,16 @@ fn compare(
     // Without versions, the order of the deployments decides.
     let is_rebuilt = from.name == to.name
         && (from.tag == to.tag || from.version().or_else(|| to.version()).is_none());
-    let is_older = order == Some(Ordering::Less)
-        || (is_rebuilt && first_use(view, to) < first_use(view, from));
-    if is_older {
+    if order == Some(Ordering::Less) {
         return Some((Kind::Downgrade, "is older than the"));
+    }
+    // A commit that reverts another one builds an earlier image, but is a new release.
+    let is_intended = view.has_commits && view.applications.contains(&new.name);
+    if is_rebuilt
+        && !is_intended
+        && (!view.is_release || first_use(view, to) < first_use(view, from))
+    {
+        return Some((Kind::Downgrade, "may be older than the"));
     }
 
     let is_store = from.is_database() || view.is_store(new);

@@ -134,6 +134,10 @@ pub(super) struct View<'a> {
     pub(super) empty_volumes: &'a [String],
     pub(super) stranded: &'a [Stranded],
     pub(super) behind: Option<Behind>,
+    /// The change comes from Compose files, rather than from an earlier deployment.
+    is_release: bool,
+    /// Git has shown whether the release is behind.
+    pub(super) has_commits: bool,
 }
 
 impl<'a> View<'a> {
@@ -208,6 +212,7 @@ impl<'a> View<'a> {
                     .iter()
                     .any(|on| on.condition != Condition::Completed)
         });
+        self.is_release = true;
         self.applications = clients.map(|new| new.spec.name.clone()).collect();
         self
     }

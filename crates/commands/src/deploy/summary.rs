@@ -2,7 +2,12 @@
 
 use shoal_api_types::wire::{NetworkInspect, Service, ServiceSpec};
 
-use super::{defaults, hazards::Hazard, places::Storage, safety};
+use super::{
+    defaults,
+    hazards::Hazard,
+    places::{Storage, prefix_of},
+    safety,
+};
 use crate::stack::{
     changes,
     step::{Plan, Step, Submission},
@@ -48,7 +53,20 @@ impl Summary<'_> {
             .filter_map(|step| self.downtime(step));
         let sections: [(_, Vec<_>); 3] = [
             ("Hazards:", hazards.collect()),
-            ("Data:", self.plan.data.clone()),
+            (
+                "Data:",
+                self.plan
+                    .data
+                    .iter()
+                    .cloned()
+                    .chain(
+                        self.plan
+                            .steps
+                            .iter()
+                            .filter_map(|step| self.unused_slots(step)),
+                    )
+                    .collect(),
+            ),
             ("Downtime:", downtime.collect()),
         ];
 
@@ -66,6 +84,23 @@ impl Summary<'_> {
         }
         lines.extend(self.plan.notes.iter().cloned());
         lines
+    }
+
+    /// Describes the files of the replicas that a step removes.
+    fn unused_slots(&self, step: &Step) -> Option<String> {
+        let Step::Submit(new) = step else { return None };
+        let (old, count) = (new.old.as_ref()?, new.spec.mode.replicas().unwrap_or(1));
+        let prefix = prefix_of(old).filter(|_| old.replicas() > Some(count))?;
+        let has_files = self
+            .storage
+            .slots(&prefix)
+            .any(|name| self.storage.has_files(name));
+        has_files.then(|| {
+            format!(
+                "The own files of the removed replicas of {} stay unused in the volumes {prefix}*",
+                new.spec.name
+            )
+        })
     }
 
     fn downtime(&self, step: &Step) -> Option<String> {

@@ -200,6 +200,6 @@ pub(in crate::deploy) fn rollback_notes(
 
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| {
-        format!("WARNING: the services return to their earlier {names}, but the stored values stay, and the next deployment applies them again. Pass --keep-variables to keep the current ones")
+        format!("WARNING: the services return to their earlier {names}, but the stored values stay, and the next deployment applies them again. To keep the current ones, run shoal deploy --rollback with --keep-variables")
     })
 }

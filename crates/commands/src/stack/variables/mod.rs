@@ -116,7 +116,7 @@ pub(crate) fn take_changes(old: &mut ServiceSpec, new: &mut ServiceSpec) -> Vec<
 
     let line = |name: &String| {
         let change = if after.contains_key(name) {
-            "new stored value"
+            "another stored value"
         } else {
             "no stored value"
         };

@@ -9,6 +9,7 @@ mod groups;
 mod long_names;
 mod networks;
 mod project_files;
+mod random_slow;
 mod round_trips;
 mod stack;
 mod stack_checks;

@@ -147,7 +147,7 @@ impl Cgroup {
             let file = v2.join("cgroup.kill");
             match fs::write(&file, "1") {
                 Ok(()) => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if is_removed(&error) => {}
                 Err(error) => return Err(failed("kill", &file)(error)),
             }
         }
@@ -239,6 +239,11 @@ impl Cgroup {
     }
 }
 
+/// The kernel returns `ENODEV` if another process removes the group during the call.
+fn is_removed(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV)
+}
+
 /// Thaws a v1 freezer group and all groups below it.
 fn thaw(group: &Path) {
     // The group may have been removed meanwhile.
@@ -280,7 +285,7 @@ fn remove_all<'a>(
         loop {
             match fs::remove_dir(path) {
                 Ok(()) => break,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                Err(error) if is_removed(&error) => break,
                 Err(error)
                     if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline =>
                 {

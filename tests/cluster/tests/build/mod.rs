@@ -482,7 +482,9 @@ fn docker_compose_can_build_and_run_an_application() {
     let failing = "FROM busybox:1 as first\nRUN echo why && exit 3\n";
     fs::write(Path::new(&app).join("job/Dockerfile"), failing).unwrap();
     let said = compose(&host, &app, "build job");
-    let message = "failed to solve: process \"/bin/sh -c echo why && exit 3\" did not complete successfully: exit code: 3";
+    // Two of Compose's goroutines race to report the error, each with a prefix of its own.
+    let message =
+        ": process \"/bin/sh -c echo why && exit 3\" did not complete successfully: exit code: 3";
     let warning = "FromAsCasing: 'as' and 'FROM' keywords' casing do not match (line 1)";
     contains_all(&said, &["why\n", message, warning]);
 }

@@ -141,6 +141,7 @@ fn failure(said: &str) -> String {
     let last = last.unwrap_or_default();
     let reason = last
         .split_once("failed to solve: ")
+        .or_else(|| last.split_once("failed to run Build function: "))
         .map_or(last, |(_, reason)| reason);
     let words = reason.split(' ').filter(|word| !word.contains("::"));
     let words = words.map(|word| {

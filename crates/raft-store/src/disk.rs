@@ -11,7 +11,7 @@ use shoal_transport::codec::DecodeError;
 
 /// The recovery instructions that are appended to errors about damage.
 pub(crate) const RECOVERY_HINT: &str = "nothing was changed; restore the \"swarm\" directory in the data root from a backup \
-    (docs/backup.md, \"Restore the managers\"); if there are other managers, you can instead move that \
+    (docs/recover.md, \"Restore the managers\"); if there are other managers, you can instead move that \
     directory away, start the daemon and join the swarm again";
 
 /// A failure to read or write the log, a snapshot or a key.

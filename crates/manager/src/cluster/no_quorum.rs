@@ -40,7 +40,7 @@ impl fmt::Display for NoQuorum {
             f,
             "The swarm does not have a leader: {count} of its {managers} managers {do_not} answer ({list}). \
              Tasks keep running, but nothing can be changed until {back}. If the managers are permanently lost, see \
-             \"Come back from the loss of the quorum\" in docs/operations.md"
+             \"Come back from the loss of the quorum\" in docs/recover.md"
         )
     }
 }

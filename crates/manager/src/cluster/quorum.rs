@@ -221,6 +221,6 @@ mod tests {
         let begins = "The swarm does not have a leader: 2 of its 3 managers do not answer (db-2 at 192.0.2.2:2377: no answer; ";
         assert!(lost.starts_with(begins), "{lost}");
         assert!(lost.contains("until one of them is back"), "{lost}");
-        assert!(lost.ends_with("in docs/operations.md"), "{lost}");
+        assert!(lost.ends_with("in docs/recover.md"), "{lost}");
     }
 }

@@ -50,7 +50,7 @@ fn refusal(config: WalConfig) -> DiskError {
     let before = files(&dir);
     let error = Wal::open(config).err().expect("the damage is detected");
     assert!(files(&dir) == before, "the directory changed: {error}");
-    assert!(error.to_string().contains("docs/backup.md"), "{error}");
+    assert!(error.to_string().contains("docs/recover.md"), "{error}");
     error
 }
 

@@ -557,7 +557,7 @@ mod faults_slow {
         let (said, _) = wait_for("an immediate refusal", remove, |(_, took)| {
             *took < Duration::from_secs(1)
         });
-        for words in ["node2 at ", &cluster.cluster_addr(2), "docs/operations.md"] {
+        for words in ["node2 at ", &cluster.cluster_addr(2), "docs/recover.md"] {
             assert!(said.contains(words), "{words:?} is not in {said}");
         }
         let listed = cluster.host(0).try_shoal(&["node", "ls"]);

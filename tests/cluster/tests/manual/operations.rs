@@ -10,7 +10,9 @@ const UPGRADE: &str = "Upgrade, node by node";
 fn page(heading: &str) -> Runbook {
     let path = match heading {
         UPGRADE => "docs/upgrade.md",
-        "Back up the managers" | "Restore the managers" => "docs/backup.md",
+        "Back up the managers"
+        | "Restore the managers"
+        | "Come back from the loss of the quorum" => "docs/recover.md",
         "Rotate the join tokens" => "docs/keys.md",
         _ => "docs/operations.md",
     };

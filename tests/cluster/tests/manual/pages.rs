@@ -430,6 +430,7 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/postgres-upgrade.md",
         "docs/previews.md",
         "docs/production.md",
+        "docs/recover.md",
         "docs/routing.md",
         "docs/schedules.md",
         "docs/secrets.md",

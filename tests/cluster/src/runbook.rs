@@ -22,6 +22,8 @@ pub struct Runbook {
 #[derive(Debug, Clone)]
 struct Block {
     heading: String,
+    /// The closest heading of any level.
+    subheading: String,
     script: String,
 }
 
@@ -34,11 +36,16 @@ impl Runbook {
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let mut blocks = Vec::new();
         let (mut heading, mut open) = (String::new(), None::<String>);
+        let mut subheading = "";
         for line in text.lines() {
             match &mut open {
                 Some(script) if line == "```" => {
                     let (heading, script) = (heading.clone(), std::mem::take(script));
-                    blocks.push(Block { heading, script });
+                    blocks.push(Block {
+                        heading,
+                        subheading: subheading.to_owned(),
+                        script,
+                    });
                     open = None;
                 }
                 Some(script) => {
@@ -49,6 +56,9 @@ impl Runbook {
                 None => {
                     if let Some(title) = line.strip_prefix("## ") {
                         title.clone_into(&mut heading);
+                    }
+                    if line.starts_with("##") {
+                        subheading = line.trim_start_matches(['#', ' ']);
                     }
                 }
             }
@@ -84,7 +94,7 @@ impl Runbook {
                 let first = block.script.lines().next().unwrap_or_default();
                 let comment = first.strip_prefix("# ").unwrap_or_default();
                 let rest = comment.strip_prefix(place);
-                block.heading == heading
+                (block.heading == heading || block.subheading == heading)
                     && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
             })
             .collect();

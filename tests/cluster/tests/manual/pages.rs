@@ -418,7 +418,6 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/confinement.md",
         "docs/containers.md",
         "docs/deploy.md",
-        "docs/export.md",
         "docs/from-swarm.md",
         "docs/keys.md",
         "docs/logs.md",

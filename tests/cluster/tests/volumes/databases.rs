@@ -1,4 +1,4 @@
-//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` and `docs/export.md`
+//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` and `docs/backup.md`
 //! work. `databases_slow` has the long form.
 
 use std::{fs, net::SocketAddr, thread};
@@ -155,7 +155,7 @@ impl Database {
     }
 
     fn run_recipe(&mut self, via: usize, heading: &str, place: &str) -> String {
-        let page = Runbook::read("docs/export.md").unwrap();
+        let page = Runbook::read("docs/backup.md").unwrap();
         let script = page.block(heading, place);
         self.cluster.host_mut(via).operate(script, &[])
     }
@@ -200,12 +200,12 @@ fn postgresql_keeps_its_rows_when_its_volume_is_moved_or_restored() {
     // The archive comes from another node, while rows are being written.
     let via = (database.home() + 1) % 3;
     let saved = database.inserts.committed();
-    database.run_recipe(via, "Back up a volume", "on a manager: back up");
+    database.run_recipe(via, "Export a volume", "on a manager: back up");
     database.check("an export");
 
     // The restored database lacks the later rows, so the load's own checks end here.
     let starts = database.starts().len();
-    database.run_recipe(via, "Restore a volume", "on a manager: restore");
+    database.run_recipe(via, "Import an archive", "on a manager: restore");
     wait_for(
         "the restored database",
         || database.starts(),

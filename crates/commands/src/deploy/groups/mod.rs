@@ -1,0 +1,214 @@
+//! Asks the cluster where the groups of a deployment will run, describes them in the plan, and
+//! writes the chosen nodes into the specs.
+
+mod forecast;
+mod labels;
+mod locate;
+mod notes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::{
+    client::Client,
+    convert::options,
+    wire::{
+        DeployedGroup, DeployedService, DeploymentCheck, DeploymentVerdict, Mount, ServiceSpec,
+    },
+};
+use shoal_types::project_files;
+
+pub(super) use self::forecast::{Forecast, Forecaster};
+use self::{
+    labels::{keep_ungrouped, resolve_links, set_nodes},
+    locate::locate_host_paths,
+    notes::{describe, notes_without_groups, proxy_note, refusal},
+};
+use super::{
+    defaults::Cluster,
+    proxies::{self, Reach},
+};
+use crate::{
+    error::{CliError, Result},
+    output,
+    stack::{
+        compose::Loaded,
+        convert::Stack,
+        deploy::Deployment,
+        desired::Desired,
+        plan::Existing,
+        step::{Plan, Step},
+    },
+};
+
+/// Fails if a group cannot run on any node.
+pub(super) async fn plan(
+    deployment: &mut Deployment<'_>,
+    existing: &Existing,
+    loaded: &mut Loaded,
+    cluster: Cluster,
+    forecaster: Forecaster<'_>,
+) -> Result<Forecast> {
+    if !cluster.supports_projects {
+        loaded
+            .report
+            .plan_notes
+            .extend(notes_without_groups(&deployment.desired));
+        return Ok(Forecast::default());
+    }
+    resolve_links(&mut deployment.desired, &deployment.stack, loaded);
+    loaded.report.check()?;
+    locate_host_paths(deployment, existing, loaded, forecaster.prunes).await?;
+
+    // An empty label turns the automatic links off.
+    let mut proxies = proxies::find(&deployment.desired);
+    let labels: Vec<_> = specs(&deployment.desired)
+        .map(|spec| spec.labels.clone())
+        .collect();
+    for spec in specs(&deployment.desired) {
+        if spec
+            .labels
+            .get(options::GROUP_WITH)
+            .is_some_and(String::is_empty)
+        {
+            proxies.retain(|proxy| *proxy != spec.name);
+        }
+    }
+
+    // The links of a proxy are a guess, so they give way to constraints and data.
+    let (mut verdict, mut unseen) = (DeploymentVerdict::default(), BTreeMap::new());
+    for reach in [Reach::Stack, Reach::Backends, Reach::Nothing] {
+        for (service, labels) in deployment.desired.services.iter_mut().zip(&labels) {
+            service.spec.labels.clone_from(labels);
+        }
+        for proxy in &proxies {
+            unseen.insert(proxy, proxies::link(&mut deployment.desired, proxy, reach));
+        }
+
+        let Some(answer) = forecaster.ask(deployment, existing).await? else {
+            let note =
+                "The project is too large to plan its groups; they get their nodes as they start";
+            loaded.report.plan_notes.push(note.to_owned());
+            return Ok(Forecast::default());
+        };
+        verdict = answer;
+        let mut refused = verdict
+            .groups
+            .iter()
+            .filter(|group| !group.problem.is_empty());
+        if !refused.any(|group| group.services.iter().any(|name| proxies.contains(name))) {
+            break;
+        }
+    }
+
+    let warnings = keep_ungrouped(&mut deployment.desired, existing, &verdict.groups);
+    if !warnings.is_empty()
+        && let Some(answer) = forecaster.ask(deployment, existing).await?
+        && answer.problems.is_empty()
+    {
+        verdict = answer;
+        warnings.iter().for_each(output::note);
+        loaded.report.plan_notes.extend(warnings);
+    }
+
+    for group in verdict
+        .groups
+        .iter()
+        .filter(|group| !group.problem.is_empty())
+    {
+        let first = specs(&deployment.desired).find(|spec| group.services.contains(&spec.name));
+        let name = first.map_or("", |spec| key(&deployment.stack, &spec.name));
+        loaded.report.problem(&["services", name], refusal(group));
+    }
+    loaded.report.check()?;
+
+    let notes = &mut loaded.report.plan_notes;
+    for group in &verdict.groups {
+        if !group.node.is_empty() && stays(group) {
+            loaded.report.standing_notes.extend(describe(group));
+        } else {
+            notes.extend(describe(group));
+        }
+    }
+    notes.extend(
+        unseen
+            .iter()
+            .map(|(proxy, others)| proxy_note(proxy, others)),
+    );
+    set_nodes(&mut deployment.desired, existing, &verdict.groups);
+    Ok(Forecast::of(&verdict, |name| {
+        is_filled(&deployment.desired, name)
+    }))
+}
+
+/// Describes the groups that a rollback moves, and the volumes that it finds empty. Fails if a
+/// group could not run on any node.
+pub(super) async fn check_rollback(api: &Client, plan: &mut Plan) -> Result<Forecast> {
+    let mut request = DeploymentCheck::default();
+    for step in &plan.steps {
+        match step {
+            Step::Remove(service) => request.remove.push(service.id.clone()),
+            Step::Submit(submission) => request.services.push(DeployedService {
+                id: submission.old.as_ref().map(|old| old.id.clone()),
+                spec: submission.spec.clone(),
+            }),
+            _ => {}
+        }
+    }
+    let verdict = match api.check_deployment(&request).await {
+        Err(error) if error.status() == Some(413) => return Ok(Forecast::default()),
+        verdict => verdict?,
+    };
+
+    if let Some(group) = verdict
+        .groups
+        .iter()
+        .find(|group| !group.problem.is_empty())
+    {
+        return Err(CliError::message(format!(
+            "cannot roll back: {}",
+            refusal(group)
+        )));
+    }
+    let moved = verdict.groups.iter().filter(|group| !stays(group));
+    plan.notes.extend(moved.flat_map(describe));
+    let forecast = Forecast::of(&verdict, |_| false);
+    plan.data.extend(forecast.lines.values().cloned());
+    Ok(forecast)
+}
+
+fn specs(desired: &Desired) -> impl Iterator<Item = &ServiceSpec> {
+    desired.services.iter().map(|service| &service.spec)
+}
+
+fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task_template
+        .container_spec
+        .iter()
+        .flat_map(|container| &container.mounts)
+}
+
+/// Returns a service's key in the Compose file.
+fn key<'a>(stack: &Stack<'_>, name: &'a str) -> &'a str {
+    name.strip_prefix(&stack.scope("")).unwrap_or(name)
+}
+
+/// Returns whether the volume replaces a path of the project. Such a volume has its own plan line.
+fn is_filled(desired: &Desired, volume: &str) -> bool {
+    let named = specs(desired)
+        .flat_map(mounts)
+        .filter(|mount| mount.source == volume);
+    let mut options = named.filter_map(|mount| mount.volume_options.as_ref());
+    options.any(|options| options.labels.contains_key(project_files::PATH_LABEL))
+}
+
+/// Returns whether all of the group's tasks and existing data are on its node.
+fn stays(group: &DeployedGroup) -> bool {
+    let mut holders = group
+        .volumes
+        .iter()
+        .chain(&group.paths)
+        .flat_map(|data| &data.nodes);
+    group.relocated.is_empty() && holders.all(|node| *node == group.node)
+}

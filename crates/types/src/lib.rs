@@ -14,6 +14,7 @@ mod cause;
 pub mod check;
 pub mod extension;
 pub mod format;
+pub mod host_path;
 mod id;
 pub mod image;
 pub mod metrics;

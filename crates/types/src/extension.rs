@@ -106,6 +106,8 @@ extensions! {
         85 => recovery: Option<Box<crate::object::Recovery>>, level STORAGE;
         /// The port on which every manager accepts access tokens, or 0.
         140 => api_port: u16, level WORKFLOWS;
+        /// The data that users have included in backups, or excluded from them.
+        190 => backup_rules: Vec<crate::coverage::BackupRule>, level CHANGES;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -166,6 +168,8 @@ extensions! {
         158 => is_unprivileged: bool, level BASE;
         /// The ingress ports that the daemon is not permitted to bind, each with the reason.
         159 => denied_ports: BTreeMap<String, String>, level BASE;
+        /// The written data that no spec shows. It is reported only while backups are on.
+        190 => written_mounts: std::collections::BTreeSet<crate::coverage::WrittenMount>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -282,6 +286,8 @@ extensions! {
         142 => stack_lifetime: Option<std::time::Duration>, level WORKFLOWS;
         /// The deployments of a stack, in its newest record and its lease. No node acts on them.
         157 => history: Vec<crate::object::HistoryEntry>, level EXTENSIONS;
+        /// The volume stands for this [directory](crate::host_path) of its home, and never moves.
+        190 => host_path: Option<std::path::PathBuf>, level CHANGES;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
@@ -308,6 +314,10 @@ extensions! {
         85 => is_drill: bool, level STORAGE;
         /// The replicated volumes whose home is the node.
         95 => replicated: BTreeMap<String, crate::object::ReplicatedVolume>, level STORAGE;
+        /// The node's saved directories, by the name of their volume.
+        190 => directories: BTreeMap<String, crate::host_path::SavedDirectory>, level CHANGES;
+        /// Backups are on, so the node reports [`NodeDescriptionExtensions::written_mounts`].
+        191 => has_backups: bool, level CHANGES;
     }
 }
 

@@ -12,6 +12,7 @@ mod allow;
 pub mod anonymous;
 mod cause;
 pub mod check;
+pub mod coverage;
 pub mod extension;
 pub mod format;
 pub mod host_path;

@@ -106,16 +106,21 @@ pub(crate) fn renew(
             .unwrap_or_default());
     };
 
-    let earlier_volumes = match stored.and_then(|stored| stored.body.expiry.as_ref()) {
-        Some(expiry) => expiry.earlier_volumes.clone(),
-        None => inventory::known_volumes(state, stack),
-    };
+    let (earlier_volumes, skips_backups) =
+        match stored.and_then(|stored| stored.body.expiry.as_ref()) {
+            Some(expiry) => (expiry.earlier_volumes.clone(), expiry.skips_backups),
+            None => (
+                inventory::known_volumes(state, stack),
+                state.supports(FeatureLevel::CHANGES),
+            ),
+        };
     let body = StackState {
         expiry: Some(Expiry {
             lifetime,
             remaining: lifetime,
             counted_at: now,
             earlier_volumes,
+            skips_backups,
         }),
         ..StackState::default()
     };

@@ -31,6 +31,9 @@ pub struct Expiry {
     pub counted_at: Timestamp,
     /// The volumes that a stack of this name used before it had an expiry.
     pub earlier_volumes: BTreeSet<String>,
+    /// Backups omit the stack unless a user includes it. Previews of release 0.4.0 lack this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_backups: bool,
 }
 
 impl Expiry {

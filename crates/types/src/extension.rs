@@ -288,6 +288,8 @@ extensions! {
         157 => history: Vec<crate::object::HistoryEntry>, level EXTENSIONS;
         /// The volume stands for this [directory](crate::host_path) of its home, and never moves.
         190 => host_path: Option<std::path::PathBuf>, level CHANGES;
+        /// The backups of this record have shrunk, and no user has accepted that.
+        197 => shrinkage: Option<Box<crate::object::Shrinkage>>, level CHANGES;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

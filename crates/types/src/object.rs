@@ -47,7 +47,8 @@ pub use self::{
 };
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use backup::{
-    BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup, RecoveryFile,
+    BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup,
+    PROJECT_BACKUP, RecoveryFile, Shrinkage,
 };
 pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};

@@ -11,6 +11,8 @@ use crate::{
 
 /// The name that selects the backups of the cluster itself. No volume can have it.
 pub const CLUSTER_BACKUP: &str = "_cluster";
+/// With the name of a project after it, this selects that project's restore points.
+pub const PROJECT_BACKUP: &str = "_project.";
 
 /// The body of a [`BackupConfig`](super::BackupConfig).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +60,7 @@ pub struct BackupState {
 pub struct BackupRun {
     pub id: String,
     pub node: NodeId,
-    /// The volume's epoch, or the fingerprint of the cluster's content.
+    /// The volume's epoch, the project's generation, or the fingerprint of the cluster's content.
     pub revision: u64,
     pub started_at: Timestamp,
 }
@@ -71,6 +73,15 @@ pub struct LastBackup {
     /// The value of [`BackupRun::revision`].
     pub revision: u64,
     pub started_at: Timestamp,
+}
+
+/// A sudden loss of size between two backups of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shrinkage {
+    /// The last backup before the loss.
+    pub before: LastBackup,
+    /// The start of the first run after it.
+    pub at: Timestamp,
 }
 
 /// The last of one or more consecutive failures.

@@ -1,4 +1,4 @@
-//! Writes and reads the backup of the cluster, for the leader on this node.
+//! Writes and reads the backup of the cluster or of a project, for the leader on this node.
 //!
 //! The backup is one tar archive: the leader's files, followed by the entries of an image archive.
 //! It passes through restic's standard input and output, so no secret is written to a disk.
@@ -9,7 +9,6 @@ use futures_util::TryFutureExt as _;
 use shoal_engine::{Engine, image::ProgressSink};
 use shoal_storage::restic::{Restic, Tags};
 use shoal_transport::{
-    clock,
     codec::MAX_ENCODED_BYTES,
     stream::{Stream, read_frame, write_frame},
 };
@@ -59,16 +58,18 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
         Request::Save {
             repository,
             cluster,
+            epoch,
             run,
+            time,
             images,
         } => {
             let files = receive_files(stream).await?;
             let restic = backups::open(engine, &repository).await?;
             let tags = Tags {
                 cluster,
-                epoch: 0,
+                epoch,
                 run,
-                time: clock::now(),
+                time,
             };
             let work = save(engine, peers, &restic, &tags, &files, images);
             until_closed(stream, work).await

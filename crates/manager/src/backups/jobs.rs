@@ -125,8 +125,14 @@ impl<'a> Worker<'a> {
             }
 
             if name == CLUSTER_BACKUP {
-                let saved =
-                    recovery::back_up(&self.control.hub, &state, self.leader, repository, &run.id);
+                let saved = recovery::back_up(
+                    &self.control.hub,
+                    &state,
+                    self.leader,
+                    repository,
+                    &run.id,
+                    None,
+                );
                 results.insert(name.clone(), saved.await.map_err(Failure::other));
             } else {
                 common_run = Some(run);

@@ -10,11 +10,13 @@
 mod jobs;
 mod node;
 mod plan;
+pub(crate) mod points;
 mod records;
 mod repository;
 mod requests;
 mod retention;
 mod run;
+mod run_id;
 mod setup;
 mod status;
 mod subject;

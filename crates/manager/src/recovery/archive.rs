@@ -1,15 +1,16 @@
-//! Asks the agent of the leader's own node to write or read a cluster backup.
+//! Asks the agent of the leader's own node to write or read a cluster backup or a restore point.
 
 use std::time::Duration;
 
 use shoal_raft_store::State;
 use shoal_transport::{
+    clock,
     codec::MAX_ENCODED_BYTES,
     stream::{Stream, read_frame, write_frame},
 };
 use shoal_types::{
     NodeId,
-    object::File,
+    object::{File, Point},
     wire::{
         Open,
         backup::Repository,
@@ -25,22 +26,29 @@ use crate::{error_chain, hub::Hub};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const OPEN_RETRY: Duration = Duration::from_millis(100);
 const NO_RESULT: &str = "the leader's node reported no result";
+const POINT: &str = "point.json";
 
-/// Backs up `state`. Returns the backup's ID and size.
+/// Backs up `state`, for a project with its point and generation. Returns the ID and the size.
 pub(crate) async fn back_up(
     hub: &Hub,
     state: &State,
     node: NodeId,
     repository: Repository,
     run: &str,
+    point: Option<(&Point, u64)>,
 ) -> Result<(String, u64), String> {
     let cluster = state.cluster().ok_or("there is no cluster")?.id;
-    let (files, images) = (content::encode(state)?, content::images(state));
+    let (mut files, images) = (content::encode(state)?, content::images(state));
+    if let Some((point, _)) = point {
+        files.insert(POINT.to_owned(), content::to_json(point)?);
+    }
 
     let request = Request::Save {
         repository,
         cluster,
+        epoch: point.map_or(0, |(_, generation)| generation),
         run: run.to_owned(),
+        time: point.map_or_else(clock::now, |(point, _)| point.at),
         images: images.keys().cloned().collect(),
     };
     let mut stream = open(hub, node, &request).await?;
@@ -75,16 +83,43 @@ pub(super) async fn read(
     repository: Repository,
     id: String,
 ) -> Result<Content, String> {
+    content::decode(&read_files(hub, node, repository, id).await?)
+}
+
+/// Returns a project's restore point, and the project's objects at that moment.
+pub(crate) async fn read_point(
+    hub: &Hub,
+    node: NodeId,
+    repository: Repository,
+    id: &str,
+) -> Result<(Point, State), String> {
+    let files = read_files(hub, node, repository, id.to_owned()).await?;
+    let state = content::decode(&files)?.state;
+    let point = files
+        .get(POINT)
+        .and_then(|bytes| serde_json::from_slice(bytes).ok());
+    Ok((
+        point.ok_or_else(|| format!("it has no valid {POINT}"))?,
+        state,
+    ))
+}
+
+async fn read_files(
+    hub: &Hub,
+    node: NodeId,
+    repository: Repository,
+    id: String,
+) -> Result<Files, String> {
     let mut stream = open(hub, node, &Request::Read { repository, id }).await?;
     let mut files = Files::new();
     while let Part::File(path, file) = receive(&mut stream).await? {
         files.insert(path, file.data);
     }
-    content::decode(&files)
+    Ok(files)
 }
 
 /// Stores the images of the backup of `lost` on `node`.
-pub(super) async fn load_images(
+pub(crate) async fn load_images(
     hub: &Hub,
     node: NodeId,
     repository: Repository,

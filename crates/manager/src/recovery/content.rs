@@ -240,7 +240,7 @@ fn without_node_keys(mut object: StoredObject) -> StoredObject {
     object
 }
 
-fn to_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
+pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
     serde_json::to_vec_pretty(value).map_err(|error| error.to_string())
 }
 

@@ -3,7 +3,7 @@
 //! `content` defines the backup's files, and `archive` exchanges them with this node's agent.
 //! `import`, `volumes` and `warnings` are the decisions of a recovery, which `run` executes.
 
-mod archive;
+pub(crate) mod archive;
 mod content;
 mod hold;
 mod import;

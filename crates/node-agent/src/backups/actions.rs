@@ -6,15 +6,14 @@ use shoal_engine::volumes::VolumeError;
 use shoal_storage::restic::{self, Restic, Tags};
 use shoal_types::{
     ClusterId,
-    wire::backup::{Action, Failure, Outcome, Phase, Progress, Repository, Request, Source},
+    wire::backup::{
+        Action, Failure, LIST_LIMIT, Outcome, Phase, Progress, Repository, Request, Source,
+    },
 };
 use tokio::sync::{Semaphore, watch};
 
 use super::{delete, failed};
 use crate::task::worker::WorkerContext;
-
-/// A list has only this many of the newest backups, so that it fits into one frame.
-const LIST_LIMIT: usize = 3000;
 
 /// Restores and short commands have their own queues, because a backup can take hours.
 static LONG_JOBS: Semaphore = Semaphore::const_new(1);

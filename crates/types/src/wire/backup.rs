@@ -13,6 +13,9 @@ mod target;
 
 pub use target::{Location, Target};
 
+/// A list has only this many of the newest backups, so that it fits into one frame.
+pub const LIST_LIMIT: usize = 3000;
+
 /// A restic repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repository {

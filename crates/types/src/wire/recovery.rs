@@ -1,4 +1,5 @@
-//! The frames with which the leader's own node writes and reads a backup of the cluster.
+//! The frames with which the leader's own node writes and reads a backup of the cluster, or of
+//! a project's objects. Both ends are in one process, so the format may change.
 //!
 //! The leader sends one [`Request`]. [`Part`]s follow: the files in the direction of the data, and
 //! then the node's result.
@@ -6,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::Repository;
-use crate::ClusterId;
+use crate::{ClusterId, Timestamp};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -14,7 +15,9 @@ pub enum Request {
     Save {
         repository: Repository,
         cluster: ClusterId,
+        epoch: u64,
         run: String,
+        time: Timestamp,
         images: Vec<String>,
     },
     /// Sends the files of the backup `id`.

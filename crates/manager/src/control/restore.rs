@@ -98,7 +98,7 @@ impl Control {
         };
         let companions = state
             .volume(name)
-            .map(|v| restore_points::companions(&state, v));
+            .map(|v| volumes::sets::companions(&state, v));
         Ok(RestorePlan {
             point,
             node,

@@ -15,7 +15,8 @@ use crate::{
     transfer::operations::call,
     volumes::{
         self, VolumeError,
-        restore_points::{LATEST, images_with, snapshot_nodes},
+        restore_points::{LATEST, snapshot_nodes},
+        sets::images_with,
     },
 };
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::State;
 use shoal_types::{
+    Slot, TaskId,
     format::FeatureLevel,
-    object::{NodeDescription, Task, TaskSlot},
+    object::{EndpointAtBirth, NodeDescription, Service, Task, TaskSlot},
     spec::{Mount, MountKind, Protect, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy},
     template::{self, Scope},
 };
@@ -142,4 +143,21 @@ pub(super) fn protected(task: &Task) -> BTreeMap<String, Protect> {
         Some((expand(named(mount)?.0, task)?, protect))
     });
     requests.collect()
+}
+
+/// Returns a task like the one that the service would create in `slot`.
+pub(crate) fn next_task(service: &Service, slot: Slot) -> Task {
+    let mut task = Task {
+        service_name: service.spec.name.clone(),
+        slot: TaskSlot::Slot(slot),
+        service_labels: service.spec.labels.clone(),
+        spec_version: service.spec_version,
+        endpoint: EndpointAtBirth {
+            mode: service.spec.endpoint.mode,
+            ports: service.spec.endpoint.ports.clone(),
+        },
+        ..Task::new(TaskId::MIN, service.id, service.spec.task.clone())
+    };
+    task.extensions.compose = service.spec.extensions.compose;
+    task
 }

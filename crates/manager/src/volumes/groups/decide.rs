@@ -5,25 +5,28 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, MovePhase, Node, NodeState, Service},
+    object::{Move, MovePhase, Node, Service},
     spec::{RestartCondition, VolumePolicy},
 };
 
-use super::{
-    host_paths::describe,
-    members::{Member, ServiceGroup, stack},
-    records::membership,
-    room::Room,
-    survey::{Survey, only},
-};
+use super::room::Room;
 use crate::{
     schedule::NodeIndex,
     volumes::{
-        group::{Group, User, copy_on, is_drained, node_name, users},
-        moves::{Step, delay},
-        outage,
-        replicas::has_replica,
-        restore,
+        copies::{
+            outage,
+            outdated::outdated,
+            replication::has_replica,
+            survey::{Survey, only},
+        },
+        moves::plan::{Step, delay},
+        nodes::{copy_on, is_drained, is_usable, node_name},
+        sets::{
+            host_paths::describe,
+            linked::VolumeSet,
+            members::{Member, ServiceGroup, membership, stack},
+        },
+        users::{User, users},
     },
 };
 
@@ -137,10 +140,10 @@ impl<'a> Case<'a> {
         if let Some(reason) = self.survey.split(self.state) {
             return Progress::Split(reason);
         }
-        let outdated = records
+        let doubt = records
             .iter()
-            .find_map(|volume| restore::outdated(self.state, volume));
-        if let Some(reason) = outdated.or_else(|| self.unreachable_data()) {
+            .find_map(|volume| outdated(self.state, volume));
+        if let Some(reason) = doubt.or_else(|| self.unreachable_data()) {
             return Progress::Waiting(reason);
         }
 
@@ -340,7 +343,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns the group's volumes by their home.
-    fn cargoes(&self) -> Vec<(NodeId, Group<'a>)> {
+    fn cargoes(&self) -> Vec<(NodeId, VolumeSet<'a>)> {
         let homes: BTreeSet<NodeId> = self.survey.volumes.values().flatten().copied().collect();
         let homes = homes.into_iter();
         homes
@@ -349,7 +352,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns why the group's data cannot come to `node`.
-    fn obstacle(&self, cargoes: &[(NodeId, Group<'_>)], node: &Node) -> Option<String> {
+    fn obstacle(&self, cargoes: &[(NodeId, VolumeSet<'_>)], node: &Node) -> Option<String> {
         let host = node_name(self.state, node.id);
         if let Some(path) = self.survey.pin_against(node.id) {
             return Some(format!("the {path} is not on {host}"));
@@ -514,10 +517,6 @@ impl<'a> Case<'a> {
     fn is_drained(&self, node: NodeId) -> bool {
         self.state.node(&node).is_some_and(|node| is_drained(node))
     }
-}
-
-pub(super) fn is_usable(node: &Node) -> bool {
-    node.status.state != NodeState::Down && !is_drained(node)
 }
 
 fn suits(users: &[&User<'_>], node: &Node) -> bool {

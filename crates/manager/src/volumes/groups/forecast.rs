@@ -10,19 +10,19 @@ use shoal_types::{
 };
 
 use super::{
-    decide::{Decision, GroupPlanner, Progress, is_usable},
-    members::{Member, ServiceGroup},
+    decide::{Decision, GroupPlanner, Progress},
     records::volume_records,
     room::clash,
-    survey::{Nodes, Survey, has_started},
 };
 use crate::{
     draft::Draft,
     schedule::{NodeIndex, cdi_devices, platform_names, runs_image},
     volumes::{
-        fence::tasks_using,
-        group::{next_task, node_name},
-        mounts,
+        copies::survey::{Nodes, Survey, has_started},
+        mounts::{self, next_task},
+        nodes::{is_usable, node_name},
+        sets::members::{Member, ServiceGroup},
+        users::tasks_using,
     },
 };
 

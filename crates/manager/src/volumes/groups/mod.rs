@@ -2,8 +2,8 @@
 //!
 //! Each planning pass takes these steps:
 //!
-//! 1. `members` derives the groups from the stored specs.
-//! 2. `survey` finds the nodes that have a group's volumes and host paths.
+//! 1. `sets::members` derives the groups from the stored specs.
+//! 2. `copies::survey` finds the nodes that have a group's volumes and host paths.
 //! 3. `decide` chooses the home, and the next move towards it. `room` checks the node's capacity.
 //! 4. `records` stores the result, so that the orchestrator replaces tasks on other nodes.
 //! 5. `site` places each new task.
@@ -12,24 +12,23 @@
 //! specs first, and the client writes the chosen node into each spec as a preference.
 
 mod decide;
-mod forecast;
-mod host_paths;
-mod members;
+pub(super) mod forecast;
 mod records;
 mod room;
 mod site;
-mod stray_files;
-mod survey;
 
 pub use self::forecast::GroupForecast;
 pub(crate) use self::{
     decide::{Decision, GroupPlanner, Progress},
     forecast::{empty_volumes, forecast},
-    host_paths::is_data,
-    members::ServiceGroup,
-    records::{home_records, membership, volume_records},
+    records::{home_records, volume_records},
     site::{mounts_former_data, writes_path_alone},
-    stray_files::stray_files,
 };
-pub(super) use self::{host_paths::writes_host_path, records::is_grouped, survey::Survey};
-pub use host_paths::bound_data_paths;
+pub use super::sets::host_paths::bound_data_paths;
+pub(crate) use super::{
+    copies::stray_files::stray_files,
+    sets::{
+        host_paths::is_data,
+        members::{ServiceGroup, membership},
+    },
+};

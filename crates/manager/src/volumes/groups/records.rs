@@ -6,32 +6,17 @@ use rand::{Rng, RngExt};
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     Id, Timestamp,
-    object::{Homes, HomesState, Kind, Membership, Service, Volume, kind},
+    object::{Homes, HomesState, Kind, Membership, Volume, kind},
 };
 
-use super::{
-    decide::{Decision, Progress, is_usable},
-    members::{ServiceGroup, stack},
-    survey::{locate, only},
+use super::decide::{Decision, Progress};
+use crate::volumes::{
+    copies::survey::{locate, only},
+    homes::adopt::found_volume,
+    lifecycle::claim_epoch,
+    nodes::is_usable,
+    sets::members::ServiceGroup,
 };
-use crate::volumes::{adopt::found_volume, group::claim_epoch};
-
-/// Returns the recorded state of the service's group, if it belongs to one.
-pub(crate) fn membership(state: &State, service: &Service) -> Option<Membership> {
-    if !service.spec.extensions.compose {
-        return None;
-    }
-    let homes = state.get_by_name::<kind::Homes>(stack(service))?;
-    homes.body.members.get(&service.id).copied()
-}
-
-/// Returns whether a group decides when the volume moves.
-pub(in crate::volumes) fn is_grouped(state: &State, volume: &Volume) -> bool {
-    let users = crate::volumes::group::users(state, volume);
-    users
-        .iter()
-        .any(|user| membership(state, user.service).is_some())
-}
 
 /// Returns the changes that claim the group's existing volumes, and list its members as users.
 pub(crate) fn volume_records(

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use shoal_raft_store::State;
 use shoal_types::{NodeId, spec::RestartCondition};
 
-use super::members::{Member, ServiceGroup};
-use crate::schedule::{NodeIndex, host_ports, takes_new_tasks};
+use crate::{
+    schedule::{NodeIndex, host_ports, takes_new_tasks},
+    volumes::sets::members::{Member, ServiceGroup},
+};
 
 /// The tasks and reservations that groups will add to a node.
 #[derive(Debug, Clone, Copy, Default)]

@@ -9,17 +9,20 @@ use shoal_types::{
     spec::{RestartCondition, VolumePolicy},
 };
 
-use super::{
-    decide::{Decision, Progress, is_usable},
-    host_paths::{self, overlap},
-    members::stack,
-    survey::{Nodes, has_started, locate},
-};
+use super::decide::{Decision, Progress};
 use crate::volumes::{
-    fence::is_stopping_before,
-    group::{next_task, node_name},
-    mounts, outage,
-    placement::{Need, Placement, need_at_home},
+    copies::{
+        outage,
+        survey::{Nodes, has_started, locate},
+    },
+    fence::writers::is_stopping_before,
+    mounts::{self, next_task},
+    nodes::{is_usable, node_name},
+    placement::named::{Need, Placement, need_at_home},
+    sets::{
+        host_paths::{self, overlap},
+        members::stack,
+    },
 };
 
 impl Decision {

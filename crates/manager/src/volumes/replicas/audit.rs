@@ -10,19 +10,12 @@ use shoal_types::{
 
 use super::{
     jobs::{Outcome, Work},
-    tracker::{Now, Tracker},
+    tracker::{Audit, Now, Tracker},
 };
 
 const INTERVAL: Duration = Duration::from_hours(7 * 24);
 /// The interval while the home is damaged, so that the problem ends soon after a repair.
 const DAMAGED_INTERVAL: Duration = Duration::from_hours(1);
-
-pub(super) struct Audit {
-    pub(super) sequence: u64,
-    began: Timestamp,
-    /// Each node's digests or damage; `None` until it has answered.
-    results: BTreeMap<NodeId, Option<Outcome>>,
-}
 
 impl Tracker {
     /// Starts or continues a verification. `replicas` are those that can be reached.

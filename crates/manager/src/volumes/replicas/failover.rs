@@ -3,7 +3,7 @@
 //! The leader asks the replicas for their snapshots, commits the new home with the newest one,
 //! and then has that node clone it. No node ever has an epoch that is not committed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
@@ -13,87 +13,20 @@ use shoal_types::{
 };
 
 use super::{
-    guests::exclusion,
     jobs::Work,
-    record,
+    request::{FailoverError, FailoverPlan, FailoverRequest},
     tracker::{Now, Tracker},
     unit::Member,
 };
 use crate::{
     schedule::takes_new_tasks,
     volumes::{
-        group::{claim_epoch, node_name},
-        outage, split,
-        transfers::is_ready,
+        copies::{outage, replication, split},
+        fence::guests::exclusion,
+        lifecycle::claim_epoch,
+        nodes::{is_ready, node_name},
     },
 };
-
-/// A user's request to promote a replica.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FailoverRequest {
-    pub name: String,
-    /// The home that the user gives up. If the volume has another one, the request fails.
-    pub from: Option<NodeId>,
-    /// `None` selects the replica with the newest data.
-    pub to: Option<NodeId>,
-    /// Permits a failover from a home that is up.
-    pub is_forced: bool,
-    pub is_dry_run: bool,
-}
-
-/// The effect of a failover.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FailoverPlan {
-    pub volumes: Vec<String>,
-    pub from: NodeId,
-    pub to: NodeId,
-    /// Later writes are only on the former home.
-    pub data_at: Timestamp,
-    /// The tasks on the former home are stopped or isolated before the new ones start.
-    pub is_fenced: bool,
-    /// Describes the data of the same tasks that has no replicas.
-    pub left_behind: Vec<String>,
-}
-
-/// Why a failover is refused. Nodes appear with their names.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FailoverError {
-    #[error("it has no replica. To use a backup: shoal volume restore {0} --from latest")]
-    NoReplica(String),
-    #[error(
-        "its home {home} is not down. To lose no writes: shoal volume move {name} NODE. \
-         If the home's copy is damaged, pass --force"
-    )]
-    HomeIsUp { name: String, home: String },
-    #[error("its home or the leader has changed; check it with: shoal volume ls --cluster")]
-    Changed,
-    #[error("another failover is in progress")]
-    Busy,
-    #[error("a node may have newer data than the managers know of; see: shoal status")]
-    Outdated,
-    #[error("{0}")]
-    Unusable(String),
-}
-
-/// The search for a new home.
-#[derive(Default)]
-pub(super) struct Election {
-    /// A user's request, with its ID.
-    pub(super) request: Option<(u64, FailoverRequest)>,
-    /// The complete snapshots of each replica that has answered, by member.
-    pub(super) snapshots: BTreeMap<NodeId, Vec<Vec<SnapshotId>>>,
-    /// Why the chosen replica cannot be promoted yet.
-    pub(super) blocker: Option<String>,
-}
-
-impl Election {
-    /// Returns whether a snapshot is being chosen, which no round may delete.
-    pub(super) fn is_binding(&self) -> bool {
-        self.request
-            .as_ref()
-            .is_some_and(|(_, request)| !request.is_dry_run)
-    }
-}
 
 /// A replica, and its snapshot of each member.
 type Choice = (NodeId, Vec<SnapshotId>);
@@ -243,12 +176,12 @@ impl Tracker {
             volume.end_operation(Some("the volume has failed over".to_owned()), now.wall);
 
             let mut new = member.record.clone();
-            record::disarm(&mut new);
+            replication::disarm(&mut new);
             new.replicas.remove(&to);
             new.replicas.insert(from, ReplicaState::Diverged);
             (new.epoch, new.promotion) = (epoch, Some(*snapshot));
             new.handover = None;
-            record::pass_on_damage(&mut new, !is_lost);
+            replication::pass_on_damage(&mut new, !is_lost);
             new.last_failover = Some(FailoverRecord {
                 from,
                 to,
@@ -256,7 +189,7 @@ impl Tracker {
                 data_at,
                 is_automatic,
             });
-            changes.push(record::store(volume, Some(new)));
+            changes.push(replication::store(volume, Some(new)));
         }
         for task in self.tasks_on(state, from) {
             let (id, desired) = (task.id, Desired::Shutdown);

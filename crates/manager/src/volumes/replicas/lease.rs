@@ -4,31 +4,21 @@ use std::{collections::BTreeMap, time::Duration};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Timestamp,
-    object::{ReplicaState, Replication},
+    NodeId, Timestamp,
+    object::{ReplicaState, ReplicatedVolume, Replication},
     wire::{LEASE_DURATION, LeaseAction, LeasedVolume},
 };
 
 use super::{jobs::Work, tracker::Tracker, unit::Member};
-use crate::volumes::transfers::is_ready;
+use crate::volumes::{
+    copies::{outdated::is_in_doubt, replication::replica_nodes},
+    nodes::is_ready,
+};
 
 /// The time that the leader waits beyond a lease, because the home's clock may be slower.
 const MARGIN: Duration = Duration::from_secs(10);
 /// How long a new leader defers renewals for its first round. The previous lease covers this time.
 const FIRST_ROUND: Duration = Duration::from_secs(8);
-
-#[derive(Default)]
-pub(super) struct Lease {
-    /// When the last request for a renewal arrived.
-    pub(super) requested_at: Option<Timestamp>,
-    /// When the home began to wait for its last round before a shutdown.
-    pub(super) flush_at: Option<Timestamp>,
-    /// By volume, the lease that the home enforces, and the one that it wants to give up.
-    confirmed: BTreeMap<String, u64>,
-    suspended: BTreeMap<String, u64>,
-    /// By volume, the ID in the last request for a flush. Without a lease, no renewal ends a flush.
-    flushed: BTreeMap<String, u64>,
-}
 
 impl Tracker {
     pub(super) fn note_request(
@@ -138,4 +128,31 @@ impl Tracker {
     pub(super) fn has_expired(&self, now: Timestamp) -> bool {
         now.since(self.lease.requested_at.unwrap_or(self.since)) >= LEASE_DURATION + MARGIN
     }
+}
+
+/// Returns the volumes on `home` that can have replicas. A volume stays listed when its lease
+/// ends, because only that lets the node remove the fence.
+pub(crate) fn replicated_volumes(
+    state: &State,
+    home: NodeId,
+) -> BTreeMap<String, ReplicatedVolume> {
+    let volumes = state.volumes().filter_map(|volume| {
+        let record = volume.extensions.replication.as_ref();
+        let is_image = volume
+            .extensions
+            .protect
+            .as_ref()
+            .is_some_and(|p| p.is_image());
+        let (epoch, lease) = (volume.body.epoch, record.and_then(|record| record.lease));
+        (volume.body.home == Some(home) && (is_image || record.is_some())).then(|| {
+            let assigned = ReplicatedVolume {
+                epoch,
+                lease,
+                is_held: is_in_doubt(state, volume),
+                has_replicas: replica_nodes(volume).next().is_some(),
+            };
+            (volume.name.clone(), assigned)
+        })
+    });
+    volumes.collect()
 }

@@ -1,7 +1,7 @@
 //! Pure decisions about the replicas of protected volumes, and about failover.
 //!
 //! `unit` derives the sets of volumes that replicate together. For each, the leader has a `tracker`
-//! with the results of its term. From these, `roles` and `lease` compute the stored `record`, and
+//! with the results of its term. From these, `roles` and `lease` compute the stored record, and
 //! `rounds`, `audit` and `failover` list the `jobs` for the nodes. `replicator` combines them.
 //!
 //! Every change replaces a volume's record at a known version, so the state rejects a decision
@@ -9,29 +9,26 @@
 
 mod audit;
 mod failover;
-mod guests;
-mod jobs;
-mod lease;
-mod record;
-mod replicator;
+pub(super) mod jobs;
+pub(super) mod lease;
+pub(super) mod replicator;
+pub(super) mod request;
 mod roles;
 mod rounds;
-#[cfg(test)]
-mod simulation;
-mod tracker;
-mod unit;
+pub(super) mod tracker;
+pub(super) mod unit;
 
+pub(crate) use self::{
+    jobs::{Answer, Call, Fault, Outcome},
+    lease::replicated_volumes,
+    replicator::{Proposal, Replicator},
+    tracker::Now,
+    unit::has_successor,
+};
 pub use self::{
-    failover::{FailoverError, FailoverPlan, FailoverRequest},
-    record::pending_promotion,
+    request::{FailoverError, FailoverPlan, FailoverRequest},
     tracker::ReplicaProgress,
     unit::failover_obstacle,
 };
-pub(crate) use self::{
-    guests::{closed_nodes, exclusion},
-    jobs::{Answer, Call, Fault, Outcome},
-    record::{awaits_rounds, has_replica, replica_nodes, replicated_volumes},
-    replicator::{Proposal, Replicator},
-    tracker::Now,
-    unit::{escapes_fence, has_successor},
-};
+pub use super::copies::replication::pending_promotion;
+pub(crate) use super::fence::guests::{closed_nodes, exclusion};

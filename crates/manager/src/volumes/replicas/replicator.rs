@@ -5,16 +5,17 @@ use std::{collections::BTreeMap, mem};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, Timestamp, Version,
+    object::{Replication, SnapshotId},
     wire::{LeaseAction, LeaseRequest, LeasedVolume},
 };
 
 use super::{
-    failover::{FailoverError, FailoverPlan, FailoverRequest},
-    jobs::{Call, Outcome},
-    tracker::{Now, ReplicaProgress, Tracker},
-    unit::Unit,
+    jobs::{Answer, Call, Outcome, Slot, Work},
+    request::{FailoverError, FailoverPlan, FailoverRequest},
+    tracker::{Now, ReplicaProgress, Round, Tracker},
+    unit::{Member, Unit},
 };
-use crate::volumes::transfers::is_ready;
+use crate::volumes::{copies::replication, nodes::is_ready};
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -212,6 +213,76 @@ impl Tracker {
         proposal.changes.extend(self.failed_move(state));
         self.plan_promotion(state, now.steady);
         proposal
+    }
+
+    fn finish(&mut self, (work, node): Slot, outcome: Outcome, now: Timestamp) {
+        let lists = |answers: Vec<Answer>| -> Vec<Vec<SnapshotId>> {
+            answers.into_iter().map(Answer::into_snapshots).collect()
+        };
+        let is_home = node == self.unit.home;
+
+        match (work, outcome) {
+            (Work::Receive, outcome) => self.finish_round(node, outcome, now),
+            (Work::Verify, outcome) => self.finish_verification(node, outcome),
+            (Work::List, Ok(answers)) if is_home => self.inherited = Some(lists(answers)),
+            (Work::List, Ok(answers)) => {
+                self.election.snapshots.insert(node, lists(answers));
+            }
+            (Work::Take, Ok(answers)) => {
+                let sequence = answers.first().and_then(Answer::number);
+                self.latest = sequence.map(|sequence| Round {
+                    sequence,
+                    ..self.requested
+                });
+            }
+            (Work::Promote, Ok(_)) => self.is_promoted = true,
+            (Work::Drop, Ok(answers)) if is_home => {
+                self.is_dropped = true;
+                self.was_removed = answers.len() == self.unit.members.len();
+            }
+            (Work::Drop, Ok(_)) => self.links.entry(node).or_default().is_dropped = true,
+            (Work::Fetch, Err(_)) => self.links.entry(node).or_default().images.clear(),
+            _ => {}
+        }
+    }
+
+    /// Returns the changes that store the results so far. With `is_forced`, it also returns them
+    /// if they only raise the records' versions.
+    fn record_changes(&self, state: &State, now: Now, is_forced: bool) -> Vec<Change> {
+        let unit = &self.unit;
+        if unit.is_in_doubt(state) {
+            return Vec::new();
+        }
+
+        let roles = self.wanted_roles(state, now);
+        let has_ended = self.is_dropped && roles.is_empty() && unit.moving.is_none();
+        // Until the home's report arrives, the volume would look as if a user had removed it.
+        let is_promoted = self.is_promoted && self.is_reported(state);
+
+        let wanted = |member: &Member| {
+            let mut record = Replication {
+                replicas: roles.clone(),
+                promotion: member.record.promotion.filter(|_| !is_promoted),
+                ..member.record.clone()
+            };
+            if let (Some(round), Some(moving)) = (self.handover, unit.moving) {
+                record.handover = Some((moving, member.snapshot(round.sequence)));
+            }
+            self.record_lease(state, member, &mut record);
+            self.record_audit(&mut record);
+            Some(record).filter(|_| !has_ended)
+        };
+
+        let records = unit
+            .members
+            .iter()
+            .map(|member| (&member.volume, wanted(member)));
+        records
+            .filter(|(volume, new)| {
+                is_forced || volume.extensions.replication.as_deref() != new.as_ref()
+            })
+            .map(|(volume, new)| replication::store(volume.clone(), new))
+            .collect()
     }
 }
 

@@ -9,15 +9,14 @@ use shoal_types::{
 };
 
 use super::{
-    record::has_replica,
     tracker::{Now, Tracker},
     unit::{Roles, Unit},
 };
 use crate::{
     schedule::takes_new_tasks,
     volumes::{
-        group::{copy_on, is_drained},
-        transfers::is_ready,
+        copies::replication::has_replica,
+        nodes::{copy_on, is_drained, is_ready},
     },
 };
 

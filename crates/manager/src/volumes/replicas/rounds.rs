@@ -17,7 +17,7 @@ use super::{
     tracker::{Now, Round, Tracker},
     unit::Member,
 };
-use crate::volumes::transfers::is_ready;
+use crate::volumes::nodes::is_ready;
 
 /// A replica that fails to apply this many streams in a row gets a full copy.
 const REFUSALS: u32 = 3;

@@ -2,22 +2,19 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use shoal_raft_store::{Change, State};
+use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, ReplicaState, Replication, SnapshotId},
+    object::{Move, ReplicaState, SnapshotId},
     wire::{ImageFetch, ReplicaRequest},
 };
 
 use super::{
-    audit::Audit,
-    failover::Election,
-    jobs::{Answer, Call, Jobs, Outcome, Slot, Work},
-    lease::Lease,
-    record,
+    jobs::{Call, Jobs, Outcome, Slot, Work},
+    request::FailoverRequest,
     unit::{Member, Unit},
 };
-use crate::volumes::group::copy_on;
+use crate::volumes::nodes::copy_on;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
@@ -62,6 +59,46 @@ pub(super) struct Link {
     pub(super) images: Vec<ImageFetch>,
     /// By member.
     pub(super) sent_bytes: Vec<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Lease {
+    /// When the last request for a renewal arrived.
+    pub(super) requested_at: Option<Timestamp>,
+    /// When the home began to wait for its last round before a shutdown.
+    pub(super) flush_at: Option<Timestamp>,
+    /// By volume, the lease that the home enforces, and the one that it wants to give up.
+    pub(super) confirmed: BTreeMap<String, u64>,
+    pub(super) suspended: BTreeMap<String, u64>,
+    /// By volume, the ID in the last request for a flush. Without a lease, no renewal ends a flush.
+    pub(super) flushed: BTreeMap<String, u64>,
+}
+
+/// The search for a new home.
+#[derive(Default)]
+pub(super) struct Election {
+    /// A user's request, with its ID.
+    pub(super) request: Option<(u64, FailoverRequest)>,
+    /// The complete snapshots of each replica that has answered, by member.
+    pub(super) snapshots: BTreeMap<NodeId, Vec<Vec<SnapshotId>>>,
+    /// Why the chosen replica cannot be promoted yet.
+    pub(super) blocker: Option<String>,
+}
+
+impl Election {
+    /// Returns whether a snapshot is being chosen, which no round may delete.
+    pub(super) fn is_binding(&self) -> bool {
+        self.request
+            .as_ref()
+            .is_some_and(|(_, request)| !request.is_dry_run)
+    }
+}
+
+pub(super) struct Audit {
+    pub(super) sequence: u64,
+    pub(super) began: Timestamp,
+    /// Each node's digests or damage; `None` until it has answered.
+    pub(super) results: BTreeMap<NodeId, Option<Outcome>>,
 }
 
 pub(super) struct Tracker {
@@ -149,37 +186,6 @@ impl Tracker {
         self.ask_each((Work::List, node), now, list);
     }
 
-    pub(super) fn finish(&mut self, (work, node): Slot, outcome: Outcome, now: Timestamp) {
-        let lists = |answers: Vec<Answer>| -> Vec<Vec<SnapshotId>> {
-            answers.into_iter().map(Answer::into_snapshots).collect()
-        };
-        let is_home = node == self.unit.home;
-
-        match (work, outcome) {
-            (Work::Receive, outcome) => self.finish_round(node, outcome, now),
-            (Work::Verify, outcome) => self.finish_verification(node, outcome),
-            (Work::List, Ok(answers)) if is_home => self.inherited = Some(lists(answers)),
-            (Work::List, Ok(answers)) => {
-                self.election.snapshots.insert(node, lists(answers));
-            }
-            (Work::Take, Ok(answers)) => {
-                let sequence = answers.first().and_then(Answer::number);
-                self.latest = sequence.map(|sequence| Round {
-                    sequence,
-                    ..self.requested
-                });
-            }
-            (Work::Promote, Ok(_)) => self.is_promoted = true,
-            (Work::Drop, Ok(answers)) if is_home => {
-                self.is_dropped = true;
-                self.was_removed = answers.len() == self.unit.members.len();
-            }
-            (Work::Drop, Ok(_)) => self.links.entry(node).or_default().is_dropped = true,
-            (Work::Fetch, Err(_)) => self.links.entry(node).or_default().images.clear(),
-            _ => {}
-        }
-    }
-
     /// Returns whether the home has reported all volumes with their current epochs.
     pub(super) fn is_reported(&self, state: &State) -> bool {
         state.node(&self.unit.home).is_some_and(|home| {
@@ -187,45 +193,6 @@ impl Tracker {
                 copy_on(home, &member.volume.name).is_some_and(|c| c.epoch == member.record.epoch)
             })
         })
-    }
-
-    /// Returns the changes that store the results so far. With `is_forced`, it also returns them
-    /// if they only raise the records' versions.
-    pub(super) fn record_changes(&self, state: &State, now: Now, is_forced: bool) -> Vec<Change> {
-        let unit = &self.unit;
-        if unit.is_in_doubt(state) {
-            return Vec::new();
-        }
-
-        let roles = self.wanted_roles(state, now);
-        let has_ended = self.is_dropped && roles.is_empty() && unit.moving.is_none();
-        // Until the home's report arrives, the volume would look as if a user had removed it.
-        let is_promoted = self.is_promoted && self.is_reported(state);
-
-        let wanted = |member: &Member| {
-            let mut record = Replication {
-                replicas: roles.clone(),
-                promotion: member.record.promotion.filter(|_| !is_promoted),
-                ..member.record.clone()
-            };
-            if let (Some(round), Some(moving)) = (self.handover, unit.moving) {
-                record.handover = Some((moving, member.snapshot(round.sequence)));
-            }
-            self.record_lease(state, member, &mut record);
-            self.record_audit(&mut record);
-            Some(record).filter(|_| !has_ended)
-        };
-
-        let records = unit
-            .members
-            .iter()
-            .map(|member| (&member.volume, wanted(member)));
-        records
-            .filter(|(volume, new)| {
-                is_forced || volume.extensions.replication.as_deref() != new.as_ref()
-            })
-            .map(|(volume, new)| record::store(volume.clone(), new))
-            .collect()
     }
 
     /// Returns the measurements for the member at `index`. A failed promotion names the home.
@@ -263,5 +230,23 @@ impl Tracker {
     /// Returns the newest round that `node` has flushed.
     pub(super) fn current(&self, node: NodeId) -> Option<Round> {
         self.links.get(&node)?.current
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volumes::simulation::replicated_state;
+
+    #[test]
+    fn a_deleted_replica_returns_without_its_old_round() {
+        let (state, replica) = replicated_state();
+        let unit = || Unit::all(&state).remove(0);
+        let mut tracker = Tracker::new(unit(), Timestamp::EPOCH);
+        let link = tracker.links.entry(replica).or_default();
+        (link.current, link.is_dropped) = (Some(Round::default()), true);
+
+        tracker.update(unit());
+        assert!(tracker.current(replica).is_none());
     }
 }

@@ -14,15 +14,20 @@ use shoal_types::{
     wire::ImageFetch,
 };
 
-use super::record::{self, pending_promotion};
 use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
-        arrivals::image_fetch,
-        group::{Group, copy_on, users},
-        groups::{ServiceGroup, Survey, writes_host_path},
-        mounts, restore, split,
-        transfers::is_ready,
+        copies::{
+            outdated::{is_in_doubt, outdated},
+            replication::{self, pending_promotion},
+            split,
+            survey::Survey,
+        },
+        mounts,
+        moves::arrivals::image_fetch,
+        nodes::{copy_on, is_ready},
+        sets::{host_paths::writes_host_path, linked::VolumeSet, members::ServiceGroup},
+        users::users,
     },
 };
 
@@ -95,7 +100,7 @@ impl Unit {
     ) -> Option<Self> {
         let (home, moving) = (volume.body.home?, volume.body.moving);
         let services = groups.iter().find(|group| group.mounts(&volume.name));
-        let group = services.map_or_else(|| Group::of(state, volume), |s| s.cargo(state, home));
+        let group = services.map_or_else(|| VolumeSet::of(state, volume), |s| s.cargo(state, home));
         let (volumes, others): (Vec<&Volume>, Vec<&Volume>) =
             group.volumes.iter().copied().partition(|other| {
                 is_replicated(state, other)
@@ -114,7 +119,7 @@ impl Unit {
             .iter()
             .map(|volume| Member {
                 volume: Volume::clone(volume),
-                record: record::current(state, volume),
+                record: replication::current(state, volume),
             })
             .collect();
         let path = services.and_then(|s| Survey::of(state, s).pin_against(NodeId::MIN));
@@ -149,7 +154,7 @@ impl Unit {
             obstacle: None,
             is_held: volumes
                 .iter()
-                .any(|volume| restore::outdated(state, volume).is_some()),
+                .any(|volume| outdated(state, volume).is_some()),
             left_behind: others.chain(path).collect(),
             images,
             requests: followers.iter().map(|user| user.request.clone()).collect(),
@@ -246,7 +251,7 @@ impl Unit {
 
     pub(super) fn is_in_doubt(&self, state: &State) -> bool {
         let mut members = self.members.iter();
-        members.any(|member| record::is_in_doubt(state, &member.volume))
+        members.any(|member| is_in_doubt(state, &member.volume))
     }
 
     pub(super) fn has_lease(&self) -> bool {

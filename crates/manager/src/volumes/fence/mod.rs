@@ -1,0 +1,4 @@
+//! Decides which tasks must stop or wait, so that none writes to the wrong copy.
+
+pub(crate) mod guests;
+pub(crate) mod writers;

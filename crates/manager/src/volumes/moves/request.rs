@@ -1,0 +1,96 @@
+//! Turns `volume move` into changes.
+
+use shoal_raft_store::{Change, State, VolumeChange};
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{Volume, VolumeId, VolumeState},
+};
+
+use crate::{
+    schedule::takes_new_tasks,
+    volumes::{
+        copies::{outdated::outdated, survey::Survey},
+        error::VolumeError,
+        homes::request::set_volume_home,
+        lifecycle::{check_at_rest, claim_epoch},
+        nodes::{existing_node, is_lost, node_name},
+        sets::{linked::VolumeSet, members::ServiceGroup},
+    },
+};
+
+/// Returns the changes that start moving a volume to `to`, with the other volumes of its tasks. A volume that is not
+/// claimed yet gets a record with `new_id`.
+pub fn move_volume(
+    state: &State,
+    name: &str,
+    to: NodeId,
+    new_id: VolumeId,
+    now: Timestamp,
+) -> Result<Vec<Change>, VolumeError> {
+    let target = existing_node(state, to)?;
+    let mut changes = Vec::new();
+    let unclaimed;
+    let volume: &Volume = if let Some(volume) = state.volume(name) {
+        volume
+    } else {
+        let home = only_holder(state, name)?;
+        changes = set_volume_home(state, name, home, new_id, now)?;
+        let body = VolumeState::new(Some(home), claim_epoch(state, name, now), [].into(), now);
+        unclaimed = Volume::new(new_id, name, body);
+        &unclaimed
+    };
+    let services = ServiceGroup::of_volume(state, name).filter(|_| changes.is_empty());
+    let group = match (&services, volume.body.home) {
+        (Some(services), Some(home)) => services.cargo(state, home),
+        _ => VolumeSet::of(state, volume),
+    };
+    let (name, node) = (name.to_owned(), node_name(state, to));
+    let Some(from) = volume.body.home else {
+        return Err(VolumeError::NoHome { name });
+    };
+    for volume in &group.volumes {
+        check_at_rest(state, volume)?;
+    }
+    if from == to {
+        return Err(VolumeError::AlreadyThere { name, node });
+    }
+    if is_lost(state, from) {
+        let node = node_name(state, from);
+        return Err(VolumeError::HomeLost { name, node });
+    }
+    if !takes_new_tasks(target) {
+        return Err(VolumeError::Unavailable { node });
+    }
+    if let Some(user) = group.users.iter().find(|user| !user.request.suits(target)) {
+        let service = user.service.spec.name.clone();
+        return Err(VolumeError::Unsuitable { node, service });
+    }
+    if let Some(path) = services
+        .as_ref()
+        .and_then(|s| Survey::of(state, s).pin_against(to))
+    {
+        return Err(VolumeError::Pinned { name, path });
+    }
+    if let Some(reason) = group.volumes.iter().find_map(|v| outdated(state, v)) {
+        return Err(VolumeError::Outdated { name, reason });
+    }
+    if let Some(other) = group.conflict_on(target) {
+        let name = other.name.clone();
+        return Err(VolumeError::Conflict { name, node });
+    }
+    changes.push(Change::Volume(VolumeChange::StartMove {
+        names: group.names(),
+        moving: group.new_move(from, to, true),
+    }));
+    Ok(changes)
+}
+
+fn only_holder(state: &State, name: &str) -> Result<NodeId, VolumeError> {
+    let mut holders = state.volume_copies(name).map(|(node, _)| node.id);
+    let name = name.to_owned();
+    match (holders.next(), holders.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => Err(VolumeError::NoHome { name }),
+        (None, _) => Err(VolumeError::NotFound { name }),
+    }
+}

@@ -1,0 +1,525 @@
+//! Decides where a task with named volumes may run, and which of them it claims there.
+
+use std::collections::BTreeMap;
+
+use rand::{Rng, RngExt};
+use shoal_raft_store::{State, VolumeChange};
+use shoal_types::{
+    Desired, Id, NodeId, TaskState, Timestamp,
+    format::FeatureLevel,
+    object::{FirstUse, Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
+    spec::VolumePolicy,
+};
+
+use crate::{
+    schedule::{NodeIndex, Request},
+    volumes::{
+        copies::{
+            outage::{self, location},
+            outdated::outdated,
+            replication::pending_promotion,
+            split,
+        },
+        fence::writers::{obstructed_move, stopping_predecessor},
+        lifecycle::claim_epoch,
+        mounts,
+        moves::plan::{Step, settle},
+        nodes::{copy_on, is_drained, node_name},
+        users::users,
+    },
+};
+
+/// Where a task may run.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Site {
+    Anywhere,
+    /// On this node. The text describes the volume that requires it.
+    Home(NodeId, String),
+    /// On this node if the task fits there, and otherwise anywhere.
+    Preferred(NodeId),
+    /// Nowhere yet, for this reason.
+    Wait(String),
+}
+
+/// The role of one volume in the placement of a task.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The task uses the volume of whichever node it runs on, as in Swarm.
+    Untracked,
+    /// Like `Untracked`, but the slot's last task used the volume of this node.
+    Near(NodeId),
+    /// The task claims the volume on whichever node it runs on.
+    Claim,
+    /// The volume on this node must be claimed before the task is placed.
+    Found(NodeId),
+    Home(NodeId),
+    Wait(String),
+}
+
+/// The needs of all volumes of one task.
+#[derive(Debug)]
+pub(crate) struct Placement {
+    /// By volume name, with whether the task may claim the volume.
+    needs: BTreeMap<String, (Need, bool)>,
+    policy: VolumePolicy,
+    is_single: bool,
+}
+
+impl Placement {
+    /// Returns `None` if volumes do not affect the placement of `task`.
+    pub(crate) fn of(
+        state: &State,
+        index: &NodeIndex,
+        service: &Service,
+        task: &Task,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let volumes = mounts::claimable_by_name(task, service.spec.mode);
+        let policy = state.volume_policy(&service.spec);
+        let is_bound = volumes
+            .iter()
+            .any(|(name, may_claim)| *may_claim || state.volume(name).is_some());
+        if !is_bound || !mounts::follows_homes(state, &service.spec) {
+            return None;
+        }
+        let request = Request::of(task);
+        let needs = volumes.into_iter().map(|(name, may_claim)| {
+            let mounted = Mounted {
+                state,
+                index,
+                task,
+                request: &request,
+                policy,
+                name: &name,
+                may_claim,
+                now,
+            };
+            let need = mounted.need();
+            (name, (need, may_claim))
+        });
+        Some(Self {
+            needs: needs.collect(),
+            policy,
+            is_single: mounts::is_single(service.spec.mode),
+        })
+    }
+
+    /// Returns the placement of a task whose group has chosen its node.
+    pub(crate) fn of_member(needs: BTreeMap<String, Need>, policy: VolumePolicy) -> Self {
+        Self {
+            needs: needs
+                .into_iter()
+                .map(|(name, need)| (name, (need, true)))
+                .collect(),
+            policy,
+            is_single: false,
+        }
+    }
+
+    /// Returns the claims of volumes that were found on a node. Apply them, and then compute the placement again.
+    pub(crate) fn discoveries(
+        &self,
+        state: &State,
+        task: &Task,
+        now: Timestamp,
+        rng: &mut impl Rng,
+    ) -> Vec<VolumeChange> {
+        let found = self
+            .needs
+            .iter()
+            .filter_map(|(name, (need, _))| match need {
+                Need::Found(node) => Some(claim(state, task, name, *node, now, rng)),
+                _other => None,
+            });
+        found.collect()
+    }
+
+    pub(crate) fn site(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
+        let (mut homes, mut near) = (Vec::new(), None);
+        for (name, (need, may_claim)) in &self.needs {
+            match need {
+                Need::Wait(reason) => return Site::Wait(reason.clone()),
+                Need::Found(node) => return Site::Wait(location(state, name, *node)),
+                Need::Home(node) => homes.push((*may_claim, name, *node)),
+                Need::Near(node) => near = Some(*node),
+                Need::Untracked | Need::Claim => {}
+            }
+        }
+        // A volume that the task may claim counts more than one that it shares.
+        homes.sort_by_key(|(may_claim, ..)| !*may_claim);
+        let Some(&(may_claim, name, home)) = homes.first() else {
+            return near.map_or_else(
+                || self.site_without_home(state, index, task),
+                Site::Preferred,
+            );
+        };
+        let is_strict = self.policy > VolumePolicy::Prefer;
+        if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
+            return Site::Wait(format!(
+                "{}, but {}. To move it: shoal volume move {other} {}",
+                location(state, name, home),
+                location(state, other, *node),
+                node_name(state, home)
+            ));
+        }
+        if is_strict || may_claim || self.is_single {
+            Site::Home(home, location(state, name, home))
+        } else {
+            Site::Preferred(home)
+        }
+    }
+
+    /// A task that gives up its data should start empty rather than on an outdated copy. With `prefer` it may do either.
+    fn site_without_home(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
+        let names: Vec<&String> = self
+            .unclaimed()
+            .filter(|name| state.volume(name).is_some())
+            .collect();
+        if names.is_empty() {
+            return Site::Anywhere;
+        }
+        let request = Request::of(task);
+        let suitable = index
+            .nodes()
+            .filter(|info| request.rejected_by(index, info).is_none());
+        let ranks = suitable.map(|info| {
+            let copy = names
+                .iter()
+                .find(|name| copy_on(&info.node, name).is_some());
+            (copy, index.rank(task.service, info.node.id, 0))
+        });
+        match ranks.min() {
+            Some((None, rank)) => Site::Preferred(rank.node),
+            Some((Some(name), rank)) if self.policy > VolumePolicy::Prefer => {
+                let node = node_name(state, rank.node);
+                Site::Wait(format!(
+                    "every suitable node has an older copy of its volume {name}. Remove the copy on {node}, \
+                     or use it: shoal volume home {name} {node}"
+                ))
+            }
+            _other => Site::Anywhere,
+        }
+    }
+
+    /// Returns the volumes that the task claims on whichever node it runs on.
+    fn unclaimed(&self) -> impl Iterator<Item = &String> {
+        let needs = self.needs.iter();
+        needs.filter_map(|(name, (need, _))| (*need == Need::Claim).then_some(name))
+    }
+
+    /// Returns the changes that claim the task's remaining volumes on `node`.
+    pub(crate) fn new_claims(
+        &self,
+        state: &State,
+        task: &Task,
+        node: NodeId,
+        now: Timestamp,
+        rng: &mut impl Rng,
+    ) -> Vec<VolumeChange> {
+        self.unclaimed()
+            .map(|name| claim(state, task, name, node, now, rng))
+            .collect()
+    }
+
+    /// Returns the task's claims on `node`. `state` must include [`Self::new_claims`].
+    pub(crate) fn claims_on(&self, state: &State, node: &Node) -> Vec<VolumeClaim> {
+        let volumes = self.needs.keys().filter_map(|name| state.volume(name));
+        volumes
+            .filter(|volume| volume.body.home == Some(node.id))
+            .map(|volume| {
+                let stored = copy_on(node, &volume.name).map_or(0, |copy| copy.epoch);
+                let first_use = if stored == volume.body.epoch {
+                    FirstUse::Refuse
+                } else {
+                    volume.body.first_use()
+                };
+                VolumeClaim {
+                    name: volume.name.clone(),
+                    epoch: volume.body.epoch,
+                    first_use,
+                }
+            })
+            .collect()
+    }
+}
+
+/// Returns the last task of the slot of `task` that used the volume.
+fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> {
+    let earlier = state.tasks_of(task.service).filter(|other| {
+        other.slot == task.slot
+            && other.node.is_some()
+            && other.status.state >= TaskState::Starting
+            && other.status.state != TaskState::Rejected
+            && mounts::names(other).any(|mounted| mounted == name)
+    });
+    let last = earlier.max_by_key(|other| other.meta.created_at)?;
+    Some(&**last)
+}
+
+/// Returns the node of the slot's copy of a split volume, unless that is the home. A task that may
+/// not start without its data stays there until the copies are merged.
+fn own_copy(state: &State, task: &Task, name: &str, policy: VolumePolicy) -> Option<NodeId> {
+    let home = state.volume(name)?.body.home?;
+    let last = last_user(state, task, name)?.node?;
+    let is_kept = last != home
+        && policy > VolumePolicy::Prefer
+        && state.supports(FeatureLevel::PROJECTS)
+        && split::holders(state, name).contains(&last);
+    is_kept.then_some(last)
+}
+
+/// Returns the node that probably has the task's data, in a cluster that cannot record claims yet.
+pub(crate) fn likely_home(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
+    let volumes = mounts::claimable_by_name(task, service.spec.mode);
+    let mut exclusive = volumes.iter().filter(|(_, may_claim)| **may_claim);
+    let last = exclusive.find_map(|(name, _)| last_user(state, task, name))?;
+    // In a start-first update, both tasks would write to the volume.
+    let overlaps = task.desired != Desired::Ready && !last.status.state.is_terminal();
+    let applies = !overlaps
+        && state.volume_policy(&service.spec) != VolumePolicy::Any
+        && !state.supports(FeatureLevel::DATA);
+    last.node.filter(|_| applies)
+}
+
+fn claim(
+    state: &State,
+    task: &Task,
+    name: &str,
+    home: NodeId,
+    now: Timestamp,
+    rng: &mut impl Rng,
+) -> VolumeChange {
+    VolumeChange::Claim {
+        id: Id::from_random(rng.random()),
+        name: name.to_owned(),
+        previous: state.volume(name).map(|volume| volume.body.epoch),
+        epoch: claim_epoch(state, name, now),
+        home,
+        user: match task.slot {
+            TaskSlot::Slot(slot) => Some((task.service_name.clone(), slot)),
+            TaskSlot::Node(_) => None,
+        },
+    }
+}
+
+/// Returns whether a task with `policy`, or any other user of the volume, forbids starting without the data.
+fn is_strict(state: &State, volume: &Volume, policy: VolumePolicy) -> bool {
+    let others = users(state, volume).into_iter().map(|user| user.policy);
+    volume.extensions.protect.is_some() || others.fold(policy, Ord::max) > VolumePolicy::Prefer
+}
+
+/// Returns the role of a volume for a task that can run on its home. `policy` is the task's, if it
+/// may claim the volume.
+pub(crate) fn need_at_home(
+    state: &State,
+    task: &Task,
+    volume: &Volume,
+    home: NodeId,
+    policy: Option<VolumePolicy>,
+) -> Need {
+    if let Some(reason) = outdated(state, volume).or_else(|| obstructed_move(state, task, home)) {
+        return Need::Wait(reason);
+    }
+    if pending_promotion(volume).is_some() {
+        return Need::Wait(outage::moving(&volume.name, &node_name(state, home)));
+    }
+    if has_vanished(state, task, volume, home)
+        && policy.is_some_and(|policy| !is_strict(state, volume, policy))
+    {
+        // A new claim keeps the empty volume from superseding the copies on other nodes.
+        return Need::Found(home);
+    }
+
+    match stopping_predecessor(state, task, home, &volume.name) {
+        Some(other) => Need::Wait(format!(
+            "its volume {} is in use by task {}, which is stopping",
+            volume.name, other.id
+        )),
+        None => Need::Home(home),
+    }
+}
+
+/// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
+fn has_vanished(state: &State, task: &Task, volume: &Volume, home: NodeId) -> bool {
+    let is_claim =
+        |claim: &VolumeClaim| claim.name == volume.name && claim.epoch == volume.body.epoch;
+    let is_other = |epoch| volume.body.has_data && epoch != volume.body.epoch;
+    let copy = state
+        .node(&home)
+        .and_then(|home| copy_on(home, &volume.name));
+    volume.body.must_exist()
+        && copy.is_none_or(|copy| is_other(copy.epoch))
+        && state.tasks_of(task.service).any(|task| {
+            task.status.state == TaskState::Rejected && task.extensions.volumes.iter().any(is_claim)
+        })
+}
+
+/// One volume of the task that is being placed.
+struct Mounted<'a> {
+    state: &'a State,
+    index: &'a NodeIndex,
+    task: &'a Task,
+    request: &'a Request,
+    policy: VolumePolicy,
+    name: &'a str,
+    may_claim: bool,
+    now: Timestamp,
+}
+
+impl Mounted<'_> {
+    fn need(&self) -> Need {
+        if let Some(node) = own_copy(self.state, self.task, self.name, self.policy) {
+            return Need::Home(node);
+        }
+        let Some(volume) = self.state.volume(self.name) else {
+            return self.discover();
+        };
+        let Some(id) = volume.body.home else {
+            return self.unbound();
+        };
+        if let Some(reason) = outdated(self.state, volume) {
+            return Need::Wait(reason);
+        }
+        let Some(home) = self.state.node(&id) else {
+            // A machine that left and joined again has a new id.
+            let mut copies = self.state.volume_copies(self.name);
+            return match copies.find(|(_, copy)| copy.epoch == volume.body.epoch) {
+                Some((node, _)) if self.may_claim => Need::Found(node.id),
+                _none => self.lost(volume, id, "was removed"),
+            };
+        };
+        if copy_on(home, self.name).is_some_and(|copy| copy.has_options) {
+            // A user has replaced the volume with one on shared storage.
+            return Need::Untracked;
+        }
+        if home.status.state == NodeState::Down {
+            return self.lost(volume, id, "is down");
+        }
+        let is_usable = !is_drained(home) && self.request.suits(home);
+        if let Some(moving) = volume.body.moving
+            && (volume.body.is_frozen() || !is_usable)
+        {
+            let (name, to) = (self.name, node_name(self.state, moving.to));
+            return Need::Wait(outage::moving(name, &to));
+        }
+        if !is_usable {
+            return self.displaced(volume, home);
+        }
+        let policy = self.may_claim.then_some(self.policy);
+        need_at_home(self.state, self.task, volume, id, policy)
+    }
+
+    /// The volume does not bind the task to a node.
+    fn unbound(&self) -> Need {
+        if self.may_claim {
+            Need::Claim
+        } else {
+            Need::Untracked
+        }
+    }
+
+    /// Looks for an unclaimed volume on the nodes.
+    fn discover(&self) -> Need {
+        if !self.may_claim || mounts::has_options(self.state, self.name) {
+            return Need::Untracked;
+        }
+        let copies = self.state.volume_copies(self.name);
+        let holders: Vec<&Node> = copies.map(|(node, _)| &**node).collect();
+        if holders.is_empty() {
+            return Need::Claim;
+        }
+        // The other holders have leftovers of earlier tasks.
+        let used: Vec<&Node> = holders
+            .iter()
+            .copied()
+            .filter(|node| self.is_used_on(node.id))
+            .collect();
+        let last = last_user(self.state, self.task, self.name).and_then(|last| last.node);
+        match used.as_slice() {
+            [] => {}
+            [only] if last == Some(only.id) || self.request.suits(only) => {
+                return Need::Found(only.id);
+            }
+            // A claim would take another service away from its data.
+            _ if self.policy == VolumePolicy::Prefer => {
+                return last.map_or(Need::Untracked, Need::Near);
+            }
+            _ => {}
+        }
+        if self.policy == VolumePolicy::Prefer {
+            let suitable = holders.iter().filter(|node| self.request.suits(node));
+            let best = suitable.min_by_key(|node| {
+                let info = self.index.get(node.id);
+                let fits = info.is_some_and(|i| self.request.rejected_by(self.index, i).is_none());
+                (!fits, self.index.rank(self.task.service, node.id, 0))
+            });
+            return best.map_or(Need::Claim, |node| Need::Found(node.id));
+        }
+        if let [only] = holders.as_slice() {
+            return Need::Found(only.id);
+        }
+        let (name, count) = (self.name, holders.len());
+        Need::Wait(format!(
+            "its volume {name} exists on {count} nodes. To choose one: shoal volume home {name} NODE"
+        ))
+    }
+
+    /// Returns whether some slot of any service last used the volume on `node`.
+    fn is_used_on(&self, node: NodeId) -> bool {
+        let tasks = self.state.tasks_on(node);
+        let mut mounting = tasks.filter(|task| mounts::names(task).any(|name| name == self.name));
+        mounting.any(|task| {
+            last_user(self.state, task, self.name).is_some_and(|last| last.node == Some(node))
+        })
+    }
+
+    /// The home is up, but it is drained or does not meet the task's constraints.
+    fn displaced(&self, volume: &Volume, home: &Node) -> Need {
+        let (state, name) = (self.state, self.name);
+        let users = users(state, volume);
+        let is_shared = users.iter().any(|u| u.service.id != self.task.service);
+        let is_for_others = is_shared && !self.request.suits(home);
+        let wait =
+            |detail: &str| Need::Wait(format!("{} {detail}", location(state, name, home.id)));
+        // A new service takes over the volume of a removed one, and the volume then moves for it.
+        let is_new_user =
+            users.is_empty() && !volume.body.users.contains_key(&self.task.service_name);
+        let is_current = copy_on(home, name).is_some_and(|copy| copy.epoch == volume.body.epoch);
+        if is_new_user && is_current && self.may_claim {
+            return Need::Found(home.id);
+        }
+        let problem = if is_drained(home) {
+            "is drained"
+        } else {
+            "does not meet the task's constraints"
+        };
+        let problem = match settle(state, self.index, volume, self.now) {
+            Step::Propose(_) | Step::RetryAt(_) => return wait("and is about to move"),
+            Step::Blocked { reason, .. } => format!("{problem}, and it cannot move: {reason}"),
+            // The task has an outdated spec, or another volume of its group is moving.
+            Step::Nothing
+                if self.may_claim && !is_for_others && (is_current || !users.is_empty()) =>
+            {
+                return wait(&format!("and that node {problem}"));
+            }
+            Step::Nothing => problem.to_owned(),
+        };
+        // The volume moves once the constraints of its other users have changed too.
+        let has_used = volume.body.users.contains_key(&self.task.service_name);
+        if is_for_others && has_used {
+            return wait(&format!("with other services, and that node {problem}"));
+        }
+        // Services that are bound to different nodes may use one name for different data.
+        if is_for_others && self.policy == VolumePolicy::Prefer {
+            return Need::Untracked;
+        }
+        self.lost(volume, home.id, &problem)
+    }
+
+    /// The task cannot reach the data. `problem` describes the home.
+    fn lost(&self, volume: &Volume, home: NodeId, problem: &str) -> Need {
+        let is_strict = is_strict(self.state, volume, self.policy);
+        outage::wait(self.state, self.name, home, problem, is_strict, self.now)
+            .map_or_else(|| self.unbound(), Need::Wait)
+    }
+}

@@ -1,0 +1,255 @@
+//! Tells a user how volumes will be protected, what that costs, and what is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    Slot,
+    object::{Service, Task},
+    spec::{Availability, BackupTimes, Failover, Protect, ServiceMode},
+};
+
+use super::{
+    record::changes_request,
+    strength::{retention, strongest, weaker_option},
+};
+use crate::{
+    schedule::Request,
+    volumes::{
+        mounts::{self, next_task},
+        nodes::has_image,
+        replicas::unit::escapes_fence,
+        users::volume_services,
+    },
+};
+
+/// The number of a service's slots whose own volumes are described.
+const MAX_SLOTS: u64 = 10;
+
+const COMMIT_COST: &str = "A database's peak commit rate about halves";
+const SPACE_COST: &str = "Each copy needs 2 GiB or more: up to twice the data, plus its snapshots";
+const LOSS_COST: &str = "A failover loses the acknowledged writes that the replica lacks";
+const QUORUM_COST: &str = "With automatic failover, tasks become unreachable 20s after their node \
+    loses contact with a quorum of the managers";
+
+/// A volume with the tasks that a deployment would start on it.
+#[derive(Default)]
+struct Planned<'a> {
+    protect: Option<Protect>,
+    users: Vec<(&'a Service, Task)>,
+}
+
+/// Returns the lines for the plan of a deployment. `state` has the new specs of `services`.
+pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
+    let (mut lines, mut costs) = (Vec::new(), BTreeSet::new());
+    for (name, planned) in planned(state, services) {
+        let record = state.volume(&name);
+        let recorded = record.and_then(|volume| volume.extensions.protect.as_deref().copied());
+        let Some(protect) = planned.protect else {
+            lines.extend(recorded.map(|_| {
+                format!("Volume {name} keeps its earlier protection, although it has no x-protect")
+            }));
+            continue;
+        };
+
+        let gaps = gaps(state, &protect, &planned);
+        if recorded == Some(protect) {
+            lines.extend(gaps.iter().map(|gap| format!("Volume {name} has {gap}")));
+            continue;
+        }
+
+        let mut lasting = planned
+            .users
+            .iter()
+            .filter(|(s, _)| !s.spec.mode.is_job())
+            .peekable();
+        let is_changed = lasting.peek().is_none()
+            || lasting.any(|(service, _)| record.is_none_or(|v| changes_request(service, v)));
+        match recorded.and_then(|old| weaker_option(state, protect, old)) {
+            None => lines.push(format!("Protect volume {name}")),
+            Some(option) if is_changed => lines.extend([
+                format!("Weaken the option \"{option}\" of volume {name}"),
+                "  only if an administrator deploys this, and no service requests more".to_owned(),
+            ]),
+            Some(option) => {
+                lines.push(format!("Volume {name} keeps its stronger \"{option}\" until an administrator changes x-protect"));
+                continue;
+            }
+        }
+        let details = effects(state, &name, &protect, &planned).into_iter();
+        lines.extend(details.chain(gaps).map(|line| format!("  {line}")));
+        costs.extend(protect.is_image().then_some(COMMIT_COST));
+        costs.extend(protect.is_image().then_some(SPACE_COST));
+        costs.extend((protect.copies > 1).then_some(LOSS_COST));
+        costs.extend((protect.failover == Failover::Auto).then_some(QUORUM_COST));
+    }
+
+    if !costs.is_empty() {
+        lines.push("Costs of protection:".to_owned());
+        lines.extend(costs.iter().map(|cost| format!("  {cost}")));
+    }
+    lines
+}
+
+fn planned<'a>(state: &'a State, services: &[String]) -> BTreeMap<String, Planned<'a>> {
+    let mut volumes = BTreeMap::<String, Planned<'a>>::new();
+    for service in services.iter().filter_map(|name| state.service_named(name)) {
+        let slots = match service.spec.mode {
+            _ if !mounts::has_named_volumes(&service.spec.task) => continue,
+            ServiceMode::Replicated { replicas } => replicas.clamp(1, MAX_SLOTS),
+            _ => 1,
+        };
+
+        for task in (1..=slots).map(|slot| next_task(service, Slot(slot))) {
+            let requests = mounts::protected(&task);
+            for name in mounts::names(&task) {
+                let requested = requests.get(&name).copied();
+                let planned = volumes.entry(name).or_default();
+                let both = planned.protect.into_iter().chain(requested);
+                planned.protect = both.reduce(|own, other| strongest(state, own, other));
+                planned.users.push((&**service, task.clone()));
+            }
+        }
+    }
+    volumes
+}
+
+/// Returns the number of copies that the cluster's nodes can hold.
+fn possible_copies(state: &State, protect: &Protect, planned: &Planned<'_>) -> usize {
+    // As in the choice of replicas, a job that is bound to the home does not count.
+    let lasting = planned.users.iter().filter(|(s, _)| !s.spec.mode.is_job());
+    let requests: Vec<Request> = lasting.map(|(_, task)| Request::of(task)).collect();
+    let nodes = state.nodes().filter(|node| {
+        node.spec.availability != Availability::Drain
+            && !node
+                .description
+                .extensions
+                .missing_programs
+                .contains("btrfs")
+            && requests.iter().all(|request| request.suits(node))
+    });
+    nodes.take(protect.copies.into()).count().max(1)
+}
+
+fn has_target(state: &State) -> bool {
+    state.backup_config().is_some_and(|c| c.body.is_enabled)
+}
+
+/// Describes the parts of the protection that will apply.
+fn effects(state: &State, name: &str, protect: &Protect, planned: &Planned<'_>) -> Vec<String> {
+    let has_image = has_image(state, name);
+    let exists = state.volume_copies(name).next().is_some();
+    let storage = match (protect.is_image(), has_image) {
+        (true, false) if exists => "snapshots, after its data is copied to btrfs with one restart",
+        (true, _) => "snapshots",
+        (false, true) => "no replicas; its data stays in its btrfs image",
+        (false, false) => "no snapshots or replicas; each backup pauses its tasks",
+    };
+    let mut lines = vec![storage.to_owned()];
+
+    let copies = possible_copies(state, protect, planned);
+    if copies > 1 {
+        let (every, max_loss) = (protect.every.as_secs(), protect.max_loss.as_secs());
+        lines.push(format!("copies on {copies} nodes, updated every {every}s"));
+        if protect.failover == Failover::Manual {
+            lines.push(format!("manual failover: shoal volume failover {name}"));
+        } else if failover_obstacle(state, planned).is_none() {
+            lines.push(format!(
+                "automatic failover to a replica that is at most {max_loss}s behind"
+            ));
+        }
+    }
+
+    let keep = retention(state, protect.keep);
+    match protect.backup {
+        BackupTimes::Off => lines.push("no backups, as requested".to_owned()),
+        _ if !has_target(state) => {}
+        BackupTimes::Hourly => lines.push(format!("hourly backups, keeping {keep}")),
+        BackupTimes::Daily => lines.push(format!("daily backups, keeping {keep}")),
+        BackupTimes::At(_) => lines.push(format!("scheduled backups, keeping {keep}")),
+    }
+
+    let sharing = planned.users.iter().filter(|(service, task)| {
+        let spec = &service.spec;
+        (!mounts::is_single(spec.mode) || spec.extensions.autoscale.is_some())
+            && mounts::shared_names(task).any(|shared| shared == name)
+    });
+    let sharing: BTreeSet<&String> = sharing.map(|(service, _)| &service.spec.name).collect();
+    for service in sharing {
+        lines.push(format!("all tasks of {service} run on one node"));
+    }
+    lines
+}
+
+/// Describes the parts of the protection that the cluster cannot provide yet.
+fn gaps(state: &State, protect: &Protect, planned: &Planned<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let (copies, wanted) = (possible_copies(state, protect, planned), protect.copies);
+    if copies < usize::from(wanted) {
+        lines.push(format!(
+            "only {copies} of {wanted} copies: no other node has btrfs-progs and suits its services"
+        ));
+    }
+    if protect.failover == Failover::Auto {
+        let obstacle = failover_obstacle(state, planned);
+        lines.extend(obstacle.map(|reason| format!("no automatic failover: {reason}")));
+    }
+    if protect.backup != BackupTimes::Off && !has_target(state) {
+        lines.push("no backups: the cluster needs a target (shoal backup init)".to_owned());
+    }
+    lines
+}
+
+/// Predicts from the specs why `failover: auto` would have no effect.
+fn failover_obstacle(state: &State, planned: &Planned<'_>) -> Option<String> {
+    if state.nodes().filter(|node| node.manager.is_some()).count() < 3 {
+        return Some("the cluster has fewer than three managers".to_owned());
+    }
+
+    planned.users.iter().find_map(|(service, task)| {
+        let user = &service.spec.name;
+        if let Some(reason) = escapes_fence(&task.spec) {
+            return Some(format!("service {user} {reason}"));
+        }
+
+        let requests = mounts::protected(task);
+        let is_manual = |name: &String| {
+            let protect = requests.get(name);
+            protect.is_none_or(|protect| protect.failover == Failover::Manual)
+        };
+        let other = mounts::names(task).find(is_manual)?;
+        Some(format!(
+            "service {user} also uses the volume {other}, which does not request it"
+        ))
+    })
+}
+
+/// Returns the volumes of `services` that have data, and support snapshots.
+pub fn snapshot_volumes(state: &State, services: &[String]) -> Vec<String> {
+    // A renamed service is not among the recorded users of its volume yet.
+    let planned = planned(state, services);
+    let images = state
+        .volumes()
+        .filter(|volume| volume.body.must_exist() && has_image(state, &volume.name));
+    let used = images.filter(|volume| {
+        let users = volume_services(state, volume);
+        planned.contains_key(&volume.name) || users.iter().any(|user| services.contains(user))
+    });
+    used.map(|volume| volume.name.clone()).collect()
+}
+
+/// Returns the volumes that a running task uses without the protection that it requests, each with
+/// the reason.
+pub(crate) fn unprotected(state: &State, task: &Task) -> Vec<(String, &'static str)> {
+    let check = |(name, protect): (String, Protect)| {
+        let reason = match state.volume(&name).and_then(|volume| volume.body.home) {
+            None => "it has no home",
+            home if home != task.node => "a task uses a copy outside its home",
+            _ if protect.is_image() && !has_image(state, &name) => "it is still a directory",
+            _ => return None,
+        };
+        Some((name, reason))
+    };
+    let requests = mounts::protected(task).into_iter();
+    requests.filter_map(check).collect()
+}

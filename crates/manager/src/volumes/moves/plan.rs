@@ -28,7 +28,7 @@ use crate::{
         homes::retire::retire,
         mounts,
         nodes::{is_drained, is_local, node_name},
-        sets::{linked::VolumeSet, members::is_grouped},
+        sets::{self, linked::VolumeSet, members::is_grouped},
         users::User,
     },
 };
@@ -55,7 +55,7 @@ pub(crate) enum Step {
 
 /// Decides whether a volume must leave its home, or its record is obsolete.
 pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Timestamp) -> Step {
-    let mut group = VolumeSet::of(state, volume);
+    let mut group = sets::of_tasks(state, volume);
     let is_busy = |v: &&Volume| v.body.moving.is_some() || v.extensions.operation.is_some();
     if group.volumes.iter().any(is_busy) {
         return Step::Nothing;
@@ -228,7 +228,7 @@ fn obstacle(state: &State, moving: Move) -> Option<String> {
 /// Returns whether the cause of an automatic move is gone, and no task has been stopped for it yet.
 fn is_obsolete(state: &State, moving: Move, volumes: &[&Volume]) -> bool {
     let is_needed = |home: &Node| {
-        let mut groups = volumes.iter().map(|volume| VolumeSet::of(state, volume));
+        let mut groups = volumes.iter().map(|volume| sets::of_tasks(state, volume));
         groups.any(|group| group.must_leave(home))
     };
     !moving.is_requested

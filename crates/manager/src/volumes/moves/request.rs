@@ -14,7 +14,7 @@ use crate::{
         homes::request::set_volume_home,
         lifecycle::{check_at_rest, claim_epoch},
         nodes::{existing_node, is_lost, node_name},
-        sets::{linked::VolumeSet, members::ServiceGroup},
+        sets::{self, members::ServiceGroup},
     },
 };
 
@@ -40,10 +40,7 @@ pub fn move_volume(
         &unclaimed
     };
     let services = ServiceGroup::of_volume(state, name).filter(|_| changes.is_empty());
-    let group = match (&services, volume.body.home) {
-        (Some(services), Some(home)) => services.cargo(state, home),
-        _ => VolumeSet::of(state, volume),
-    };
+    let group = sets::of_group(state, volume, services.as_ref());
     let (name, node) = (name.to_owned(), node_name(state, to));
     let Some(from) = volume.body.home else {
         return Err(VolumeError::NoHome { name });

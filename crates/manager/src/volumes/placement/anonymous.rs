@@ -19,7 +19,7 @@ use crate::volumes::{
     mounts,
     moves::plan::{Step, delay},
     nodes::{REPORT_TIMEOUT, copy_on, node_name},
-    sets::linked::VolumeSet,
+    sets,
 };
 
 /// Returns the reported volumes whose names start with `prefix`.
@@ -211,7 +211,7 @@ impl<'a> Inheritance<'a> {
             return Handover::Abandon;
         }
 
-        let cargo = VolumeSet::of(state, volume);
+        let cargo = sets::of_tasks(state, volume);
         let step = delay(state, &cargo, home, true, self.now).unwrap_or_else(|| {
             Step::Propose(VolumeChange::StartMove {
                 names: cargo.names(),

@@ -26,7 +26,7 @@ use crate::{
         mounts,
         moves::arrivals::image_fetch,
         nodes::{copy_on, is_ready},
-        sets::{host_paths::writes_host_path, linked::VolumeSet, members::ServiceGroup},
+        sets::{self, host_paths::writes_host_path, members::ServiceGroup},
         users::users,
     },
 };
@@ -100,7 +100,7 @@ impl Unit {
     ) -> Option<Self> {
         let (home, moving) = (volume.body.home?, volume.body.moving);
         let services = groups.iter().find(|group| group.mounts(&volume.name));
-        let group = services.map_or_else(|| VolumeSet::of(state, volume), |s| s.cargo(state, home));
+        let group = sets::of_group(state, volume, services);
         let (volumes, others): (Vec<&Volume>, Vec<&Volume>) =
             group.volumes.iter().copied().partition(|other| {
                 is_replicated(state, other)

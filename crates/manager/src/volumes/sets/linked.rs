@@ -21,12 +21,8 @@ pub(crate) struct VolumeSet<'a> {
 }
 
 impl<'a> VolumeSet<'a> {
-    pub(crate) fn of(state: &'a State, volume: &'a Volume) -> Self {
-        Self::of_all(state, vec![volume], |_| true)
-    }
-
     /// Extends `volumes` with the other volumes of their users that pass `may_join`.
-    pub(crate) fn of_all(
+    pub(super) fn of_all(
         state: &'a State,
         volumes: Vec<&'a Volume>,
         may_join: impl Fn(&Volume) -> bool,

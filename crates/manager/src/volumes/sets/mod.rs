@@ -1,20 +1,105 @@
-//! Which volumes belong together.
+//! Which volumes belong together. The sets differ on purpose:
+//!
+//! | Set | Has the volumes of | Used for | Because |
+//! |---|---|---|---|
+//! | [`of_tasks`] | the tasks that mount a volume | snapshots | only those tasks pause |
+//! | [`of_group`] | the services on one node | moves, replicas | they change nodes together |
+//! | [`of_project`] | a project, on all nodes | restore points | its services share one history |
+//!
+//! The first two omit anonymous volumes, which follow their task instead of binding it to a node.
 
 pub(crate) mod host_paths;
 pub(crate) mod linked;
 pub(crate) mod members;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::State;
-use shoal_types::object::Volume;
+use shoal_types::{
+    anonymous::generation,
+    object::{Service, Volume},
+    spec::{MountKind, stack_of},
+};
 
-use self::linked::VolumeSet;
+use self::{
+    linked::VolumeSet,
+    members::{Member, ServiceGroup},
+};
 use super::nodes::copy_on;
+
+/// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
+pub(crate) fn of_tasks<'a>(state: &'a State, volume: &'a Volume) -> VolumeSet<'a> {
+    VolumeSet::of_all(state, vec![volume], |_| true)
+}
+
+/// Like [`of_tasks`], with the other volumes that the volume's `group` has on the same home.
+pub(crate) fn of_group<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+    group: Option<&ServiceGroup<'a>>,
+) -> VolumeSet<'a> {
+    match (group, volume.body.home) {
+        (Some(group), Some(home)) => group.cargo(state, home),
+        _ => of_tasks(state, volume),
+    }
+}
+
+/// Returns the volumes with a record and data that the project's services use, even without tasks.
+pub(crate) fn of_project(state: &State, stack: &str) -> BTreeSet<String> {
+    let services = state.services_in_stack(stack);
+    services
+        .flat_map(|service| of_service(state, service))
+        .collect()
+}
+
+/// Returns the project that uses the volume. Of several, it prefers the one in the volume's name.
+pub(crate) fn project_of(state: &State, volume: &str) -> Option<String> {
+    let is_named = |stack: &str| volume.starts_with(&format!("{stack}_"));
+    state
+        .services()
+        .filter(|service| may_use(service, volume) && of_service(state, service).contains(volume))
+        .filter_map(|service| stack_of(&service.spec.labels))
+        .max_by_key(|stack| (is_named(stack), *stack))
+        .map(str::to_owned)
+}
+
+/// Rules out most services without expanding their templates.
+fn may_use(service: &Service, volume: &str) -> bool {
+    let mut mounts = service.spec.task.container.mounts.iter();
+    mounts.any(|mount| match &mount.kind {
+        MountKind::Volume { name, .. } => name == volume || name.contains("{{"),
+        _ => false,
+    }) || (generation(volume).is_some() && volume.starts_with(&service.anonymous_prefix()))
+}
+
+fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
+    if service.spec.is_one_off() {
+        return BTreeSet::new();
+    }
+
+    let named = Member::new(state, service).volumes(state).into_keys();
+    named
+        .chain(newest_anonymous(state, service))
+        .filter(|name| state.volume(name).is_some_and(|v| v.body.must_exist()))
+        .collect()
+}
+
+/// Returns each slot's newest generation of anonymous volumes. No task uses an earlier one again.
+fn newest_anonymous(state: &State, service: &Service) -> Vec<String> {
+    let prefix = service.anonymous_prefix();
+    let names = state.volumes().map(|volume| &volume.name);
+    let sorted: BTreeSet<_> = names.filter(|name| name.starts_with(&prefix)).collect();
+
+    let by_slot: BTreeMap<_, _> = sorted
+        .into_iter()
+        .filter_map(|name| Some((name.rsplit_once('.')?.0, name)))
+        .collect();
+    by_slot.into_values().cloned().collect()
+}
 
 /// Returns the other volumes that the tasks of `volume` use with it.
 pub(crate) fn companions(state: &State, volume: &Volume) -> Vec<String> {
-    let mut names = VolumeSet::of(state, volume).names();
+    let mut names = of_tasks(state, volume).names();
     names.retain(|name| *name != volume.name);
     names
 }
@@ -22,7 +107,7 @@ pub(crate) fn companions(state: &State, volume: &Volume) -> Vec<String> {
 /// Returns the epochs of the images among `volume` and its companions.
 pub(crate) fn images_with(state: &State, volume: &Volume) -> BTreeMap<String, u64> {
     let home = volume.body.home.and_then(|home| state.node(&home));
-    let images = VolumeSet::of(state, volume)
+    let images = of_tasks(state, volume)
         .volumes
         .into_iter()
         .filter(|volume| {

@@ -90,7 +90,6 @@ pub use volumes::archives::{AmbiguousCopy, export_source, volume_owner};
 pub use volumes::merge::{Merge, MergeError, plan_merge};
 pub use volumes::replicas::{
     FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle,
-    pending_promotion,
 };
 pub use volumes::restore_points::RestorePoint;
 pub use volumes::{

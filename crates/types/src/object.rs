@@ -6,6 +6,7 @@ pub(crate) mod certificate;
 pub(crate) mod deployment;
 mod history;
 mod homes;
+mod lifecycle;
 pub(crate) mod maintenance;
 mod meta;
 pub(crate) mod named;
@@ -52,6 +53,7 @@ pub use backup::{
 };
 pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
+pub use lifecycle::Activity;
 pub use maintenance::MaintenanceState;
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
 pub use point::{Point, PointSource};

@@ -15,6 +15,7 @@ use crate::{
     backups,
     volumes::{
         self, Restore,
+        lifecycle::{self, Action},
         operations::lost_node,
         restore_points::{self, LATEST, RestorePoint},
     },
@@ -60,6 +61,9 @@ impl Control {
     ) -> Result<RestorePlan, ControlError> {
         let (state, name) = (self.storage_state().await?, &request.target);
         check(&state, request)?;
+        if let Some(volume) = state.volume(name) {
+            lifecycle::check(&state, volume, Action::Restore, clock::now())?;
+        }
         let node = volumes::restore_node(&state, name, request.node)?.id;
 
         let search = time::timeout(

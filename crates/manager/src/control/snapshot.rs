@@ -15,6 +15,7 @@ use crate::{
     transfer::operations::call,
     volumes::{
         self, VolumeError,
+        lifecycle::{self, Action},
         restore_points::{LATEST, snapshot_nodes},
         sets::images_with,
     },
@@ -138,6 +139,10 @@ impl Control {
         });
         if !images.contains_key(name) {
             return Ok(Snapshots::default());
+        }
+
+        for image in images.keys().filter_map(|name| state.volume(name)) {
+            lifecycle::check(&state, image, Action::Snapshot, state.clock())?;
         }
 
         let request = SnapshotRequest::Create {

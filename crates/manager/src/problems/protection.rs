@@ -215,7 +215,7 @@ pub(super) fn failover_advice(findings: &Findings<'_>, volume: &Volume) -> Optio
 }
 
 fn check_promotion(findings: &mut Findings<'_>, volume: &Volume) {
-    if let (Some(home), Some(_)) = (volume.body.home, crate::pending_promotion(volume)) {
+    if let (Some(home), Some(_)) = (volume.body.home, volume.pending_promotion()) {
         let progress = findings.usage.replica(&volume.name, home);
         let error = progress.and_then(|progress| progress.error.as_deref());
         let message = format!(

@@ -35,14 +35,20 @@ pub enum VolumeError {
         "volume {name} stays with the {path}; copy those files, and give the services that write to them the constraint node.hostname==NODE"
     )]
     Pinned { name: String, path: String },
-    #[error("volume {name} cannot move while a service waits because {reason}")]
-    Outdated { name: String, reason: String },
+    #[error("volume {name} cannot {verb} while a service waits because {reason}")]
+    Outdated {
+        name: String,
+        verb: &'static str,
+        reason: String,
+    },
     #[error("node {node} has no volume named {name}, or it has mount options")]
     NotOnNode { name: String, node: String },
     #[error("volume {name} is being restored or converted; wait until that has ended")]
     Busy { name: String },
-    #[error("volume {name} cannot be restored while a service waits because {reason}")]
-    Undecided { name: String, reason: String },
+    #[error("volume {name} has no data yet; restore it: shoal volume restore {name} --from latest")]
+    Missing { name: String },
+    #[error("{node} is taking over volume {name} from its replica; try again in a minute")]
+    Promoting { name: String, node: String },
     #[error(
         "volume {name} has mount options, so its data is not on a node; restore it under another name"
     )]

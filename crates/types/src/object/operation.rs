@@ -71,16 +71,4 @@ impl Volume {
         let operation = self.extensions.operation.as_ref();
         operation.is_some_and(|operation| operation.phase >= OperationPhase::Stopping)
     }
-
-    /// Replaces the operation in progress, if any, with its outcome.
-    pub fn end_operation(&mut self, error: Option<String>, at: Timestamp) {
-        if let Some(operation) = self.extensions.operation.take() {
-            self.extensions.outcome = Some(Box::new(OperationOutcome {
-                epoch: operation.epoch,
-                at,
-                is_conversion: operation.source == OperationSource::Conversion,
-                error,
-            }));
-        }
-    }
 }

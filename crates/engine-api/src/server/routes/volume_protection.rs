@@ -1,6 +1,6 @@
 //! Adds the size, the replicas and the backups to the description of a cluster's volume.
 
-use shoal_manager::{BackupStatus, ClusterUsage, State, backup_statuses, pending_promotion};
+use shoal_manager::{BackupStatus, ClusterUsage, State, backup_statuses};
 use shoal_types::object::{OperationSource, ReplicaState, Volume};
 
 use super::swarm_volumes::{self, volume_node};
@@ -46,7 +46,7 @@ impl<'a> VolumeFacts<'a> {
 
         if let Some(replication) = &volume.extensions.replication {
             shown.failover_armed = replication.is_armed;
-            let (home, is_promoting) = (volume.body.home, pending_promotion(volume).is_some());
+            let (home, is_promoting) = (volume.body.home, volume.pending_promotion().is_some());
             let others = replication
                 .replicas
                 .iter()
@@ -73,7 +73,7 @@ impl<'a> VolumeFacts<'a> {
 /// Returns the status that replaces the status of the volume's `claim`, if any.
 fn status(volume: &Volume, claim: &wire::VolumeState) -> Option<wire::VolumeState> {
     let extensions = &volume.extensions;
-    let promotion = pending_promotion(volume);
+    let promotion = volume.pending_promotion();
     let is_up = *claim != wire::VolumeState::Unavailable;
     match extensions.operation.as_ref().map(|o| &o.source) {
         Some(OperationSource::Conversion) => is_up.then_some(wire::VolumeState::Converting),

@@ -14,7 +14,11 @@ use super::{
     release, request_move,
     world::{World, number, spec},
 };
-use crate::volumes::{self, Restore, VolumeError, operations::Job};
+use crate::volumes::{
+    self, Restore, VolumeError,
+    lifecycle::{self, Action},
+    operations::Job,
+};
 
 fn database() -> World {
     let mut world = World::current();
@@ -158,6 +162,14 @@ fn a_failed_first_restore_holds_tasks_until_a_release() {
 
     release(&mut world).unwrap();
     assert_eq!(world.running("db").len(), 1);
+}
+
+#[test]
+fn a_missing_volume_has_no_snapshot_during_its_restore() {
+    let mut world = World::current();
+    restore(&mut world, "data").unwrap();
+    let volume = world.state.volume("data").unwrap();
+    assert!(!lifecycle::permits(&world.state, volume, Action::Snapshot));
 }
 
 #[test]

@@ -178,10 +178,7 @@ pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option
     }
 
     let mut updated = volume.clone();
-    let body = &mut updated.body;
-    (body.home, body.since, body.has_data) = (Some(node.id), now, true);
-    (body.epoch, body.last_epoch) = (copy.epoch, newest.epoch.max(copy.epoch));
-    (body.moving, body.failure) = (None, None);
+    updated.catch_up(node.id, copy.epoch, newest.epoch, now);
     Some(Change::update_named(volume.meta.version, updated.into()))
 }
 

@@ -3,7 +3,7 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, ReplicaState, Replication, SnapshotId, Volume},
+    object::{ReplicaState, Replication, Volume},
 };
 
 /// Returns the record, adjusted for a move, claim or restore that has happened since it was stored.
@@ -22,16 +22,19 @@ pub(crate) fn current(state: &State, volume: &Volume) -> Replication {
         };
     };
 
-    let mut record = stored.clone();
+    let mut record = Replication {
+        epoch: body.epoch,
+        cluster_epoch,
+        ..stored.clone()
+    };
     if (stored.epoch, stored.cluster_epoch) != (body.epoch, cluster_epoch) {
         disarm(&mut record);
-        (record.epoch, record.cluster_epoch) = (body.epoch, cluster_epoch);
     }
     if stored.epoch != body.epoch {
-        record.promotion = pending_promotion(volume);
+        record.promotion = volume.pending_promotion();
         pass_on_damage(&mut record, false);
     }
-    if let Some((moved, _)) = finished_move(volume) {
+    if let Some((moved, _)) = volume.finished_handover() {
         record.replicas.insert(moved.from, ReplicaState::Behind);
     }
     if stored.epoch < body.first_epoch {
@@ -69,20 +72,6 @@ pub(crate) fn pass_on_damage(record: &mut Replication, is_suspected: bool) {
 pub(crate) fn store(mut volume: Volume, record: Option<Replication>) -> Change {
     volume.extensions.replication = record.map(Box::new);
     Change::update_named(volume.meta.version, volume.into())
-}
-
-fn finished_move(volume: &Volume) -> Option<(Move, SnapshotId)> {
-    let handover = volume.extensions.replication.as_ref()?.handover;
-    handover.filter(|(moving, _)| moving.epoch == volume.body.epoch)
-}
-
-/// Returns the snapshot that the home must clone before any task starts.
-pub fn pending_promotion(volume: &Volume) -> Option<SnapshotId> {
-    let record = volume.extensions.replication.as_ref()?;
-    if record.epoch == volume.body.epoch {
-        return record.promotion;
-    }
-    finished_move(volume).map(|(_, snapshot)| snapshot)
 }
 
 /// Returns whether the volume moves by rounds, and those of the current phase are not complete.

@@ -10,11 +10,7 @@ use shoal_types::{
 };
 
 use crate::volumes::{
-    copies::{
-        outage,
-        replication::{self, pending_promotion},
-        split,
-    },
+    copies::{outage, replication, split},
     mounts,
     nodes::{copy_on, node_name},
 };
@@ -32,7 +28,7 @@ pub(crate) fn closed_nodes(state: &State, volume: &Volume) -> Vec<NodeId> {
         (is_former && *role != ReplicaState::Retired).then_some(*id)
     });
     former
-        .chain(pending_promotion(volume).and(volume.body.home))
+        .chain(volume.pending_promotion().and(volume.body.home))
         .collect()
 }
 

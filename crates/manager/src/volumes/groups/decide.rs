@@ -19,7 +19,7 @@ use crate::{
             replication::has_replica,
             survey::{Survey, only},
         },
-        moves::plan::{Step, delay},
+        moves::plan::{Step, delay, start_move},
         nodes::{copy_on, is_drained, is_usable, node_name},
         sets::{
             host_paths::describe,
@@ -252,9 +252,7 @@ impl<'a> Case<'a> {
             return Progress::Moving(home);
         }
 
-        let moving = cargo.new_move(source.id, home, false);
-        let names = cargo.names();
-        self.change = Some(VolumeChange::StartMove { names, moving });
+        self.change = start_move(state, &cargo, source.id, home);
         Progress::Moving(home)
     }
 

@@ -23,7 +23,8 @@ use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
         copies::split::{self, Use},
-        lifecycle::claim_epoch,
+        error::VolumeError,
+        lifecycle::{self, Action, claim_epoch},
         mounts,
         nodes::{copy_on, node_name},
     },
@@ -34,8 +35,8 @@ use crate::{
 pub enum MergeError {
     #[error("no node has a volume named {name} without mount options")]
     NoCopy { name: String },
-    #[error("volume {name} is moving; wait until the move has ended")]
-    Moving { name: String },
+    #[error(transparent)]
+    Busy(#[from] VolumeError),
     #[error(
         "{node} has a copy of volume {name} and is not ready; bring that node back, or remove it"
     )]
@@ -175,8 +176,8 @@ fn check_home(state: &State, name: &str, home: &Node) -> Result<(), MergeError> 
     let copy = copy_on(home, name);
     let (name, node) = (name.to_owned(), node_name(state, home.id));
 
-    if claim.is_some_and(|claim| claim.moving.is_some()) {
-        return Err(MergeError::Moving { name });
+    if let Some(volume) = state.volume(&name) {
+        lifecycle::check(state, volume, Action::Merge, state.clock())?;
     }
     if let Some((holder, _)) = state.newer_copy(&name) {
         let node = node_name(state, holder.id);

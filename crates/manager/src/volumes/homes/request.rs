@@ -9,7 +9,7 @@ use shoal_types::{
 use crate::volumes::{
     copies::outdated::outdated,
     error::VolumeError,
-    lifecycle::{check_at_rest, claim_epoch},
+    lifecycle::{self, Action, claim_epoch},
     nodes::{copy_on, existing_node, is_lost, node_name},
     users::tasks_using,
 };
@@ -30,7 +30,7 @@ pub fn set_volume_home(
     };
     let volume = state.volume(name);
     if let Some(volume) = volume {
-        check_at_rest(state, volume)?;
+        lifecycle::check(state, volume, Action::Home, now)?;
         let is_current =
             copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
         if volume.body.home == Some(home)
@@ -57,7 +57,7 @@ pub fn release_volume(state: &State, name: &str) -> Result<Vec<Change>, VolumeEr
     let Some(volume) = state.volume(&name) else {
         return Err(VolumeError::NotFound { name });
     };
-    check_at_rest(state, volume)?;
+    lifecycle::check(state, volume, Action::Release, state.clock())?;
     let epoch = volume.body.epoch;
     let Some(home) = volume.body.home else {
         let release = Change::Volume(VolumeChange::Release { name, epoch });

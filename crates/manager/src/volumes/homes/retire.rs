@@ -7,6 +7,7 @@ use shoal_types::{
 };
 
 use crate::volumes::{
+    lifecycle::{self, Action},
     mounts,
     nodes::{REPORT_TIMEOUT, copy_on},
     users::tasks_using,
@@ -16,7 +17,8 @@ use crate::volumes::{
 pub(crate) fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange> {
     let (body, name) = (&volume.body, volume.name.clone());
     // The replicas are removed first, because only the record lists them.
-    if volume.extensions.replication.is_some() {
+    if volume.extensions.replication.is_some() || !lifecycle::permits(state, volume, Action::Remove)
+    {
         return None;
     }
 

@@ -23,9 +23,10 @@ use super::transfers::moves;
 use crate::{
     schedule::NodeIndex,
     volumes::{
-        copies::{outdated::outdated, replication::has_replica},
+        copies::replication::has_replica,
         fence::writers::is_evicted,
         homes::retire::retire,
+        lifecycle::{self, Action},
         mounts,
         nodes::{is_drained, is_local, node_name},
         sets::{self, linked::VolumeSet, members::is_grouped},
@@ -56,14 +57,10 @@ pub(crate) enum Step {
 /// Decides whether a volume must leave its home, or its record is obsolete.
 pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Timestamp) -> Step {
     let mut group = sets::of_tasks(state, volume);
-    let is_busy = |v: &&Volume| v.body.moving.is_some() || v.extensions.operation.is_some();
-    if group.volumes.iter().any(is_busy) {
-        return Step::Nothing;
-    }
     if group.users.is_empty() {
         return retire(state, volume, now).map_or(Step::Nothing, Step::Propose);
     }
-    let is_held = |v: &&Volume| is_grouped(state, v) || outdated(state, v).is_some();
+    let is_held = |v: &&Volume| is_grouped(state, v) || !lifecycle::permits(state, v, Action::Move);
     if group.volumes.iter().any(is_held) {
         return Step::Nothing;
     }
@@ -88,12 +85,26 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
         return step;
     }
     match to {
-        Some(to) => Step::Propose(VolumeChange::StartMove {
-            names: group.names(),
-            moving: group.new_move(home.id, to, false),
-        }),
+        Some(to) => start_move(state, &group, home.id, to).map_or(Step::Nothing, Step::Propose),
         None => blocked("no node both suits its tasks and has no other volume of that name"),
     }
+}
+
+/// Returns the change that starts a move which no user has requested, unless a volume is busy.
+pub(crate) fn start_move(
+    state: &State,
+    set: &VolumeSet<'_>,
+    from: NodeId,
+    to: NodeId,
+) -> Option<VolumeChange> {
+    let may_move = |volume: &&Volume| lifecycle::permits(state, volume, Action::Move);
+    set.volumes
+        .iter()
+        .all(may_move)
+        .then(|| VolumeChange::StartMove {
+            names: set.names(),
+            moving: set.new_move(from, to, false),
+        })
 }
 
 /// Returns the step to take instead of a move, if the last one failed too recently.

@@ -9,10 +9,10 @@ use shoal_types::{
 use crate::{
     schedule::takes_new_tasks,
     volumes::{
-        copies::{outdated::outdated, survey::Survey},
+        copies::survey::Survey,
         error::VolumeError,
         homes::request::set_volume_home,
-        lifecycle::{check_at_rest, claim_epoch},
+        lifecycle::{self, Action, claim_epoch},
         nodes::{existing_node, is_lost, node_name},
         sets::{self, members::ServiceGroup},
     },
@@ -46,7 +46,7 @@ pub fn move_volume(
         return Err(VolumeError::NoHome { name });
     };
     for volume in &group.volumes {
-        check_at_rest(state, volume)?;
+        lifecycle::check(state, volume, Action::Move, now)?;
     }
     if from == to {
         return Err(VolumeError::AlreadyThere { name, node });
@@ -67,9 +67,6 @@ pub fn move_volume(
         .and_then(|s| Survey::of(state, s).pin_against(to))
     {
         return Err(VolumeError::Pinned { name, path });
-    }
-    if let Some(reason) = group.volumes.iter().find_map(|v| outdated(state, v)) {
-        return Err(VolumeError::Outdated { name, reason });
     }
     if let Some(other) = group.conflict_on(target) {
         let name = other.name.clone();

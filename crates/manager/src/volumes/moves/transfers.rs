@@ -11,7 +11,11 @@ use shoal_types::{
     object::{FirstUse, Move, MovePhase, NodeState, Volume},
 };
 
-use crate::volumes::{copies::replication::awaits_rounds, nodes::is_ready};
+use crate::volumes::{
+    copies::replication::awaits_rounds,
+    lifecycle::{self, Action},
+    nodes::is_ready,
+};
 
 /// How long the source of a move keeps its copy.
 const RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -121,7 +125,7 @@ pub fn discards(state: &State, now: Timestamp) -> Vec<Discard> {
     for volume in state.volumes() {
         let body = &volume.body;
         let has_copies = body.first_epoch < body.last_epoch;
-        let is_busy = body.moving.is_some() || volume.extensions.operation.is_some();
+        let is_busy = !lifecycle::permits(state, volume, Action::Remove);
         if !has_copies || is_busy || now.since(body.since) < RETENTION {
             continue;
         }

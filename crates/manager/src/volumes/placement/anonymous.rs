@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use rand::Rng;
-use shoal_raft_store::{Change, State, VolumeChange};
+use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskState, Timestamp,
     object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim, VolumeCopy},
@@ -17,7 +17,7 @@ use crate::volumes::{
     copies::{outage, outdated::outdated},
     homes::adopt::found_volume,
     mounts,
-    moves::plan::{Step, delay},
+    moves::plan::{Step, delay, start_move},
     nodes::{REPORT_TIMEOUT, copy_on, node_name},
     sets,
 };
@@ -213,10 +213,7 @@ impl<'a> Inheritance<'a> {
 
         let cargo = sets::of_tasks(state, volume);
         let step = delay(state, &cargo, home, true, self.now).unwrap_or_else(|| {
-            Step::Propose(VolumeChange::StartMove {
-                names: cargo.names(),
-                moving: cargo.new_move(home.id, node, false),
-            })
+            start_move(state, &cargo, home.id, node).map_or(Step::Nothing, Step::Propose)
         });
         let location = outage::location(state, name, home.id);
         let reason = match &step {

@@ -17,7 +17,6 @@ use crate::{
         copies::{
             outage::{self, location},
             outdated::outdated,
-            replication::pending_promotion,
             split,
         },
         fence::writers::{obstructed_move, stopping_predecessor},
@@ -320,7 +319,7 @@ pub(crate) fn need_at_home(
     if let Some(reason) = outdated(state, volume).or_else(|| obstructed_move(state, task, home)) {
         return Need::Wait(reason);
     }
-    if pending_promotion(volume).is_some() {
+    if volume.pending_promotion().is_some() {
         return Need::Wait(outage::moving(&volume.name, &node_name(state, home)));
     }
     if has_vanished(state, task, volume, home)

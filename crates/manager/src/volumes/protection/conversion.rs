@@ -6,15 +6,15 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskStatus, Timestamp,
     format::FeatureLevel,
-    object::{FirstUse, OperationPhase, OperationSource, Task, Volume, VolumeOperation},
+    object::{Activity, FirstUse, OperationPhase, OperationSource, Task, Volume, VolumeOperation},
 };
 
 use crate::volumes::{
     copies::{outage, outdated::outdated, split},
-    lifecycle::edited,
+    lifecycle::{self, Action, edited},
     mounts,
     nodes::{copy_on, node_name},
-    restore::operations::{begin, waiting_reason},
+    restore::operations::waiting_reason,
 };
 
 /// The delay after a failed conversion. Each attempt copies the volume, and may stop its tasks.
@@ -49,11 +49,13 @@ fn conversion(
     now: Timestamp,
 ) -> Option<(Conversion, String)> {
     let (name, home) = (&volume.name, directory_home(state, volume)?);
-    if volume.extensions.operation.is_some() {
-        return Some((Conversion::Wait, waiting_reason(state, volume)));
-    }
-    if let Some(moving) = volume.body.moving {
-        let reason = outage::moving(name, &node_name(state, moving.to));
+    if !lifecycle::permits(state, volume, Action::Convert) {
+        let reason = match volume.activity() {
+            Activity::Staging | Activity::Replacing | Activity::Missing => {
+                waiting_reason(state, volume)
+            }
+            _ => outage::moving(name, &node_name(state, volume.destination()?)),
+        };
         return Some((Conversion::Wait, reason));
     }
 
@@ -83,7 +85,7 @@ fn conversion(
         is_image: true,
         phase: OperationPhase::Staging,
     };
-    let change = edited(volume, |volume| begin(volume, operation));
+    let change = edited(volume, |volume| volume.begin_operation(operation));
     let reason = format!("its volume {name}{}", TaskStatus::CONVERTING);
     Some((Conversion::Start(Box::new(change)), reason))
 }

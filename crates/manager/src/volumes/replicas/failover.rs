@@ -8,7 +8,7 @@ use std::time::Duration;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Desired, NodeId, TaskState, TaskStatus, Timestamp,
-    object::{FailoverRecord, ReplicaState, SnapshotId, Task, VolumeState},
+    object::{FailoverRecord, ReplicaState, Replication, SnapshotId, Task},
     wire::ReplicaRequest,
 };
 
@@ -168,19 +168,19 @@ impl Tracker {
 
         let mut changes = Vec::new();
         for (member, snapshot) in unit.members.iter().zip(snapshots) {
-            // As after a claim, the new epoch supersedes no copy, so none is deleted or replaced.
             let mut volume = member.volume.clone();
             let epoch = claim_epoch(state, &volume.name, now.wall);
-            volume.body = VolumeState::new(Some(to), epoch, volume.body.users.clone(), now.wall);
-            volume.body.has_data = true;
-            volume.end_operation(Some("the volume has failed over".to_owned()), now.wall);
+            volume.fail_over(to, epoch, now.wall);
 
-            let mut new = member.record.clone();
+            let mut new = Replication {
+                epoch,
+                promotion: Some(*snapshot),
+                handover: None,
+                ..member.record.clone()
+            };
             replication::disarm(&mut new);
             new.replicas.remove(&to);
             new.replicas.insert(from, ReplicaState::Diverged);
-            (new.epoch, new.promotion) = (epoch, Some(*snapshot));
-            new.handover = None;
             replication::pass_on_damage(&mut new, !is_lost);
             new.last_failover = Some(FailoverRecord {
                 from,

@@ -30,5 +30,4 @@ pub use self::{
     tracker::ReplicaProgress,
     unit::failover_obstacle,
 };
-pub use super::copies::replication::pending_promotion;
 pub(crate) use super::fence::guests::{closed_nodes, exclusion};

@@ -17,12 +17,8 @@ use shoal_types::{
 use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
-        copies::{
-            outdated::{is_in_doubt, outdated},
-            replication::{self, pending_promotion},
-            split,
-            survey::Survey,
-        },
+        copies::{outdated::is_in_doubt, replication, split, survey::Survey},
+        lifecycle::{self, Action},
         mounts,
         moves::arrivals::image_fetch,
         nodes::{copy_on, is_ready},
@@ -154,7 +150,7 @@ impl Unit {
             obstacle: None,
             is_held: volumes
                 .iter()
-                .any(|volume| outdated(state, volume).is_some()),
+                .any(|volume| !lifecycle::permits(state, volume, Action::Failover)),
             left_behind: others.chain(path).collect(),
             images,
             requests: followers.iter().map(|user| user.request.clone()).collect(),
@@ -310,7 +306,7 @@ fn policy(state: &State, volume: &Volume) -> Option<Protect> {
 /// Returns whether a home that had the volume no longer reports it.
 fn has_vanished(state: &State, volume: &Volume) -> bool {
     let home = volume.body.home.and_then(|home| state.node(&home));
-    pending_promotion(volume).is_none()
+    volume.pending_promotion().is_none()
         && home
             .is_some_and(|home| is_ready(state, home.id) && copy_on(home, &volume.name).is_none())
 }

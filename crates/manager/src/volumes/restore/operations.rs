@@ -54,7 +54,7 @@ impl Job {
 
         Some(match (result, operation.phase) {
             (Err(error), _) => failed(volume, error, now),
-            (Ok(()), OperationPhase::Installing) => installed(volume, operation, now),
+            (Ok(()), OperationPhase::Installing) => edited(volume, |v| v.finish_operation(now)),
             (Ok(()), _) => entered(volume, OperationPhase::Stopping),
         })
     }
@@ -64,12 +64,6 @@ impl Job {
 fn current(volume: &Volume) -> Option<&VolumeOperation> {
     let operation = volume.extensions.operation.as_deref();
     operation.filter(|operation| operation.previous_epoch == volume.body.epoch)
-}
-
-/// Records a new operation, and reserves its epoch.
-pub(crate) fn begin(volume: &mut Volume, operation: VolumeOperation) {
-    volume.body.last_epoch = operation.epoch;
-    volume.extensions.operation = Some(Box::new(operation));
 }
 
 fn entered(volume: &Volume, phase: OperationPhase) -> Change {
@@ -82,21 +76,6 @@ fn entered(volume: &Volume, phase: OperationPhase) -> Change {
 
 pub(crate) fn failed(volume: &Volume, error: String, now: Timestamp) -> Change {
     edited(volume, |volume| volume.end_operation(Some(error), now))
-}
-
-fn installed(volume: &Volume, operation: &VolumeOperation, now: Timestamp) -> Change {
-    edited(volume, |volume| {
-        let body = &mut volume.body;
-        // A lost home may return with writes that the backup lacks, so its copy is not superseded.
-        if body.home != Some(operation.node) {
-            body.first_epoch = operation.epoch;
-        }
-        (body.home, body.epoch) = (Some(operation.node), operation.epoch);
-        (body.has_data, body.since, body.failure) = (true, now, None);
-
-        volume.extensions.awaits_restore = false;
-        volume.end_operation(None, now);
-    })
 }
 
 /// Returns the next step of the volume's operation that needs no work from its node.

@@ -12,13 +12,13 @@ use shoal_types::{
     spec::{MountKind, Protect, STACK_LABEL},
 };
 
-use super::operations::{begin, failed};
+use super::operations::failed;
 use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
-        copies::{archives::volume_owner, outdated::outdated, split},
+        copies::{archives::volume_owner, split},
         error::VolumeError,
-        lifecycle::{check_at_rest, claim_epoch, edited},
+        lifecycle::{self, Action, claim_epoch, edited},
         mounts::{self, next_task},
         nodes::{copy_on, existing_node, is_lost, node_name},
         sets::members::ServiceGroup,
@@ -42,8 +42,11 @@ pub(crate) fn start_restore(
     now: Timestamp,
 ) -> Result<Change, VolumeError> {
     let name = request.name.as_str();
-    let node = restore_node(state, name, request.node)?;
     let record = state.volume(name);
+    if let Some(volume) = record {
+        lifecycle::check(state, volume, Action::Restore, now)?;
+    }
+    let node = restore_node(state, name, request.node)?;
 
     let tasks = next_tasks(state, name);
     let mut requested = tasks
@@ -70,8 +73,7 @@ pub(crate) fn start_restore(
             is_image,
             phase: OperationPhase::Staging,
         };
-        volume.extensions.awaits_restore |= volume.body.home.is_none();
-        begin(volume, operation);
+        volume.begin_operation(operation);
     };
     if let Some(volume) = record {
         return Ok(edited(volume, start));
@@ -94,7 +96,7 @@ pub(crate) fn cancel_restore(state: &State, name: &str, now: Timestamp) -> Optio
         .then(|| failed(volume, "it was cancelled".to_owned(), now))
 }
 
-/// Returns the node that a restore of the volume would use, or why none can start.
+/// Returns the node that a restore of the volume would use, or why there is none.
 pub(crate) fn restore_node<'a>(
     state: &'a State,
     name: &str,
@@ -102,12 +104,6 @@ pub(crate) fn restore_node<'a>(
 ) -> Result<&'a Node, VolumeError> {
     let name = name.to_owned();
     let record = state.volume(&name);
-    if let Some(volume) = record {
-        check_at_rest(state, volume)?;
-        if let Some(reason) = outdated(state, volume) {
-            return Err(VolumeError::Undecided { name, reason });
-        }
-    }
     if mounts::is_remote(state, &name) {
         return Err(VolumeError::HasOptions { name });
     }
@@ -139,23 +135,17 @@ pub(crate) fn restore_node<'a>(
 fn best_node<'a>(state: &'a State, name: &str) -> Option<&'a Node> {
     let tasks = next_tasks(state, name);
     let requests: Vec<Request> = tasks.iter().map(Request::of).collect();
-    let future_home = |volume: &Volume| {
-        let operation = volume.extensions.operation.as_ref();
-        operation
-            .map(|operation| operation.node)
-            .or(volume.body.home)
-    };
     let companions: Vec<NodeId> = tasks
         .iter()
         .flat_map(|task| mounts::names(task).collect::<Vec<_>>())
-        .filter_map(|other| future_home(state.volume(&other)?))
+        .filter_map(|other| state.volume(&other)?.destination())
         .collect();
 
     let nodes = state.nodes().map(|node| &**node);
     nodes
         .filter(|node| takes_new_tasks(node))
         .min_by_key(|node| {
-            let homes = state.volumes().filter(|v| future_home(v) == Some(node.id));
+            let homes = state.volumes().filter(|v| v.destination() == Some(node.id));
             (
                 node.description
                     .extensions

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use shoal_types::{
     NodeId, Slot,
     object::{
-        AnyNamed, Move, MoveFailure, MovePhase, Task, TaskSlot, Volume, VolumeClaim, VolumeId,
+        Activity, AnyNamed, Move, MovePhase, Task, TaskSlot, Volume, VolumeClaim, VolumeId,
         VolumeState,
     },
 };
@@ -26,10 +26,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<
         } => claim(tx, *id, name, *previous, (*home, *epoch), user.as_ref()),
         VolumeChange::Release { name, epoch } => {
             let volume = existing(tx, name, |volume| volume.epoch == *epoch)?;
-            update(tx, volume, |volume| {
-                let (epoch, users) = (volume.last_epoch + 1, std::mem::take(&mut volume.users));
-                *volume = VolumeState::new(None, epoch, users, now);
-            });
+            update(tx, volume, |volume| volume.release(now));
             Ok(())
         }
         VolumeChange::Forget { name, epoch } => {
@@ -55,7 +52,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<
             moving,
             phase,
         } => update_moving(tx, names, *moving, moving.phase < *phase, |volume| {
-            volume.moving = Some(Move {
+            volume.body.moving = Some(Move {
                 phase: *phase,
                 ..*moving
             });
@@ -64,12 +61,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<
             tx.existing_node(moving.to)?;
             let is_synced = moving.phase == MovePhase::Syncing;
             update_moving(tx, names, *moving, is_synced, |volume| {
-                volume.home = Some(moving.to);
-                volume.epoch = moving.epoch;
-                volume.has_data = true;
-                volume.since = now;
-                volume.moving = None;
-                volume.failure = None;
+                volume.finish_move(now);
             })
         }
         VolumeChange::AbortMove {
@@ -77,14 +69,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<
             moving,
             error,
         } => update_moving(tx, names, *moving, true, |volume| {
-            let earlier = volume.failure.as_ref().map_or(0, |last| last.attempts);
-            volume.moving = None;
-            volume.failure = error.clone().map(|message| MoveFailure {
-                to: moving.to,
-                at: now,
-                attempts: earlier.saturating_add(1),
-                message,
-            });
+            volume.abort_move(error.clone(), now);
         }),
     }
 }
@@ -101,20 +86,22 @@ fn claim(
     let was_found = copies.get(name).is_some_and(|copy| !copy.has_options);
     let users = user.cloned().map(|user| BTreeMap::from([user]));
     let now = tx.now();
-    let claimed = |users| VolumeState {
-        was_found,
-        ..VolumeState::new(Some(home), epoch, users, now)
-    };
+
     if previous.is_none() && tx.volume(name).is_none() {
-        let body = claimed(users.unwrap_or_default());
+        let body = VolumeState {
+            was_found,
+            ..VolumeState::new(Some(home), epoch, users.unwrap_or_default(), now)
+        };
         return named::create(tx, Volume::new(id, name, body).into());
     }
     let volume = existing(tx, name, |volume| {
         Some(volume.epoch) == previous && volume.last_epoch < epoch
     })?;
     update(tx, volume, |volume| {
-        let users = users.unwrap_or_else(|| std::mem::take(&mut volume.users));
-        *volume = claimed(users);
+        volume.claim(home, epoch, was_found, now);
+        if let Some(users) = users {
+            volume.body.users = users;
+        }
     });
     Ok(())
 }
@@ -123,20 +110,16 @@ fn start_move(tx: &mut Transaction<'_>, names: &[String], moving: Move) -> Resul
     tx.existing_node(moving.to)?;
     for name in names {
         let volume = existing(tx, name, |volume| {
-            let is_at_rest = volume.home == Some(moving.from) && volume.moving.is_none();
-            is_at_rest && moving.from != moving.to && volume.last_epoch < moving.epoch
+            volume.home == Some(moving.from)
+                && moving.from != moving.to
+                && volume.last_epoch < moving.epoch
         })?;
-        if volume.extensions.operation.is_some() || volume.extensions.awaits_restore {
+        // Managers of all releases must apply a command alike, so this condition cannot change.
+        if !matches!(volume.activity(), Activity::Idle | Activity::Promoting) {
             return Err(Rejection::volume_changed(name));
         }
 
-        update(tx, volume, |volume| {
-            volume.last_epoch = moving.epoch;
-            volume.moving = Some(moving);
-            if moving.is_requested {
-                volume.failure = None;
-            }
-        });
+        update(tx, volume, |volume| volume.begin_move(moving));
     }
     Ok(())
 }
@@ -147,7 +130,7 @@ fn update_moving(
     names: &[String],
     moving: Move,
     is_allowed: bool,
-    edit: impl Fn(&mut VolumeState),
+    edit: impl Fn(&mut Volume),
 ) -> Result<(), Rejection> {
     for name in names {
         let volume = existing(tx, name, |v| is_allowed && v.moving == Some(moving))?;
@@ -166,7 +149,7 @@ pub(super) fn add_user(tx: &mut Transaction<'_>, task: &Task, claims: &[VolumeCl
             let mut users = volume.body.users.clone();
             users.retain(|service, _| tx.service_named(service).is_some());
             users.insert(task.service_name.clone(), slot);
-            update(tx, volume, |volume| volume.users = users);
+            update(tx, volume, |volume| volume.body.users = users);
         }
     }
 }
@@ -175,7 +158,7 @@ pub(super) fn add_user(tx: &mut Transaction<'_>, task: &Task, claims: &[VolumeCl
 pub(super) fn mark_used(tx: &mut Transaction<'_>, task: &Task) {
     for claim in &task.extensions.volumes {
         if let Ok(volume) = existing(tx, &claim.name, |volume| volume.epoch == claim.epoch) {
-            update(tx, volume, |volume| volume.has_data = true);
+            update(tx, volume, |volume| volume.body.has_data = true);
         }
     }
 }
@@ -191,14 +174,9 @@ fn existing(
         .ok_or_else(|| Rejection::volume_changed(name))
 }
 
-fn update(tx: &mut Transaction<'_>, before: Arc<Volume>, edit: impl FnOnce(&mut VolumeState)) {
+fn update(tx: &mut Transaction<'_>, before: Arc<Volume>, edit: impl FnOnce(&mut Volume)) {
     let mut after = (*before).clone();
-    edit(&mut after.body);
-    if after.body.epoch != before.body.epoch {
-        let error = "the volume was released or got another home".to_owned();
-        after.end_operation(Some(error), tx.now());
-        after.extensions.awaits_restore = false;
-    }
+    edit(&mut after);
 
     if after.body != before.body {
         after.meta = tx.updated(&before.meta);

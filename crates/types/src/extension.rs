@@ -170,6 +170,8 @@ extensions! {
         159 => denied_ports: BTreeMap<String, String>, level BASE;
         /// The written data that no spec shows. It is reported only while backups are on.
         190 => written_mounts: std::collections::BTreeSet<crate::coverage::WrittenMount>, level BASE;
+        /// What the kernel lacks for the images of volumes, such as "loop devices".
+        191 => missing_kernel_feature: Option<String>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

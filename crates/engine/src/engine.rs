@@ -53,7 +53,7 @@ pub(crate) struct Inner {
     /// Cancels the leader's newest request about a volume.
     pub(crate) volume_request: Mutex<Option<CancellationToken>>,
     /// Held by the thread that serves such a request.
-    pub(crate) volume_transfer: Mutex<()>,
+    pub(crate) volume_transfer: Mutex<crate::volumes::moves::LivePasses>,
     pub(crate) kept_images: Mutex<KeptImages>,
     pub(crate) samples: Samples,
     pub(crate) task_logs: Arc<TaskLogs>,

@@ -16,7 +16,7 @@ pub(crate) mod incoming;
 mod merged;
 mod migration;
 pub(crate) mod mounted;
-mod moves;
+pub(crate) mod moves;
 mod name_locks;
 mod parts;
 mod plugin;

@@ -1,6 +1,6 @@
 //! Serves the leader's requests to send, receive or discard a volume.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use shoal_types::{
     text::error_chain,
@@ -16,7 +16,7 @@ use tracing::warn;
 use super::{
     Volume, VolumeError,
     incoming::Incoming,
-    transfer::{self, Channel, TransferError},
+    transfer::{self, Baseline, Channel, TransferError, Version},
 };
 use crate::{engine::Engine, spawn::blocking};
 
@@ -24,6 +24,24 @@ use crate::{engine::Engine, spawn::blocking};
 const STAGING_TIMEOUT: Duration = Duration::from_mins(30);
 /// Sent among the labels of a volume in an image, so that the target creates an image too.
 const IMAGE_MARK: &str = "\0image";
+/// Sent among the labels of a live pass, with the ID of its baseline. An older target ignores it.
+const BASELINE_MARK: &str = "\0baseline";
+
+/// The completed live passes, by volume. Without its entry on both nodes, a final pass compares
+/// every block.
+#[derive(Debug, Default)]
+pub(crate) struct LivePasses {
+    sent: BTreeMap<String, Baseline>,
+    received: BTreeMap<String, Received>,
+}
+
+#[derive(Debug)]
+struct Received {
+    baseline: u64,
+    epoch: u64,
+    /// Shows whether the staged copy was replaced since.
+    root: Version,
+}
 
 impl Engine {
     /// Serves `request` on `stream`, and reports the result there. Returns at the next request, or after `STAGING_TIMEOUT`.
@@ -42,8 +60,8 @@ impl Engine {
         }
         let (engine, mut channel) = (self.clone(), Channel::new(stream, cancelled.clone()));
         blocking(move || {
-            let _exclusive = engine.inner.volume_transfer.lock();
-            let result = engine.execute_volume_request(&request, &mut channel);
+            let mut passes = engine.inner.volume_transfer.lock();
+            let result = engine.execute_volume_request(&request, &mut channel, &mut passes);
             if let Err(error) = &result {
                 let (action, error) = (request.action, error_chain(error));
                 warn!(
@@ -76,7 +94,8 @@ impl Engine {
         {
             let engine = self.clone();
             blocking(move || {
-                let _exclusive = engine.inner.volume_transfer.lock();
+                let mut passes = engine.inner.volume_transfer.lock();
+                *passes = LivePasses::default();
                 if let Err(error) = engine.volumes().unstage_all() {
                     warn!(
                         error = error_chain(&error),
@@ -92,8 +111,11 @@ impl Engine {
         &self,
         request: &VolumeRequest,
         channel: &mut Channel,
+        passes: &mut LivePasses,
     ) -> Result<(), TransferError> {
         let (name, epoch) = (request.name.as_str(), request.epoch);
+        let (sent, received) = (passes.sent.remove(name), passes.received.remove(name));
+
         match request.action {
             VolumeAction::Send {
                 is_final,
@@ -102,7 +124,12 @@ impl Engine {
                 let volume = self
                     .volumes()
                     .claim(name, epoch, first_use, &BTreeMap::new())?;
-                self.send_volume(channel, &volume, is_final)
+                if let Some(baseline) =
+                    self.send_volume(channel, &volume, is_final, sent.as_ref())?
+                {
+                    passes.sent.insert(volume.name, baseline);
+                }
+                Ok(())
             }
             VolumeAction::Receive {
                 is_final,
@@ -116,10 +143,27 @@ impl Engine {
                 let mut labels: BTreeMap<String, String> = channel.receive()?;
                 let is_image = labels.remove(IMAGE_MARK).is_some();
                 let data = self.volumes().stage(copy, is_image)?;
-                transfer::receive(channel, &data, is_final)?;
+                let baseline = labels.remove(BASELINE_MARK).and_then(|id| id.parse().ok());
+
+                match received
+                    .filter(|live| live.epoch == epoch && Some(live.root) == version_of(&data))
+                {
+                    Some(live) if is_final => {
+                        transfer::receive_changes(channel, &data, live.baseline)?;
+                    }
+                    _ => transfer::receive(channel, &data, is_final)?,
+                }
+
                 if is_final {
                     self.volumes()
                         .publish(copy, labels, || self.runs_with_volume(name))?;
+                } else if let Some((baseline, root)) = baseline.zip(version_of(&data)) {
+                    let live = Received {
+                        baseline,
+                        epoch,
+                        root,
+                    };
+                    passes.received.insert(name.to_owned(), live);
                 }
                 Ok(())
             }
@@ -127,12 +171,14 @@ impl Engine {
         }
     }
 
+    /// A live pass returns the baseline for the final one.
     fn send_volume(
         &self,
         channel: &mut Channel,
         volume: &Volume,
         is_final: bool,
-    ) -> Result<(), TransferError> {
+        baseline: Option<&Baseline>,
+    ) -> Result<Option<Baseline>, TransferError> {
         let (volumes, name) = (self.volumes(), volume.name.as_str());
         if volume.has_options() {
             let name = name.to_owned();
@@ -149,7 +195,7 @@ impl Engine {
         }
         // The marker is gone if a container has started during the pass, or if the volume was removed.
         let confirm = || {
-            if is_final && (self.runs_with_volume(name) || !volumes.is_untouched(name)) {
+            if self.runs_with_volume(name) || !volumes.is_untouched(name) {
                 return Err(TransferError::from(busy()));
             }
             Ok(())
@@ -159,8 +205,16 @@ impl Engine {
         if volume.is_image {
             labels.insert(IMAGE_MARK.to_owned(), String::new());
         }
+        if is_final {
+            channel.send(&labels)?;
+            return transfer::send_changes(channel, &volume.mountpoint, baseline, confirm)
+                .map(|()| None);
+        }
+
+        let id: u64 = rand::random();
+        labels.insert(BASELINE_MARK.to_owned(), id.to_string());
         channel.send(&labels)?;
-        transfer::send(channel, &volume.mountpoint, is_final, confirm)
+        transfer::send_baseline(channel, &volume.mountpoint, id).map(Some)
     }
 
     /// Deletes the copy of `epoch` and any staged copy. A copy that a container refers to is kept.
@@ -173,4 +227,8 @@ impl Engine {
             result => result,
         }
     }
+}
+
+fn version_of(path: &Path) -> Option<Version> {
+    Some(transfer::version(&path.metadata().ok()?))
 }

@@ -5,8 +5,10 @@
 //! Modification times are copied, but never used to skip a file.
 //!
 //! A live pass tolerates concurrent writes, so its result may be inconsistent. The final pass fails if a file changes while it is
-//! read, and verifies every block.
+//! read, and verifies every block. If both sides remember the live pass, the final one covers only the entries that have changed
+//! since; see `baseline`.
 
+mod baseline;
 mod channel;
 mod digest;
 mod error;
@@ -14,6 +16,7 @@ mod hasher;
 mod local;
 mod lookahead;
 mod message;
+mod passes;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -21,11 +24,13 @@ mod tests;
 mod tree;
 
 pub(crate) use self::{
+    baseline::Baseline,
     channel::Channel,
     digest::digest,
     error::TransferError,
     hasher::Hasher,
-    local::copy,
-    receive::receive,
-    send::{send, send_file},
+    local::{copy, copy_baseline, copy_changes},
+    lookahead::{Version, version},
+    passes::{send, send_baseline, send_changes, send_file},
+    receive::{receive, receive_changes},
 };

@@ -21,9 +21,9 @@ use crate::files::root::{names, open_below, reopen};
 const DIGEST_LIMIT: usize = 1 << 18;
 
 /// The device, inode, size and change time of a file. A write changes it.
-type Version = (u64, u64, u64, i64, i64);
+pub(crate) type Version = (u64, u64, u64, i64, i64);
 
-pub(super) fn version(of: &Metadata) -> Version {
+pub(crate) fn version(of: &Metadata) -> Version {
     (of.dev(), of.ino(), of.len(), of.ctime(), of.ctime_nsec())
 }
 
@@ -51,11 +51,22 @@ impl Lookahead {
         depth: usize,
         stop: &AtomicBool,
     ) -> io::Result<()> {
-        for name in names(directory)? {
+        self.read_paths(directory, &names(directory)?, depth, stop)
+    }
+
+    /// Like [`Self::read`], for only these paths.
+    pub(super) fn read_paths(
+        &mut self,
+        directory: &OwnedFd,
+        paths: &[Vec<u8>],
+        depth: usize,
+        stop: &AtomicBool,
+    ) -> io::Result<()> {
+        for path in paths {
             if self.is_done(stop) {
                 break;
             }
-            let found = File::from(open_below(directory, &name)?);
+            let found = File::from(open_below(directory, path)?);
             let (metadata, found) = (found.metadata()?, OwnedFd::from(found));
             if metadata.is_dir() && depth < DEPTH_LIMIT {
                 self.read(&found, depth + 1, stop)?;

@@ -5,10 +5,33 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use shoal_image::Digest;
 
+use super::error::TransferError;
+
 /// The unit in which files are compared and sent.
 pub(super) const BLOCK_SIZE: u64 = 1 << 20;
 /// The maximum nesting of directories.
 pub(super) const DEPTH_LIMIT: usize = 256;
+/// The maximum memory for an inventory, a baseline or a list of paths.
+const MEMORY_LIMIT: usize = 1 << 30;
+/// The approximate memory for a file or block in one of those, without the path.
+const ENTRY_SIZE: usize = 128;
+
+/// Limits the memory of a collection that grows with the tree.
+#[derive(Default)]
+pub(super) struct Budget(usize);
+
+impl Budget {
+    pub(super) fn add_entry(&mut self, path: &[u8]) -> Result<(), TransferError> {
+        self.0 += ENTRY_SIZE + path.len();
+        if self.0 > MEMORY_LIMIT {
+            return Err(TransferError::Limit {
+                limit: MEMORY_LIMIT,
+                unit: "bytes of paths and digests",
+            });
+        }
+        Ok(())
+    }
+}
 
 /// From the receiver: the blocks that it already has.
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,6 +43,10 @@ pub(super) enum Inventory {
         digest: Digest,
     },
     End,
+    /// Precedes the inventory if the receiver has the result of this live pass. The sender answers
+    /// whether it builds on that pass. If so, it lists the files whose inventory it needs, each as
+    /// an optional path, up to `None`.
+    Holds(u64),
 }
 
 /// From the sender: its tree, depth first.
@@ -37,7 +64,7 @@ pub(super) enum Update {
         size: u64,
         is_sparse: bool,
     },
-    /// The next frame holds the block's bytes. A live pass omits the digest, because the final pass compares the block again.
+    /// The next frame holds the block's bytes. The digest is omitted if the final pass compares the block again.
     Block {
         offset: u64,
         digest: Option<Digest>,
@@ -54,6 +81,10 @@ pub(super) enum Update {
         name: Vec<u8>,
         target: Vec<u8>,
         attributes: Attributes,
+    },
+    /// Deletes an entry. A pass that covers only changes keeps the entries that it does not mention.
+    Remove {
+        name: Vec<u8>,
     },
     /// A FIFO, socket or device.
     Special {

@@ -24,7 +24,7 @@ use shoal_runtime::start_writeback;
 use super::{
     channel::Channel,
     error::{TransferError, at},
-    message::{BLOCK_SIZE, DEPTH_LIMIT, Inventory, Update},
+    message::{BLOCK_SIZE, Budget, DEPTH_LIMIT, Inventory, Update},
     tree::{next_block, read_block, write_attributes, write_block},
 };
 use crate::files::root::{join, open_below};
@@ -39,18 +39,51 @@ pub(crate) fn receive(
     root: &Path,
     is_final: bool,
 ) -> Result<(), TransferError> {
+    let directory = receive_unflushed(channel, root, is_final, None)?;
+    rustix::fs::syncfs(directory).map_err(at(root))
+}
+
+/// Like a final [`receive`], if `root` is the unchanged result of the live pass `baseline`.
+pub(crate) fn receive_changes(
+    channel: &mut Channel,
+    root: &Path,
+    baseline: u64,
+) -> Result<(), TransferError> {
+    let directory = receive_unflushed(channel, root, true, Some(baseline))?;
+    rustix::fs::syncfs(directory).map_err(at(root))
+}
+
+/// Returns `root`, opened before any write, because `syncfs` reports only the errors since then.
+pub(super) fn receive_unflushed(
+    channel: &mut Channel,
+    root: &Path,
+    is_final: bool,
+    baseline: Option<u64>,
+) -> Result<OwnedFd, TransferError> {
+    let mut is_partial = false;
+    if let Some(id) = baseline {
+        channel.send(&Inventory::Holds(id))?;
+        channel.flush()?;
+        is_partial = channel.receive()?;
+    }
     let mut receiver = Receiver {
         channel,
         root,
-        // Opened before any write, because `syncfs` reports only the errors since then.
         directory: File::open(root).map_err(at(root))?.into(),
         is_final,
+        is_partial,
     };
-    receiver.list(&[], &mut Vec::new())?;
+
+    if is_partial {
+        receiver.list_outdated()?;
+    } else {
+        receiver.list(&[], &mut Vec::new())?;
+    }
     receiver.channel.send(&Inventory::End)?;
     receiver.channel.flush()?;
+
     receiver.entries(root, 0)?;
-    rustix::fs::syncfs(&receiver.directory).map_err(at(root))
+    Ok(receiver.directory)
 }
 
 struct Receiver<'a> {
@@ -58,6 +91,8 @@ struct Receiver<'a> {
     root: &'a Path,
     directory: OwnedFd,
     is_final: bool,
+    /// The sender omits unchanged entries.
+    is_partial: bool,
 }
 
 impl Receiver<'_> {
@@ -72,27 +107,50 @@ impl Receiver<'_> {
         paths.sort_unstable_by(|a, b| b.cmp(a));
         for path in paths {
             let relative = join(relative, path.file_name().unwrap_or_default().as_bytes());
-            let metadata = fs::symlink_metadata(&path).map_err(at(&path))?;
-            if metadata.is_dir() {
-                self.list(&relative, block)?;
-            } else if metadata.is_file() && metadata.nlink() == 1 {
-                self.channel.send(&Inventory::File(relative))?;
-                let file = File::open(&path).map_err(at(&path))?;
-                let mut from = 0;
-                while let Some(offset) = next_block(&file, from).map_err(at(&path))? {
-                    read_block(&file, offset, metadata.len(), block).map_err(at(&path))?;
-                    let digest = self.channel.hasher.digest(block);
-                    self.channel.send(&Inventory::Block { offset, digest })?;
-                    from = offset + BLOCK_SIZE;
-                }
-            } else {
-                fs::remove_file(&path).map_err(at(&path))?;
-            }
+            self.list_entry(relative, block)?;
         }
         Ok(())
     }
 
-    /// Receives the entries and attributes of `directory`, and removes all other entries.
+    /// Sends the inventory of the files that the sender names.
+    fn list_outdated(&mut self) -> Result<(), TransferError> {
+        let (mut paths, mut budget) = (Vec::new(), Budget::default());
+        while let Some(path) = self.channel.receive::<Option<Vec<u8>>>()? {
+            budget.add_entry(&path)?;
+            paths.push(path);
+        }
+
+        let mut block = Vec::new();
+        for path in paths.into_iter().rev() {
+            let outside = |_| TransferError::Protocol("a change of an unknown file");
+            open_below(&self.directory, &path).map_err(outside)?;
+            self.list_entry(path, &mut block)?;
+        }
+        Ok(())
+    }
+
+    fn list_entry(&mut self, relative: Vec<u8>, block: &mut Vec<u8>) -> Result<(), TransferError> {
+        let path = self.root.join(OsStr::from_bytes(&relative));
+        let metadata = fs::symlink_metadata(&path).map_err(at(&path))?;
+        if metadata.is_dir() {
+            self.list(&relative, block)?;
+        } else if metadata.is_file() && metadata.nlink() == 1 {
+            self.channel.send(&Inventory::File(relative))?;
+            let file = File::open(&path).map_err(at(&path))?;
+            let mut from = 0;
+            while let Some(offset) = next_block(&file, from).map_err(at(&path))? {
+                read_block(&file, offset, metadata.len(), block).map_err(at(&path))?;
+                let digest = self.channel.hasher.digest(block);
+                self.channel.send(&Inventory::Block { offset, digest })?;
+                from = offset + BLOCK_SIZE;
+            }
+        } else {
+            fs::remove_file(&path).map_err(at(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Receives the entries and attributes of `directory`. A complete pass removes all other entries.
     fn entries(&mut self, directory: &Path, depth: usize) -> Result<(), TransferError> {
         if depth > DEPTH_LIMIT {
             return Err(TransferError::Protocol("too many nested directories"));
@@ -106,9 +164,11 @@ impl Receiver<'_> {
             };
             received.insert(path);
         };
-        for path in children(directory).map_err(at(directory))? {
-            if !received.contains(&path) {
-                remove_unless(&path, |_| false).map_err(at(&path))?;
+        if !self.is_partial {
+            for path in children(directory).map_err(at(directory))? {
+                if !received.contains(&path) {
+                    remove_unless(&path, |_| false).map_err(at(&path))?;
+                }
             }
         }
         write_attributes(directory, FileType::Directory, &attributes).map_err(at(directory))
@@ -155,6 +215,7 @@ impl Receiver<'_> {
                 write_attributes(&path, FileType::Symlink, &attributes).map_err(at(&path))?;
                 Ok(path)
             }
+            Update::Remove { name } => prepare(directory, &name, |_| false),
             Update::Special {
                 name,
                 device,
@@ -197,7 +258,7 @@ impl Receiver<'_> {
                     "a block beyond the end of its file",
                 ));
             }
-            if self.is_final && digest != Some(hasher.digest(block)) {
+            if (self.is_final || digest.is_some()) && digest != Some(hasher.digest(block)) {
                 return Err(TransferError::Corrupt(path.to_owned()));
             }
             write_block(&file, offset, block, is_sparse).map_err(at(path))?;

@@ -13,107 +13,42 @@ use std::{
         unix::{ffi::OsStrExt, fs::MetadataExt},
     },
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
 };
 
 use rustix::fs::{self, OFlags};
 use shoal_image::Digest;
-use shoal_types::project_files::SINGLE_FILE;
+use shoal_types::Timestamp;
 
 use super::{
+    baseline::{Change, Changes, Sent, SentEntries, Trust, changed_at},
     channel::Channel,
     error::{TransferError, at},
     lookahead::{Lookahead, version},
-    message::{Attributes, BLOCK_SIZE, DEPTH_LIMIT, Digests, Inventory, Update},
+    message::{Attributes, BLOCK_SIZE, Budget, DEPTH_LIMIT, Digests, Inventory, Update},
     tree::{next_block, read_attributes, read_block},
 };
-use crate::files::root::{by_number, join, names, open_below, reopen};
+use crate::{
+    clock,
+    files::root::{by_number, join, names, open_below, reopen},
+};
 
-/// The maximum memory for the receiver's inventory.
-const INVENTORY_LIMIT: usize = 1 << 30;
-/// The approximate memory for a file or block in the inventory, without the path.
-const INVENTORY_ENTRY_SIZE: usize = 128;
-
-/// Sends the directory `root`. `confirm` runs after the last file has been read, and can still fail the pass.
-pub(crate) fn send(
+/// `first` is the first message, if it has already been received.
+pub(super) fn read_inventory(
     channel: &mut Channel,
-    root: &Path,
-    is_final: bool,
-    confirm: impl FnOnce() -> Result<(), TransferError>,
-) -> Result<(), TransferError> {
-    let directory = File::open(root).map_err(at(root))?;
-    let metadata = directory.metadata().map_err(at(root))?;
-    let attributes = read_attributes(&root.join("."), &metadata).map_err(at(root))?;
-    let directory = OwnedFd::from(directory);
-    let (mut lookahead, has_inventory) = (
-        Lookahead::new(channel.hasher.clone()),
-        AtomicBool::new(false),
-    );
-    let inventory = thread::scope(|scope| {
-        if is_final {
-            // After an error, the pass reads the remaining files itself, and reports that error.
-            scope.spawn(|| lookahead.read(&directory, 0, &has_inventory).is_ok());
-        }
-        let inventory = read_inventory(channel);
-        has_inventory.store(true, Ordering::Relaxed);
-        inventory
-    })?;
-    let mut sender = Sender {
-        inventory,
-        lookahead,
-        channel,
-        root,
-        is_final,
-        originals: HashMap::new(),
-        block: Vec::new(),
-    };
-    sender.entries(&directory, &[], 0)?;
-    confirm()?;
-    channel.send(&Update::Leave(attributes))?;
-    channel.flush()
-}
-
-/// Sends a directory that has only the file at `path`, under the name [`SINGLE_FILE`].
-pub(crate) fn send_file(
-    channel: &mut Channel,
-    path: &Path,
-    is_final: bool,
-) -> Result<(), TransferError> {
-    let directory = File::open(path.parent().unwrap_or(path)).map_err(at(path))?;
-    let name = path.file_name().unwrap_or_default().as_bytes();
-    let mut sender = Sender {
-        inventory: read_inventory(channel)?,
-        lookahead: Lookahead::default(),
-        channel,
-        root: path,
-        is_final,
-        originals: HashMap::new(),
-        block: Vec::new(),
-    };
-
-    let entry = Entry::open(&OwnedFd::from(directory), name).map_err(at(path))?;
-    sender.leaf(entry, SINGLE_FILE.into(), SINGLE_FILE.as_bytes())?;
-    channel.send(&Update::Leave(Attributes {
-        mode: 0o755,
-        ..Attributes::default()
-    }))?;
-    channel.flush()
-}
-
-fn read_inventory(channel: &mut Channel) -> Result<HashMap<Vec<u8>, Digests>, TransferError> {
+    mut first: Option<Inventory>,
+) -> Result<HashMap<Vec<u8>, Digests>, TransferError> {
     // The receiver may be waiting for a message of the caller.
     channel.flush()?;
     let mut files: Vec<(Vec<u8>, Digests)> = Vec::new();
-    let mut memory = 0;
-    while memory < INVENTORY_LIMIT {
-        memory += INVENTORY_ENTRY_SIZE;
-        match channel.receive::<Inventory>()? {
+    let mut budget = Budget::default();
+    loop {
+        match first.take().map_or_else(|| channel.receive(), Ok)? {
             Inventory::File(path) => {
-                memory += path.len();
+                budget.add_entry(&path)?;
                 files.push((path, Digests::new()));
             }
             Inventory::Block { offset, digest } => {
+                budget.add_entry(&[])?;
                 let file = files
                     .last_mut()
                     .filter(|_| offset.is_multiple_of(BLOCK_SIZE));
@@ -121,34 +56,36 @@ fn read_inventory(channel: &mut Channel) -> Result<HashMap<Vec<u8>, Digests>, Tr
                 digests.insert(offset, digest);
             }
             Inventory::End => return Ok(files.into_iter().collect()),
+            Inventory::Holds(_) => return Err(TransferError::Protocol("a misplaced baseline")),
         }
     }
-    Err(TransferError::Limit {
-        limit: INVENTORY_LIMIT,
-        unit: "bytes of paths and digests",
-    })
 }
 
-struct Sender<'a> {
-    channel: &'a mut Channel,
-    root: &'a Path,
-    is_final: bool,
-    inventory: HashMap<Vec<u8>, Digests>,
-    lookahead: Lookahead,
+pub(super) struct Sender<'a> {
+    pub(super) channel: &'a mut Channel,
+    pub(super) root: &'a Path,
+    pub(super) is_final: bool,
+    /// Set if the pass records a baseline.
+    pub(super) trust: Option<Trust>,
+    /// A change after this time fails the pass.
+    pub(super) still_since: Option<Timestamp>,
+    pub(super) inventory: HashMap<Vec<u8>, Digests>,
+    pub(super) lookahead: Lookahead,
     /// The first path of each inode that has several links.
-    originals: HashMap<(u64, u64), Vec<u8>>,
+    pub(super) originals: HashMap<(u64, u64), Vec<u8>>,
+    baseline_budget: Budget,
     block: Vec<u8>,
 }
 
 /// An open directory entry.
-struct Entry {
+pub(super) struct Entry {
     found: OwnedFd,
     metadata: Metadata,
     attributes: Attributes,
 }
 
 impl Entry {
-    fn open(directory: &OwnedFd, name: &[u8]) -> io::Result<Self> {
+    pub(super) fn open(directory: &OwnedFd, name: &[u8]) -> io::Result<Self> {
         let found = File::from(open_below(directory, name)?);
         let metadata = found.metadata()?;
         let path = Path::new(&by_number(directory)).join(OsStr::from_bytes(name));
@@ -160,33 +97,105 @@ impl Entry {
     }
 }
 
-impl Sender<'_> {
-    /// Sends the entries of the directory at `path`.
-    fn entries(
+impl<'a> Sender<'a> {
+    pub(super) fn new(channel: &'a mut Channel, root: &'a Path, is_final: bool) -> Self {
+        Self {
+            lookahead: Lookahead::new(channel.hasher.clone()),
+            channel,
+            root,
+            is_final,
+            trust: None,
+            still_since: None,
+            inventory: HashMap::new(),
+            originals: HashMap::new(),
+            baseline_budget: Budget::default(),
+            block: Vec::new(),
+        }
+    }
+
+    /// Sends the entries of the directory at `path`. Returns them if the pass records a baseline.
+    pub(super) fn entries(
         &mut self,
         directory: &OwnedFd,
         path: &[u8],
         depth: usize,
-    ) -> Result<(), TransferError> {
+    ) -> Result<SentEntries, TransferError> {
         if depth > DEPTH_LIMIT {
             return Err(TransferError::Limit {
                 limit: DEPTH_LIMIT,
                 unit: "nested directories",
             });
         }
+
         let listed = names(directory).map_err(io::Error::from);
+        let mut recorded = SentEntries::new();
         for name in self.unless_removed(listed, path)?.unwrap_or_default() {
-            let path = join(path, &name);
-            let Some(entry) = self.unless_removed(Entry::open(directory, &name), &path)? else {
-                continue;
-            };
-            if entry.metadata.is_dir() {
-                self.channel.send(&Update::Enter { name })?;
-                self.entries(&entry.found, &path, depth + 1)?;
-                self.channel.send(&Update::Leave(entry.attributes))?;
-            } else {
-                self.leaf(entry, name, &path)?;
+            let sent = self.entry(directory, path, name.clone(), depth, None)?;
+            if let Some(sent) = sent.filter(|_| self.trust.is_some()) {
+                self.baseline_budget.add_entry(&name)?;
+                recorded.push((name, sent));
             }
+        }
+        recorded.shrink_to_fit();
+        Ok(recorded)
+    }
+
+    /// Sends the changed entries of the directory at `path`.
+    pub(super) fn changes(
+        &mut self,
+        directory: &OwnedFd,
+        path: &[u8],
+        depth: usize,
+        changes: Changes,
+    ) -> Result<(), TransferError> {
+        for (name, change) in changes {
+            match change {
+                Change::Removed => self.channel.send(&Update::Remove { name })?,
+                Change::Whole => drop(self.entry(directory, path, name, depth, None)?),
+                Change::Inside(only) => {
+                    drop(self.entry(directory, path, name, depth, Some(only))?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends an entry, unless it was removed. `only` selects among the entries of a directory.
+    fn entry(
+        &mut self,
+        directory: &OwnedFd,
+        parent: &[u8],
+        name: Vec<u8>,
+        depth: usize,
+        only: Option<Changes>,
+    ) -> Result<Option<Sent>, TransferError> {
+        let path = join(parent, &name);
+        let Some(entry) = self.unless_removed(Entry::open(directory, &name), &path)? else {
+            return Ok(None);
+        };
+        self.check_still(&entry.metadata, &path)?;
+        let version = self.trust.and_then(|trust| trust.version(&entry.metadata));
+
+        let mut entries = None;
+        if entry.metadata.is_dir() {
+            self.channel.send(&Update::Enter { name })?;
+            match only {
+                Some(changes) => self.changes(&entry.found, &path, depth + 1, changes)?,
+                None => entries = Some(self.entries(&entry.found, &path, depth + 1)?),
+            }
+            self.channel.send(&Update::Leave(entry.attributes))?;
+        } else {
+            self.leaf(entry, name, &path)?;
+        }
+        Ok(Some(Sent { version, entries }))
+    }
+
+    /// Detects the host's processes, which are never paused. A time in the future only means that
+    /// the clock was set back.
+    pub(super) fn check_still(&self, found: &Metadata, path: &[u8]) -> Result<(), TransferError> {
+        let is_during = |since| (since..=clock::now()).contains(&changed_at(found));
+        if (found.is_dir() || found.is_file()) && self.still_since.is_some_and(is_during) {
+            return Err(TransferError::Changed(self.full_path(path)));
         }
         Ok(())
     }
@@ -208,7 +217,12 @@ impl Sender<'_> {
     }
 
     /// Sends an entry that is not a directory.
-    fn leaf(&mut self, entry: Entry, name: Vec<u8>, path: &[u8]) -> Result<(), TransferError> {
+    pub(super) fn leaf(
+        &mut self,
+        entry: Entry,
+        name: Vec<u8>,
+        path: &[u8],
+    ) -> Result<(), TransferError> {
         let metadata = &entry.metadata;
         if metadata.nlink() > 1 {
             let inode = (metadata.dev(), metadata.ino());
@@ -275,8 +289,9 @@ impl Sender<'_> {
 
     /// Sends the current block, unless it has the digest `theirs`.
     fn send_block(&mut self, offset: u64, theirs: Option<Digest>) -> Result<(), TransferError> {
+        let is_verified = self.is_final || self.trust.is_some();
         let digest =
-            (self.is_final || theirs.is_some()).then(|| self.channel.hasher.digest(&self.block));
+            (is_verified || theirs.is_some()).then(|| self.channel.hasher.digest(&self.block));
         if theirs.is_some() && digest == theirs {
             return self.channel.send(&Update::Unchanged);
         }

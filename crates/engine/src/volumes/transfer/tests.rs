@@ -28,6 +28,8 @@ use super::{
     tree::read_attributes,
 };
 
+mod changes;
+
 const MIB: usize = 1 << 20;
 
 /// Runs `sender` against a receiver in `to`. Returns the receiver's result and the number of bytes sent to it.
@@ -158,6 +160,23 @@ fn holes_stay_holes_and_replace_older_data() {
     assert!(allocated < BLOCK_SIZE, "{allocated}");
 }
 
+fn change_randomly(from: &TempDir, rng: &mut StdRng) {
+    let names = ["a", "b", "c", "a/a", "a/b", "b/a"];
+    let [one, other] = [(); 2].map(|()| from.path().join(names[rng.random_range(0..6)]));
+    let offset = rng.random_range(0..2 * BLOCK_SIZE);
+    let file = || File::options().append(true).create(true).open(&one);
+    // Many of these operations are invalid in the current tree.
+    let _ = match rng.random_range(0..7) {
+        0 => fs::create_dir(&one),
+        1 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+        2 => fs::rename(&one, &other),
+        3 => fs::hard_link(&one, &other),
+        4 => symlink("missing/file", &one),
+        5 => file().and_then(|file| file.set_len(offset)),
+        _ => file().and_then(|file| file.write_all_at(&offset.to_le_bytes(), offset)),
+    };
+}
+
 #[test]
 fn random_changes_between_passes_converge() {
     for seed in 0..4 {
@@ -165,21 +184,7 @@ fn random_changes_between_passes_converge() {
         let (from, to) = (tempdir().unwrap(), tempdir().unwrap());
         for is_final in [false, false, true] {
             for _ in 0..40 {
-                let names = ["a", "b", "c", "a/a", "a/b", "b/a"];
-                let [one, other] =
-                    [(); 2].map(|()| from.path().join(names[rng.random_range(0..6)]));
-                let offset = rng.random_range(0..2 * BLOCK_SIZE);
-                let file = || File::options().append(true).create(true).open(&one);
-                // Many of these operations are invalid in the current tree.
-                let _ = match rng.random_range(0..7) {
-                    0 => fs::create_dir(&one),
-                    1 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
-                    2 => fs::rename(&one, &other),
-                    3 => fs::hard_link(&one, &other),
-                    4 => symlink("missing/file", &one),
-                    5 => file().and_then(|file| file.set_len(offset)),
-                    _ => file().and_then(|file| file.write_all_at(&offset.to_le_bytes(), offset)),
-                };
+                change_randomly(&from, &mut rng);
             }
             pass(&from, &to, is_final);
         }

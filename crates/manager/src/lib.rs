@@ -36,6 +36,7 @@ mod manager;
 mod one_off;
 mod orchestrate;
 mod planner;
+mod points;
 mod private_images;
 mod problems;
 mod propose;

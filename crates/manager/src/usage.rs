@@ -22,6 +22,8 @@ pub struct ClusterUsage {
     /// By volume. The leader measures these itself.
     pub(crate) replicas: BTreeMap<String, Vec<ReplicaProgress>>,
     pub(crate) traffic: RecentTraffic,
+    /// The volumes whose current or last copy has paused their writers for long.
+    pub(crate) long_pauses: BTreeMap<String, Duration>,
 }
 
 /// A node's measurements, as the leader received them.
@@ -52,6 +54,20 @@ impl NodeReport {
 }
 
 impl ClusterUsage {
+    /// Returns whether [`Self::long_pauses`] has changed.
+    pub(crate) fn note_pause(&mut self, names: &[String], pause: Duration, is_over: bool) -> bool {
+        const LONG: Duration = Duration::from_secs(10);
+
+        let count = self.long_pauses.len();
+        if pause >= LONG {
+            self.long_pauses
+                .extend(names.iter().map(|name| (name.clone(), pause)));
+        } else if is_over {
+            self.long_pauses.retain(|name, _| !names.contains(name));
+        }
+        pause >= LONG || self.long_pauses.len() != count
+    }
+
     /// Replaces the report of `node`. Values that no node can measure are replaced, because sums and JSON cannot hold them.
     pub fn insert(&mut self, node: NodeId, mut report: NodeReport) {
         let usage = &mut report.usage;

@@ -20,6 +20,7 @@ use crate::{
 
 mod assignments;
 pub mod backup;
+pub mod capture;
 mod changes;
 mod images;
 mod log_search;
@@ -216,6 +217,8 @@ pub enum Open {
     SearchLogs(Box<LogSearch>),
     /// One [`PurgeReport`](crate::object::PurgeReport). Needs feature level `WORKFLOWS`.
     PurgeStack(Box<crate::object::PurgeRequest>),
+    /// The messages of [`capture`]. Needs feature level `CHANGES`.
+    Capture(capture::Request),
 }
 
 /// Selects the records of a task's output.

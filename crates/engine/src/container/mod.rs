@@ -60,6 +60,8 @@ pub struct Container {
     detached: bool,
     /// The reservation of the published host ports.
     held: Option<Arc<Held>>,
+    /// The volumes that it mounts writable, if this daemon created it.
+    written: Vec<String>,
 }
 
 impl Container {
@@ -73,6 +75,7 @@ impl Container {
             attached: None,
             detached,
             held: None,
+            written: Vec::new(),
         }
     }
 
@@ -154,6 +157,7 @@ impl Container {
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
         self.provide_volumes(blueprint).await?;
+        self.written = blueprint.written_volumes().map(str::to_owned).collect();
         let node = self.tools.node_context(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;
@@ -432,6 +436,7 @@ impl Container {
     }
 
     pub async fn start(&mut self) -> Result<Started, StartError> {
+        self.tools.volumes.await_resumption(&self.written).await;
         let started = self.tools.runtime.start(self.id.as_str()).await?;
         self.tools.forwarding.started(&self.id);
         self.events.started(started.started_at);

@@ -1,33 +1,24 @@
 //! Copies volumes as they are at one instant, so that a backup never reads live data.
 //!
 //! An image gives a snapshot. A directory is copied twice, as in a move: first while its writers
-//! run, and then while they are paused.
+//! run, and then its changes while they are paused.
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, mem, path::Path, sync::Arc, time::Duration};
 
-use shoal_types::{ContainerId, Timestamp};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{Scratch, Volumes, protected::Capture, transfer};
-use crate::{
-    clock,
-    engine::Engine,
-    error::EngineError,
-    owner::Command,
-    spawn::{blocking, to_completion},
-    standalone::Status,
+use super::{
+    Scratch, Volumes,
+    pause::{Pause, Purpose},
+    protected::Capture,
+    transfer::{self, Baseline},
 };
+use crate::{engine::Engine, error::EngineError, spawn::blocking};
 
-/// How long a copy waits for a container that a snapshot, an export or a commit has paused.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
-const HOLD_RETRY: Duration = Duration::from_millis(100);
+/// How long an image on a hung disk delays the captures of other nodes.
+const FLUSH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A volume's data, which no longer changes. Dropping it deletes it, which blocks.
 #[derive(Debug)]
@@ -47,127 +38,148 @@ impl FixedCopy {
 
 #[derive(Debug)]
 pub struct ConsistentCopies {
-    /// In the order of the volumes' names.
-    pub copies: Vec<FixedCopy>,
-    pub at: Timestamp,
-    /// How long containers were paused to copy directories.
+    /// By volume.
+    pub copies: BTreeMap<String, Result<FixedCopy, EngineError>>,
+    /// How long containers were paused.
     pub pause: Duration,
 }
 
-type Directories = BTreeMap<String, Arc<Scratch>>;
+#[derive(Debug)]
+enum Draft {
+    Image,
+    Directory(Arc<Scratch>, Baseline),
+}
+
+/// Copies that lack only the step that needs a pause. Dropping this stops and deletes them.
+pub struct PreparedCopies {
+    engine: Engine,
+    drafts: BTreeMap<String, Arc<Draft>>,
+    results: BTreeMap<String, Result<FixedCopy, EngineError>>,
+    is_alone: bool,
+    cancelled: CancellationToken,
+}
 
 impl Engine {
-    /// Copies the volumes. If the future is dropped, the copy stops and the containers resume.
-    pub async fn copy_volumes(&self, names: &[String]) -> Result<ConsistentCopies, EngineError> {
-        if names.iter().all(|name| self.volumes().is_image(name)) {
-            let captures = self.capture_volumes(names).await?;
-            return Ok(ConsistentCopies {
-                copies: captures.into_iter().map(FixedCopy::Snapshot).collect(),
-                at: clock::now(),
-                pause: Duration::ZERO,
-            });
-        }
+    /// Does all that is possible while the writers run. `is_alone` means that the copies need not
+    /// agree with those of another node.
+    pub async fn prepare_copies(&self, names: &[String], is_alone: bool) -> PreparedCopies {
+        let mut prepared = PreparedCopies {
+            engine: self.clone(),
+            drafts: BTreeMap::new(),
+            results: BTreeMap::new(),
+            is_alone,
+            cancelled: CancellationToken::new(),
+        };
 
-        let cancelled = CancellationToken::new();
-        let _cancel_on_drop = cancelled.clone().drop_guard();
-        let (volumes, all, token) = (self.volumes().clone(), names.to_vec(), cancelled.clone());
-        let directories = blocking(move || first_pass(&volumes, &all, &token)).await?;
-
-        let (engine, names) = (self.clone(), names.to_vec());
-        to_completion(async move {
-            // This task keeps the directories, so that a failed copy is deleted after the pause.
-            let (volumes, all, copies) =
-                (engine.volumes().clone(), names.clone(), directories.clone());
-            let pass = move || final_pass(&volumes, &all, &copies, &cancelled);
-
-            let (began, at, mut paused) = (Instant::now(), clock::now(), Vec::new());
-            let mut result = engine.copy_paused(&names, &mut paused, pass).await;
-            for id in &paused {
-                result = engine.resume_writer(*id).await.and(result);
-            }
-            let pause = if paused.is_empty() {
-                Duration::ZERO
+        // Images are flushed last, so that their snapshots have little left to write.
+        let needs_flush = names.len() > 1 || !is_alone;
+        let mut names = names.to_vec();
+        names.sort_by_cached_key(|name| self.volumes().is_image(name));
+        for name in names {
+            let (volumes, own) = (self.volumes().clone(), name.clone());
+            let cancelled = prepared.cancelled.clone();
+            let is_awaited = !is_alone && volumes.is_image(&name);
+            let limit = if is_awaited {
+                FLUSH_TIMEOUT
             } else {
-                began.elapsed()
+                Duration::MAX
             };
 
-            blocking(move || drop(directories)).await;
-            result.map(|copies| ConsistentCopies { copies, at, pause })
-        })
-        .await
+            let work = blocking(move || draft(&volumes, &own, needs_flush, &cancelled));
+            let late = |_| EngineError::Failed("timed out flushing the volume".to_owned());
+            match timeout(limit, work).await.map_err(late).flatten() {
+                Ok(draft) => drop(prepared.drafts.insert(name, Arc::new(draft))),
+                Err(error) => drop(prepared.results.insert(name, Err(error))),
+            }
+        }
+        prepared
     }
 
-    /// The caller must resume the containers in `paused`, also after an error.
-    async fn copy_paused(
+    /// Copies all of the volumes or none, in the order of `names`, and also returns the length of
+    /// the pause. If the future is dropped, the copy stops and the containers resume.
+    pub async fn copy_volumes(
         &self,
         names: &[String],
-        paused: &mut Vec<ContainerId>,
-        pass: impl FnOnce() -> Result<Vec<FixedCopy>, EngineError> + Send + 'static,
-    ) -> Result<Vec<FixedCopy>, EngineError> {
-        let conflict = |reason: &str| {
-            EngineError::Conflict(format!(
-                "a container that writes to the volume {reason}; try again"
-            ))
-        };
-        let (records, began) = (&self.inner.records, Instant::now());
-
-        let writers = loop {
-            let (writers, held) = (self.writer_states(names).await?, records.held());
-            if !held.iter().any(|id| writers.contains_key(id)) {
-                break writers;
-            }
-            if began.elapsed() > HOLD_TIMEOUT {
-                return Err(conflict("is paused for an export or a commit"));
-            }
-            tokio::time::sleep(HOLD_RETRY).await;
-        };
-
-        for (id, status) in &writers {
-            if *status == Status::Running {
-                // The record makes the next daemon resume the container after a crash.
-                if !records.hold(id).map_err(EngineError::failed)? {
-                    return Err(conflict("is paused for a snapshot, an export or a commit"));
-                }
-                paused.push(*id);
-                self.execute(*id, Command::Pause).await?;
-            }
+    ) -> Result<(Vec<FixedCopy>, Duration), EngineError> {
+        let mut prepared = self.prepare_copies(names, true).await;
+        if let Some((_, Err(error))) = prepared.results.pop_first() {
+            return Err(error);
         }
 
-        let copies = blocking(pass).await?;
-
-        let after = self.writer_states(names).await?;
-        let mut stood_still = after.keys().eq(writers.keys());
-        for id in writers.keys() {
-            let state = self.runtime().state(id.as_str()).await;
-            stood_still &= state
-                .map_err(EngineError::failed)?
-                .is_some_and(|state| state.paused);
-        }
-        if !stood_still {
-            return Err(conflict("was started, resumed or stopped during the copy"));
-        }
-        Ok(copies)
-    }
-
-    async fn writer_states(
-        &self,
-        names: &[String],
-    ) -> Result<BTreeMap<ContainerId, Status>, EngineError> {
-        let writers = self.writers_of_any(names).await?;
-        Ok(writers.iter().map(|w| (w.id(), w.status())).collect())
+        let pause = prepared.pause().await?;
+        let ConsistentCopies { mut copies, pause } = prepared.complete(pause).await?;
+        let ordered: Vec<_> = names
+            .iter()
+            .filter_map(|name| copies.remove(name))
+            .collect();
+        blocking(move || Ok((ordered.into_iter().collect::<Result<_, _>>()?, pause))).await
     }
 }
 
-fn first_pass(
+impl PreparedCopies {
+    /// Pauses the writers, unless one snapshot covers everything.
+    pub async fn pause(&self) -> Result<Option<Pause>, EngineError> {
+        let are_images = self
+            .drafts
+            .values()
+            .all(|draft| matches!(**draft, Draft::Image));
+        let purpose = match (are_images, self.is_alone) {
+            (true, true) if self.drafts.len() < 2 => return Ok(None),
+            (true, true) => Purpose::Snapshots,
+            (true, false) => Purpose::Point,
+            (false, _) => Purpose::Directories,
+        };
+        let names = self.drafts.keys().cloned().collect();
+        self.engine.pause_writers(names, purpose).await.map(Some)
+    }
+
+    /// Completes the copies, and ends the pause.
+    pub async fn complete(mut self, pause: Option<Pause>) -> Result<ConsistentCopies, EngineError> {
+        let mut jobs = Vec::new();
+        for (name, draft) in self.drafts.clone() {
+            let (volumes, cancelled) = (self.engine.volumes().clone(), self.cancelled.clone());
+            jobs.push(blocking(move || {
+                let copy = complete(&volumes, &name, &draft, &cancelled);
+                (name, copy)
+            }));
+        }
+        self.results.extend(join_all(jobs).await);
+
+        let pause = match pause {
+            Some(pause) => pause.end().await?,
+            None => Duration::ZERO,
+        };
+        let drafts = mem::take(&mut self.drafts);
+        blocking(move || drop(drafts)).await;
+
+        let copies = mem::take(&mut self.results);
+        Ok(ConsistentCopies { copies, pause })
+    }
+}
+
+impl Drop for PreparedCopies {
+    fn drop(&mut self) {
+        self.cancelled.cancel();
+        let trees = (mem::take(&mut self.drafts), mem::take(&mut self.results));
+        tokio::task::spawn_blocking(move || drop(trees));
+    }
+}
+
+fn draft(
     volumes: &Arc<Volumes>,
-    names: &[String],
+    name: &str,
+    needs_flush: bool,
     cancelled: &CancellationToken,
-) -> Result<Directories, EngineError> {
-    let plain = || names.iter().filter(|name| !volumes.is_image(name));
+) -> Result<Draft, EngineError> {
+    if volumes.is_image(name) {
+        if needs_flush {
+            volumes.flush_image(name).map_err(EngineError::failed)?;
+        }
+        return Ok(Draft::Image);
+    }
 
     // Measuring fails if a file disappears meanwhile. The copy itself also stops on a full disk.
-    let sizes = plain().filter_map(|name| volumes.size(name).ok());
-    let needed = sizes.fold(0, u64::saturating_add);
+    let needed = volumes.size(name).unwrap_or(0);
     if let Some(spare) = volumes.spare_bytes().filter(|spare| *spare < needed) {
         return Err(EngineError::Failed(format!(
             "the temporary copy needs {} MiB, but the node's disk has only {} MiB to spare; free some space",
@@ -176,67 +188,33 @@ fn first_pass(
         )));
     }
 
-    let mut directories = Directories::new();
-    for name in plain() {
-        let scratch = volumes.scratch().map_err(EngineError::failed)?;
-        let copied = transfer::copy(&volumes.mountpoint(name), scratch.path(), false, cancelled);
-        copied.map_err(EngineError::failed)?;
-        directories.insert(name.clone(), Arc::new(scratch));
-    }
-    Ok(directories)
+    let scratch = volumes.scratch().map_err(EngineError::failed)?;
+    let baseline = transfer::copy_baseline(&volumes.mountpoint(name), scratch.path(), cancelled);
+    Ok(Draft::Directory(
+        Arc::new(scratch),
+        baseline.map_err(EngineError::failed)?,
+    ))
 }
 
-fn final_pass(
+fn complete(
     volumes: &Volumes,
-    names: &[String],
-    directories: &Directories,
+    name: &str,
+    draft: &Draft,
     cancelled: &CancellationToken,
-) -> Result<Vec<FixedCopy>, EngineError> {
-    let stamp = || {
-        let roots = directories.keys().map(|name| volumes.mountpoint(name));
-        change_stamp(roots.collect()).map_err(|error| {
-            EngineError::Failed(format!("failed to list the volume's files: {error}"))
-        })
+) -> Result<FixedCopy, EngineError> {
+    let Draft::Directory(scratch, baseline) = draft else {
+        return volumes
+            .capture(name)
+            .map(FixedCopy::Snapshot)
+            .map_err(EngineError::failed);
     };
-    let before = stamp()?;
 
-    let mut copies = Vec::new();
-    for name in names {
-        copies.push(if let Some(scratch) = directories.get(name) {
-            let copied = transfer::copy(&volumes.mountpoint(name), scratch.path(), true, cancelled);
-            copied.map_err(EngineError::failed)?;
-            FixedCopy::Directory(scratch.clone())
-        } else {
-            FixedCopy::Snapshot(volumes.capture(name).map_err(EngineError::failed)?)
-        });
-    }
-
-    // A short job can start and end during the pass, and the host's processes are never paused.
-    if stamp()? != before {
-        let text = "a new container or a process of the host changed the volume during the copy; try again";
-        return Err(EngineError::Conflict(text.to_owned()));
-    }
-    Ok(copies)
-}
-
-/// Returns a number that changes if a file below the directories is written, created or removed.
-fn change_stamp(mut pending: Vec<PathBuf>) -> io::Result<i64> {
-    let mut stamp = 0_i64;
-    while let Some(path) = pending.pop() {
-        let metadata = fs::symlink_metadata(&path)?;
-        if metadata.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                pending.push(entry?.path());
-            }
-        }
-        if metadata.is_dir() || metadata.is_file() {
-            let parts = [
-                metadata.ctime() << 30,
-                metadata.ctime_nsec(),
-                metadata.len().cast_signed(),
-            ];
-            stamp = parts.into_iter().fold(stamp, i64::wrapping_add);
-        }
-    }
-    Ok(stamp)
+    transfer::copy_changes(
+        &volumes.mountpoint(name),
+        scratch.path(),
+        baseline,
+        cancelled,
+    )
+    .map_err(EngineError::failed)?;
+    Ok(FixedCopy::Directory(scratch.clone()))
 }

@@ -19,6 +19,7 @@ pub(crate) mod mounted;
 pub(crate) mod moves;
 mod name_locks;
 mod parts;
+mod pause;
 mod plugin;
 pub(crate) mod plugin_client;
 #[cfg(test)]
@@ -35,7 +36,7 @@ mod transfer;
 mod trial;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -51,11 +52,12 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    consistent::{ConsistentCopies, FixedCopy},
+    consistent::{ConsistentCopies, FixedCopy, PreparedCopies},
     drivers::Drivers,
     error::VolumeError,
     migration::{MigrationPass, send_migration},
     parts::{PROJECT_PART, Parts},
+    pause::Pause,
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,
@@ -162,8 +164,10 @@ pub struct Volumes {
     locks: NameLocks,
     /// Held during a step of a restore or a conversion, and taken before `changing`.
     operations: NameLocks,
-    /// Held while containers are paused for the snapshots of a group.
+    /// Held while a pause selects its containers.
     pausing: tokio::sync::Mutex<()>,
+    /// The volumes whose writers are paused.
+    paused: watch::Sender<BTreeSet<String>>,
     replica_jobs: protected::replication::ReplicaJobs,
     /// Notified when an image is mounted.
     has_images: Notify,
@@ -182,6 +186,7 @@ impl Volumes {
             locks: NameLocks::default(),
             operations: NameLocks::default(),
             pausing: tokio::sync::Mutex::new(()),
+            paused: watch::Sender::default(),
             replica_jobs: Default::default(),
             has_images: Notify::new(),
             migrations: Mutex::default(),

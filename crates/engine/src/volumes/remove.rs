@@ -81,6 +81,8 @@ impl Volumes {
         remove_tree(&aside)?;
         if redundant.is_none() {
             self.remove_restores(name)?;
+        } else {
+            self.expire_directories(name);
         }
         Ok(())
     }

@@ -83,7 +83,12 @@ pub(crate) async fn call(
         };
 
         match (finished, problem) {
-            (Some(result), _) => return result,
+            (Some(result), _) => {
+                return result.inspect(|outcome| {
+                    let names: Vec<_> = outcome.volumes.keys().cloned().collect();
+                    hub.note_pause(&names, outcome.pause, true);
+                });
+            }
             (None, Problem::Connection(_)) if reconnects > 0 => reconnects -= 1,
             (None, problem) => return Err(Failure::other(error_chain(&problem))),
         }

@@ -76,6 +76,10 @@ impl NodeList {
 }
 
 impl SharedParts {
+    pub(crate) fn state(&self) -> Option<Arc<State>> {
+        self.newest.clone()
+    }
+
     /// Returns `state`, or a newer one that is already cached. Alternating between two states would recompute
     /// everything each time.
     pub(crate) fn newest(&mut self, state: &Arc<State>) -> Arc<State> {

@@ -42,6 +42,7 @@ pub(crate) struct Hub {
     pub(crate) replicas: Replicas,
     pub(crate) tickets: Tickets,
     pub(crate) backups: backups::Activity,
+    pub(crate) captures: crate::points::CaptureLocks,
     pub(crate) idle: Mutex<IdleServices>,
     /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
     pub(crate) usage: watch::Sender<ClusterUsage>,
@@ -64,6 +65,7 @@ impl Hub {
             replicas: Replicas::default(),
             tickets: Tickets::default(),
             backups: backups::Activity::default(),
+            captures: crate::points::CaptureLocks::default(),
             idle: Mutex::default(),
             problems: watch::Sender::default(),
             restores: Mutex::default(),
@@ -99,6 +101,12 @@ impl Hub {
         self.usage.send_modify(|usage| usage.insert(node, report));
     }
 
+    /// Records for how long a copy has paused the writers of these volumes.
+    pub(crate) fn note_pause(&self, names: &[String], pause: std::time::Duration, is_over: bool) {
+        self.usage
+            .send_if_modified(|usage| usage.note_pause(names, pause, is_over));
+    }
+
     pub(crate) fn note_traffic(&self, report: TrafficReport) {
         self.usage
             .send_modify(|usage| usage.traffic.insert(report, self.clock.steady()));
@@ -116,6 +124,11 @@ impl Hub {
     pub(crate) async fn open_stream(&self, node: NodeId, open: Open) -> Option<Stream> {
         let session = self.sessions.get(node)?;
         self.tickets.request(&session, open).await
+    }
+
+    /// Returns the newest state from which a node has got assignments.
+    pub(crate) fn dispatched_state(&self) -> Option<Arc<State>> {
+        self.shared.lock().state()
     }
 
     /// Returns the assignments of `node`, computed from `state` or a newer state. The network data in them is shared between

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use shoal_engine::volumes::VolumeError;
+use shoal_engine::{Engine, clock, volumes::VolumeError};
 use shoal_storage::restic::{self, Restic, Tags};
 use shoal_types::{
-    ClusterId,
+    ClusterId, Timestamp,
     wire::backup::{
-        Action, Failure, LIST_LIMIT, Outcome, Phase, Progress, Repository, Request, Source,
+        Action, Backup, Failure, LIST_LIMIT, Outcome, Phase, Progress, Repository, Request, Source,
     },
 };
 use tokio::sync::{Semaphore, watch};
 
-use super::{delete, failed};
+use super::{
+    capture::{self, Waiting},
+    delete, failed,
+};
 use crate::task::worker::WorkerContext;
 
 /// Restores and short commands have their own queues, because a backup can take hours.
@@ -29,6 +32,19 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) async fn execute(self, request: Request) -> Result<Outcome, Failure> {
+        // Captured copies must not expire while the job is queued.
+        let mut captured = Vec::new();
+        if let Action::Upload {
+            volumes, snapshot, ..
+        } = &request.action
+        {
+            captured.extend(
+                volumes
+                    .iter()
+                    .map(|source| capture::take(&source.volume, snapshot)),
+            );
+        }
+
         let queue = match request.action {
             Action::Prepare { .. } | Action::Probe { .. } | Action::List { .. } => &SHORT_JOBS,
             Action::Init { .. } => &INITS,
@@ -56,6 +72,22 @@ impl Worker {
             Action::Probe { repository } => self.open(&repository).await?.probe().await?,
             Action::Backup { cluster, volumes } => {
                 outcome = self.back_up(cluster, &request.run, &volumes).await?;
+            }
+            Action::Upload {
+                cluster,
+                volumes,
+                time,
+                ..
+            } => {
+                for (source, waiting) in volumes.into_iter().zip(captured) {
+                    let pause = waiting.as_ref().map(|waiting| waiting.pause);
+                    outcome.pause = outcome.pause.max(pause.unwrap_or_default());
+
+                    let tags = tags(cluster, &source, &request.run, time);
+                    let result = self.upload_captured(&source, waiting.as_ref(), &tags).await;
+                    outcome.volumes.insert(source.volume, result);
+                    delete(waiting).await;
+                }
             }
             Action::List { repository } => {
                 let mut all = self.open(&repository).await?.list().await?;
@@ -118,31 +150,45 @@ impl Worker {
             .iter()
             .map(|(source, _)| source.volume.clone())
             .collect();
-        let copied = self
+        let (copies, pause) = self
             .context
             .engine
             .copy_volumes(&names)
             .await
             .map_err(failed)?;
-        outcome.pause = copied.pause;
+        let time = clock::now();
+        outcome.pause = pause;
         // A restore, move or removal may have replaced a volume during the copy.
         for (source, _) in &ready {
             self.check_epoch(source)?;
         }
 
-        for ((source, restic), copy) in ready.into_iter().zip(copied.copies) {
+        for ((source, restic), copy) in ready.into_iter().zip(copies) {
             self.report(Phase::Uploading, &source.volume);
-            let tags = Tags {
-                cluster,
-                epoch: source.epoch,
-                run: run.to_owned(),
-                time: copied.at,
-            };
-            let result = restic.backup(copy.path(), &tags).await;
+            let result = restic
+                .backup(copy.path(), &tags(cluster, source, run, time))
+                .await;
             outcome.volumes.insert(source.volume.clone(), result);
             delete(copy).await;
         }
         Ok(outcome)
+    }
+
+    async fn upload_captured(
+        &self,
+        source: &Source,
+        waiting: Option<&Waiting>,
+        tags: &Tags,
+    ) -> Result<Backup, Failure> {
+        let waiting = waiting.filter(|found| found.epoch.is_none_or(|epoch| epoch == source.epoch));
+        let lost = || Failure::other("the node no longer has the captured data; try again");
+        let copy = &waiting.ok_or_else(lost)?.copy;
+
+        self.report(Phase::Uploading, &source.volume);
+        self.open(&source.repository)
+            .await?
+            .backup(copy.path(), tags)
+            .await
     }
 
     async fn open_source(&self, source: &Source, is_in_group: bool) -> Result<Restic, Failure> {
@@ -156,22 +202,33 @@ impl Worker {
         Ok(restic)
     }
 
-    /// Fails unless the node has the volume's current data.
     fn check_epoch(&self, source: &Source) -> Result<(), Failure> {
-        let (volumes, name) = (self.context.engine.volumes(), source.volume.clone());
-        let volume = volumes.get(&name).map_err(failed)?;
-        if volume.has_options() {
-            return Err(failed(VolumeError::NotLocal { name }));
-        }
+        let epoch = (!source.is_adopted).then_some(source.epoch);
+        check_epoch(&self.context.engine, &source.volume, epoch)
+    }
+}
 
-        let (found, expected) = (volume.epoch, source.epoch);
-        if found == expected || source.is_adopted {
-            return Ok(());
-        }
-        Err(failed(VolumeError::Stale {
+fn tags(cluster: ClusterId, source: &Source, run: &str, time: Timestamp) -> Tags {
+    Tags {
+        cluster,
+        epoch: source.epoch,
+        run: run.to_owned(),
+        time,
+    }
+}
+
+/// Fails unless the node has the volume's current data.
+pub(super) fn check_epoch(engine: &Engine, name: &str, epoch: Option<u64>) -> Result<(), Failure> {
+    let volume = engine.volumes().get(name).map_err(failed)?;
+    let (name, found) = (name.to_owned(), volume.epoch);
+
+    match epoch {
+        _ if volume.has_options() => Err(failed(VolumeError::NotLocal { name })),
+        Some(expected) if found != expected => Err(failed(VolumeError::Stale {
             name,
             found,
             expected,
-        }))
+        })),
+        _ => Ok(()),
     }
 }

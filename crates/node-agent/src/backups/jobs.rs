@@ -65,7 +65,7 @@ impl Jobs {
         let (finished, result) = watch::channel(None);
         let grace = match request.action {
             _ if request.run.is_empty() => Duration::ZERO,
-            Action::Backup { .. } => BACKUP_GRACE,
+            Action::Backup { .. } | Action::Upload { .. } => BACKUP_GRACE,
             _ => OTHER_GRACE,
         };
         if !grace.is_zero() {
@@ -96,8 +96,10 @@ impl Jobs {
     /// remains, because the leader may fail before it commits it. A retry has another run ID.
     pub(super) fn reported(&self, job: &Job) {
         self.0.lock().retain(|entry| {
-            matches!(entry.request.action, Action::Backup { .. })
-                || !entry.progress.same_channel(&job.progress)
+            matches!(
+                entry.request.action,
+                Action::Backup { .. } | Action::Upload { .. }
+            ) || !entry.progress.same_channel(&job.progress)
         });
     }
 }

@@ -1,6 +1,7 @@
-//! Serves the leader's requests to run restic.
+//! Serves the leader's requests to capture volumes, and to run restic.
 
 mod actions;
+pub(crate) mod capture;
 mod jobs;
 mod restore;
 

@@ -26,6 +26,12 @@ impl Runtime {
         Ok(processes.into_iter().collect())
     }
 
+    /// Whether all processes of a paused container have completed their system calls.
+    pub async fn is_frozen(&self, id: &str) -> Result<bool, OperationError> {
+        let work = |_: &CgroupHost, _: &str, group: &Cgroup| Ok(group.is_fully_frozen());
+        self.with_groups(id, work).await
+    }
+
     /// Returns the container's resource usage from its cgroups.
     pub async fn statistics(&self, id: &str) -> Result<Statistics, OperationError> {
         let work = |_: &CgroupHost, _: &str, group: &Cgroup| Ok(Statistics::of(group));

@@ -79,6 +79,14 @@ pub enum Action {
         /// data, without a network.
         start: Option<TaskId>,
     },
+    /// Like `Backup`, for the data that a [capture](super::capture) has taken at `time`. Deletes
+    /// the snapshots, whatever the result. Needs feature level `CHANGES`.
+    Upload {
+        cluster: ClusterId,
+        volumes: Vec<Source>,
+        snapshot: String,
+        time: Timestamp,
+    },
 }
 
 /// A volume to back up.

@@ -78,8 +78,10 @@ pub struct VolumeSnapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotKind {
     Manual,
-    /// Taken before a migration. Only this kind expires.
+    /// Taken before a migration. It expires.
     Migration,
+    /// A part of the restore point before a deployment. Only the newest are kept.
+    Deployment,
     /// The data that a restore replaced.
     Restore,
     /// The writes that a failover abandoned.
@@ -90,6 +92,13 @@ pub enum SnapshotKind {
 
 impl SnapshotKind {
     pub fn of(name: &str) -> Self {
+        // Release 0.4.0 let users choose this prefix, and their snapshots must never expire.
+        let time = name.strip_prefix(Self::Deployment.prefix());
+        let shape = time.map(|time| time.replace(|c: char| c.is_ascii_digit(), "0"));
+        if shape.as_deref() == Some("00000000-000000.000") {
+            return Self::Deployment;
+        }
+
         [
             Self::Migration,
             Self::Restore,
@@ -105,6 +114,7 @@ impl SnapshotKind {
         match self {
             Self::Manual => "",
             Self::Migration => "before-migration-",
+            Self::Deployment => "before-deploy-",
             Self::Restore => "before-restore-",
             Self::Diverged => "diverged-",
             Self::Damaged => "damaged-",
@@ -132,6 +142,15 @@ pub fn check_snapshot_name(name: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_generated_name_belongs_to_a_deployment() {
+        let generated = SnapshotKind::of("before-deploy-20270105-140000.123");
+        assert_eq!(generated, SnapshotKind::Deployment);
+        for name in ["before-deploy-2", "before-deploy-20270105", "backup-1"] {
+            assert_eq!(SnapshotKind::of(name), SnapshotKind::Manual);
+        }
+    }
 
     #[test]
     fn a_snapshot_name_cannot_be_a_path() {

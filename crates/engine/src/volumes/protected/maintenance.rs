@@ -104,6 +104,10 @@ impl Volumes {
     fn expire_all(&self) {
         let now = clock::now();
         let mut staging_areas = children(&self.dir.join(RESTORES));
+        for (name, _) in &staging_areas {
+            self.expire_directories(name);
+        }
+
         for image in self.mounted_images().unwrap_or_default() {
             let name = image
                 .directory()

@@ -7,6 +7,7 @@
 
 mod capture;
 mod maintenance;
+mod points;
 pub(super) mod replication;
 mod requests;
 mod returning;
@@ -29,7 +30,7 @@ use crate::json_file::failed;
 /// Holds the image of each replica. A replica has no record, so no container can mount it.
 const REPLICAS: &str = ".replicas";
 /// Holds `NAME/EPOCH`, a volume's directory: the data that is staged for that epoch, and after its
-/// installation the data that it replaced.
+/// installation the data that it replaced. `NAME/SNAPSHOT` is a snapshot of a plain directory.
 const RESTORES: &str = ".restores";
 
 impl Volumes {

@@ -17,11 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     in_image, log_failure, refuse_busy,
-    snapshots::{Stored, expire},
+    snapshots::Stored,
     staging::{holds_epoch, staged_in},
 };
 use crate::{
-    clock,
     engine::Engine,
     json_file::failed,
     spawn::blocking,
@@ -145,10 +144,10 @@ impl Engine {
         }
 
         let names: Vec<String> = epochs.keys().cloned().collect();
-        let captures = Handle::current().block_on(self.capture_volumes(&names));
-        let captures = captures.map_err(|error| VolumeError::Snapshot(error.to_string()))?;
+        let captures = Handle::current().block_on(self.copy_volumes(&names));
+        let (captures, _) = captures.map_err(|error| VolumeError::Snapshot(error.to_string()))?;
         for (index, capture) in captures.into_iter().enumerate() {
-            if let Err(error) = capture.keep_as(snapshot) {
+            if let Err(error) = volumes.keep_copy(&names[index], capture, snapshot) {
                 for name in &names[..index] {
                     log_failure(
                         name,
@@ -162,8 +161,6 @@ impl Engine {
 
         let mut created = Vec::new();
         for name in &names {
-            let expired = expire(&volumes.own_image(name), clock::now(), false);
-            log_failure(name, "delete expired snapshots", expired);
             created.push(describe(name, volumes.stored_snapshot(name, snapshot)?));
         }
         Ok(created)

@@ -1,5 +1,5 @@
 //! Lists and removes the snapshots that users see: subvolumes of the volume's image or of its
-//! replica, and whole volumes that a restore has replaced.
+//! replica, copies of a plain directory, and whole volumes that a restore has replaced.
 
 use std::{
     fs, io,
@@ -24,6 +24,7 @@ use crate::{
 
 /// The maximum number of a volume's manual snapshots.
 const MANUAL_LIMIT: usize = 100;
+const DEPLOYMENTS_KEPT: usize = 5;
 const MIGRATIONS_KEPT: usize = 3;
 const MIGRATION_LIFETIME: Duration = Duration::from_hours(24);
 
@@ -57,12 +58,18 @@ impl Volumes {
         Ok(found)
     }
 
-    fn replaced_volumes(&self, name: &str) -> Result<Vec<Stored>, VolumeError> {
+    pub(super) fn replaced_volumes(&self, name: &str) -> Result<Vec<Stored>, VolumeError> {
         let (directory, mut found) = (self.restores_of(name), Vec::new());
         for (entry, path) in entries(&directory).map_err(failed("read", &directory))? {
             let name = match entry.parse() {
                 Ok(epoch) if !holds_epoch(&path, epoch) => before_restore(epoch),
-                _ if SnapshotKind::of(&entry) == SnapshotKind::Damaged => entry,
+                _ if matches!(
+                    SnapshotKind::of(&entry),
+                    SnapshotKind::Damaged | SnapshotKind::Deployment
+                ) =>
+                {
+                    entry
+                }
                 _ => continue,
             };
             found.push(Stored {
@@ -183,7 +190,7 @@ impl Volumes {
 fn refuse_lasting(name: &str, all: &[Stored]) -> Result<(), VolumeError> {
     match all
         .iter()
-        .find(|stored| !stored.is(SnapshotKind::Migration))
+        .find(|stored| !stored.is(SnapshotKind::Migration) && !stored.is(SnapshotKind::Deployment))
     {
         None => Ok(()),
         Some(Stored { name: snapshot, .. }) => Err(VolumeError::Snapshot(format!(
@@ -220,21 +227,28 @@ fn subvolumes(image: &Image) -> io::Result<Vec<Stored>> {
 
 /// Deletes the image's expired snapshots.
 pub(super) fn expire(image: &Image, now: Timestamp, is_full: bool) -> io::Result<()> {
-    expired(subvolumes(image)?, now, is_full)
+    expired(&subvolumes(image)?, now, is_full)
         .iter()
         .try_for_each(|stored| btrfs::delete(&stored.path))
 }
 
 /// Selects the expired snapshots. In a full image, all automatic snapshots expire early.
-fn expired(mut all: Vec<Stored>, now: Timestamp, is_full: bool) -> Vec<Stored> {
-    all.retain(|stored| stored.is(SnapshotKind::Migration));
-    all.sort_by_key(|stored| stored.created);
+pub(super) fn expired(all: &[Stored], now: Timestamp, is_full: bool) -> Vec<&Stored> {
+    let mut expired = Vec::new();
+    for (kind, kept, lifetime) in [
+        (SnapshotKind::Migration, MIGRATIONS_KEPT, MIGRATION_LIFETIME),
+        (SnapshotKind::Deployment, DEPLOYMENTS_KEPT, Duration::MAX),
+    ] {
+        let mut found: Vec<_> = all.iter().filter(|stored| stored.is(kind)).collect();
+        found.sort_by_key(|stored| (stored.created, &stored.name));
 
-    if !is_full {
-        let old = all.partition_point(|stored| now.since(stored.created) > MIGRATION_LIFETIME);
-        all.truncate(old.max(all.len().saturating_sub(MIGRATIONS_KEPT)));
+        if !is_full {
+            let old = found.partition_point(|stored| now.since(stored.created) > lifetime);
+            found.truncate(old.max(found.len().saturating_sub(kept)));
+        }
+        expired.extend(found);
     }
-    all
+    expired
 }
 
 #[cfg(test)]
@@ -255,7 +269,7 @@ mod tests {
         all.extend([4, 2, 1, 3].map(|hour| stored("before-migration-1", hour)));
 
         for (now, is_full, last) in [(5, false, 1), (27, false, 2), (99, false, 4), (5, true, 4)] {
-            let found = expired(all.clone(), at(now), is_full);
+            let found = expired(&all, at(now), is_full);
             let times = found.iter().map(|stored| stored.created);
             assert!(times.eq((1..=last).map(at)), "{now}: {found:?}");
         }

@@ -102,8 +102,8 @@ impl Engine {
             .iter()
             .map(|member| member.name.to_owned())
             .collect();
-        let captures = Handle::current().block_on(self.capture_volumes(&names));
-        let captures = captures.map_err(|error| VolumeError::Snapshot(error_chain(&error)))?;
+        let captures = Handle::current().block_on(self.copy_volumes(&names));
+        let (captures, _) = captures.map_err(|error| VolumeError::Snapshot(error_chain(&error)))?;
 
         for (member, capture) in members.iter().zip(captures) {
             // A restore may have replaced the data.

@@ -1,0 +1,189 @@
+//! Serves this node's part of a capture, and keeps the copies that wait for their upload.
+
+use std::{collections::BTreeMap, pin::pin, time::Duration};
+
+use parking_lot::Mutex;
+use shoal_engine::{Engine, volumes::FixedCopy};
+use shoal_transport::{
+    session::{self, Receiver, Sender},
+    stream::Stream,
+};
+use shoal_types::wire::{
+    SnapshotKind,
+    backup::Failure,
+    capture::{KEEPALIVE_INTERVAL, PREPARE_TIMEOUT, PROCEED_TIMEOUT, Proceed, Report, Request},
+};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+use super::{CLOSE_TIMEOUT, actions::check_epoch, blocking, delete, failed};
+
+/// How long a copy waits for its upload, which follows the slowest node's capture.
+const LIFETIME: Duration = Duration::from_mins(70);
+/// After this time, the next backup of the volume takes a waiting copy's space.
+const MIN_LIFETIME: Duration = Duration::from_secs(10);
+
+/// These are temporary files, so a crash deletes them.
+static WAITING: Mutex<Vec<Waiting>> = Mutex::new(Vec::new());
+
+pub(super) struct Waiting {
+    pub(super) copy: FixedCopy,
+    pub(super) pause: Duration,
+    pub(super) epoch: Option<u64>,
+    volume: String,
+    snapshot: String,
+    since: Instant,
+}
+
+/// Hands a captured copy over to its upload.
+pub(super) fn take(volume: &str, snapshot: &str) -> Option<Waiting> {
+    take_all(|waiting| waiting.volume == volume && waiting.snapshot == snapshot).pop()
+}
+
+fn take_all(is_selected: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
+    WAITING
+        .lock()
+        .extract_if(.., |waiting| is_selected(waiting))
+        .collect()
+}
+
+pub(crate) async fn serve(engine: &Engine, request: &Request, stream: Stream) {
+    let (reports, orders) = session::open(stream);
+    let mut leader = Leader { reports, orders };
+
+    let report = capture(engine, request, &mut leader)
+        .await
+        .unwrap_or_else(|error| {
+            warn!(snapshot = request.snapshot, %error, "failed to capture volumes");
+            Report::Failed(error.message)
+        });
+    if leader.send(&report).await.is_ok() {
+        // Closing first could discard the answer.
+        let _closed = timeout(CLOSE_TIMEOUT, leader.orders.receive()).await;
+    }
+}
+
+async fn capture(
+    engine: &Engine,
+    request: &Request,
+    leader: &mut Leader,
+) -> Result<Report, Failure> {
+    let (mut names, mut volumes) = (Vec::new(), BTreeMap::new());
+    for (name, epoch) in &request.volumes {
+        match check_epoch(engine, name, *epoch) {
+            Ok(()) => names.push(name.clone()),
+            Err(failure) => drop(volumes.insert(name.clone(), Err(failure.message))),
+        }
+    }
+
+    let abandoned = take_all(|old| {
+        SnapshotKind::of(&request.snapshot) != SnapshotKind::Deployment
+            && names.contains(&old.volume)
+            && (old.snapshot == request.snapshot || old.since.elapsed() > MIN_LIFETIME)
+    });
+    leader.during(None, delete(abandoned)).await?;
+    let prepared = leader
+        .during(None, engine.prepare_copies(&names, request.is_alone))
+        .await?;
+    leader.await_others(PREPARE_TIMEOUT * 2).await?;
+
+    let pause = leader
+        .during(None, prepared.pause())
+        .await?
+        .map_err(failed)?;
+    leader.await_others(PROCEED_TIMEOUT).await?;
+    let since = pause.as_ref().and_then(|pause| pause.since);
+    let copied = leader
+        .during(since, prepared.complete(pause))
+        .await?
+        .map_err(failed)?;
+
+    let (engine, request, pause) = (engine.clone(), request.clone(), copied.pause);
+    let kept = blocking(move || {
+        for (name, copy) in copied.copies {
+            let kept = copy
+                .map_err(failed)
+                .and_then(|copy| keep(&engine, &request, &name, copy, pause));
+            volumes.insert(name, kept.map_err(|failure| failure.message));
+        }
+        Ok::<_, Failure>(Report::Finished { volumes, pause })
+    });
+    leader.during(None, kept).await?
+}
+
+fn keep(
+    engine: &Engine,
+    request: &Request,
+    name: &str,
+    copy: FixedCopy,
+    pause: Duration,
+) -> Result<(), Failure> {
+    // A restore, move or removal may have replaced the volume during the copy.
+    let epoch = request.volumes.get(name).copied().flatten();
+    check_epoch(engine, name, epoch)?;
+
+    if SnapshotKind::of(&request.snapshot) == SnapshotKind::Deployment {
+        return engine
+            .volumes()
+            .keep_copy(name, copy, &request.snapshot)
+            .map_err(failed);
+    }
+
+    WAITING.lock().push(Waiting {
+        copy,
+        pause,
+        epoch,
+        volume: name.to_owned(),
+        snapshot: request.snapshot.clone(),
+        since: Instant::now(),
+    });
+    tokio::spawn(async {
+        sleep(LIFETIME).await;
+        delete(take_all(|waiting| waiting.since.elapsed() >= LIFETIME)).await;
+    });
+    Ok(())
+}
+
+struct Leader {
+    reports: Sender<Report, Stream>,
+    orders: Receiver<Proceed, Stream>,
+}
+
+impl Leader {
+    async fn send(&mut self, report: &Report) -> Result<(), Failure> {
+        let sent = timeout(CLOSE_TIMEOUT, self.reports.send(report)).await;
+        sent.map_err(failed)?.map_err(failed)
+    }
+
+    /// Sends keepalives while `work` runs, and cancels it if the leader closes the stream.
+    async fn during<T>(
+        &mut self,
+        paused_since: Option<Instant>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => return Ok(result),
+                _closed = self.orders.receive() => return Err(abandoned()),
+                () = sleep(KEEPALIVE_INTERVAL) => {}
+            }
+            let pause = paused_since.map(|since| since.elapsed());
+            self.send(&Report::Working(pause.unwrap_or_default()))
+                .await?;
+        }
+    }
+
+    async fn await_others(&mut self, limit: Duration) -> Result<(), Failure> {
+        self.send(&Report::Ready).await?;
+        match timeout(limit, self.orders.receive()).await {
+            Ok(Ok(Some(Proceed))) => Ok(()),
+            _ => Err(abandoned()),
+        }
+    }
+}
+
+fn abandoned() -> Failure {
+    Failure::other("the leader did not continue the capture in time")
+}

@@ -35,6 +35,17 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
         );
     }
 
+    if let Some(pause) = findings.usage.long_pauses.get(name)
+        && status.pauses
+        && status.health != BackupHealth::Off
+    {
+        let message = format!(
+            "has paused the volume's containers for {}. With x-protect, it takes a snapshot instead",
+            rounded(*pause)
+        );
+        findings.add_volume(ProblemKind::BackupPauseLong, name, &message, command("ls"));
+    }
+
     let age = status.last_at.map(|at| findings.now.since(at));
     let symptom = match (&status.health, age) {
         (BackupHealth::Overdue, Some(age)) => Some((

@@ -64,6 +64,7 @@ kinds! {
     ProgramMissing: "program_missing", "node", critical false;
     BackupOverdue: "backup_overdue", "backup", critical false;
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;
+    BackupPauseLong: "backup_pause_long", "backup", critical false;
     RestoreFailed: "restore_failed", "volume", critical false;
     VolumeFailedOver: "volume_failed_over", "volume", critical false;
     VolumeUnprotected: "volume_unprotected", "volume", critical false;

@@ -66,6 +66,17 @@ fn describe_home(world: &mut World, is_image: bool, missing: &[&str]) {
     world.apply(Change::SetNodeDescription { id, description });
 }
 
+fn enable_backups(world: &mut World) {
+    let settings = BackupSettings {
+        target: Default::default(),
+        key: Default::default(),
+        keep: Default::default(),
+        is_enabled: true,
+    };
+    let config = BackupConfig::new(Id::from_random([9; 17]), "backups", settings);
+    world.apply(Change::create_named(config));
+}
+
 fn set_lag(world: &mut World, seconds: Option<u64>) {
     let progress = ReplicaProgress {
         node: node_id(2),
@@ -198,14 +209,7 @@ fn backup_problems_appear_only_with_a_target() {
     world.apply(Change::create_named(record));
     world.assert_healthy();
 
-    let settings = BackupSettings {
-        target: Default::default(),
-        key: Default::default(),
-        keep: Default::default(),
-        is_enabled: true,
-    };
-    let config = BackupConfig::new(Id::from_random([9; 17]), "backups", settings);
-    world.apply(Change::create_named(config));
+    enable_backups(&mut world);
 
     let expected = [
         "backup_damaged/data",
@@ -214,4 +218,40 @@ fn backup_problems_appear_only_with_a_target() {
     ];
     assert_eq!(world.keys(), expected);
     assert!(world.problems()[1].message.ends_with("connection refused"));
+}
+
+#[test]
+fn a_long_pause_is_reported_until_a_copy_ends_with_a_short_one() {
+    let mut world = protected(|_| {});
+    let body = VolumeState {
+        has_data: true,
+        ..VolumeState::new(
+            Some(node_id(1)),
+            5,
+            [("web".to_owned(), Slot(1))].into(),
+            world.now,
+        )
+    };
+    world.apply(Change::create_named(Volume::new(
+        Id::from_random([6; 17]),
+        "plain",
+        body,
+    )));
+    enable_backups(&mut world);
+
+    for (seconds, is_over, is_reported) in [
+        (9, true, false),
+        (12, false, true),
+        (1, false, true),
+        (1, true, false),
+    ] {
+        world
+            .usage
+            .note_pause(&["plain".to_owned()], Duration::from_secs(seconds), is_over);
+        let is_found = world
+            .keys()
+            .iter()
+            .any(|key| key == "backup_pause_long/plain");
+        assert_eq!(is_found, is_reported, "{seconds}s");
+    }
 }

@@ -64,6 +64,8 @@ pub(crate) struct InitArgs {
     target: Option<String>,
 }
 
+const PAUSE: &str = "under 1s per 200,000 files, plus 1s per GiB of busy files";
+
 const COLUMNS: Columns = Columns {
     kind: "*formatter.backupPreviewContext",
     titles: &[
@@ -279,14 +281,11 @@ fn print_preview(overview: &BackupOverview) -> Result {
         .filter(|r| r.status != "retained");
     let rows = current.map(|repository| {
         let pauses = repository.pauses && repository.schedule != "off";
+        // Neither the number of files nor the rate of changes is known before the first backup.
         let [pause, space] = match repository.size {
             _ if !pauses => ["none", "none"].map(str::to_owned),
-            Some(size) if size < 1 << 29 => ["under 1s".to_owned(), human::binary_size(size)],
-            Some(size) => [
-                format!("about {}s", size.div_ceil(1 << 30)),
-                human::binary_size(size),
-            ],
-            None => ["about 1s per GiB", "the volume's size"].map(str::to_owned),
+            Some(size) => [PAUSE.to_owned(), human::binary_size(size)],
+            None => [PAUSE, "the volume's size"].map(str::to_owned),
         };
         Row::default()
             .with("Name", &repository.name)

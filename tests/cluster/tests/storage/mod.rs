@@ -2,6 +2,8 @@
 
 mod backups;
 mod backups_slow;
+mod capture;
+mod capture_slow;
 mod crash_site;
 mod crashes_slow;
 mod failover;

@@ -3,7 +3,8 @@
 use std::{
     fs,
     process::{Child, Stdio},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use cluster_tests::{
@@ -216,14 +217,19 @@ fn a_full_disk_does_not_damage_existing_backups() {
 #[ignore = "slow tier: tests/run.sh --full"]
 fn containers_paused_for_a_backup_resume_after_a_daemon_crash() {
     let mut host = Host::local();
-    start_service(&host, "", IDLE);
+    // Only a file that changes is read during the pause.
+    start_service(&host, "", "while sleep 0.05; do touch -c /data/large; done");
     init_directory(&host);
     sh(&data(&host), "head -c 200M /dev/urandom >large");
     let paused = |host: &Host| shoal(host, "ps -q --filter status=paused");
     let limit = Duration::from_mins(3);
 
     shoal(&host, "backup run --detach data");
-    wait_up_to(limit, "the pause", || paused(&host), |ids| !ids.is_empty());
+    let began = Instant::now();
+    while !super::capture::is_paused(&host) {
+        assert!(began.elapsed() < limit, "missed the pause");
+        thread::sleep(Duration::from_millis(2));
+    }
     host.kill_daemon();
     host.start();
     wait_for(

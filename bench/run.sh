@@ -75,10 +75,12 @@ if wants router; then
 fi
 
 ! wants distance || command -v btrfs >/dev/null || die "the distance case needs btrfs: run tests/run.sh --prepare"
-if wants storage; then
+if wants storage || wants pauses; then
     for program in restic btrfs; do
-        command -v $program >/dev/null || die "the storage case needs $program: run tests/run.sh --prepare, or choose other cases with --case"
+        command -v $program >/dev/null || die "the storage and pauses cases need $program: run tests/run.sh --prepare, or choose other cases with --case"
     done
+fi
+if wants storage; then
     "$here/../tests/images.sh" postgres >&2
     export POSTGRES_IMAGE=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/images/postgres.tar
 fi

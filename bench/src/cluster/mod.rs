@@ -21,6 +21,7 @@ mod loss;
 mod machines;
 mod node;
 mod overview;
+mod pauses;
 mod router;
 mod scale;
 mod ssh;
@@ -71,6 +72,8 @@ pub(crate) enum Case {
     Volume,
     /// Backups, replication and failover of PostgreSQL, compared with restic and a directory.
     Storage,
+    /// The pauses of a restore point, and of the backup and move of 200,000 unchanged files.
+    Pauses,
     /// The router, compared with nginx, HAProxy, Caddy and Traefik.
     Router,
     /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
@@ -255,6 +258,7 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::Scale => scale::measure(plan, side, report).boxed_local(),
         Case::Forward => forward::measure(plan, side, report).boxed_local(),
         Case::Storage => storage::measure(plan, side, report).boxed_local(),
+        Case::Pauses => pauses::measure(plan, side, report).boxed_local(),
         Case::Logs => logs::measure(plan, side, report).boxed_local(),
         _ => return Ok(()),
     };
@@ -362,6 +366,7 @@ async fn one_swarm(
             | Case::Overview
             | Case::Router
             | Case::Bodies
+            | Case::Pauses
             | Case::Storage => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };

@@ -30,11 +30,11 @@ const POSTGRES: &str = "mkdir -p /var/run/postgresql && chown postgres /data /va
     rm -f /data/postmaster.pid
     exec $as postgres -D /data -c jit=off";
 
-struct Site<'a> {
-    plan: &'a Plan,
-    machines: Machines,
+pub(super) struct Site<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) machines: Machines,
     /// The node that receives the commands.
-    via: usize,
+    pub(super) via: usize,
 }
 
 /// The cost of a command that runs restic.
@@ -356,7 +356,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn shoal(&mut self, line: &str) -> Result<String> {
+    pub(super) fn shoal(&mut self, line: &str) -> Result<String> {
         finish(self.command(line)?.spawn()?).with_context(|| format!("shoal {line}"))
     }
 

@@ -118,13 +118,13 @@ async fn move_volume(machines: &Machines, leader: usize, to: usize) -> Result<Du
 }
 
 /// Returns the times of the service's writes, in seconds.
-fn beats(data: &Path) -> Vec<f64> {
+pub(super) fn beats(data: &Path) -> Vec<f64> {
     let lines = fs::read_to_string(data.join("beats")).unwrap_or_default();
     lines.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 /// Waits for the next write. Returns the longest interval between writes in seconds, ignoring the first `skipped` writes.
-async fn longest_pause(data: &Path, skipped: usize) -> Result<f64> {
+pub(super) async fn longest_pause(data: &Path, skipped: usize) -> Result<f64> {
     let (before, limit) = (beats(data).len(), Deadline::after(LIMIT));
     while beats(data).len() == before {
         ensure!(!limit.passed(), "the service does not write");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_raft_store::ObjectChange;
 use shoal_types::{
-    TaskState, Timestamp,
+    Desired, TaskState, Timestamp,
     object::{NamedKind, Volume, kind},
 };
 
@@ -88,6 +88,9 @@ impl VolumeQueue {
                     && !task.status.state.is_terminal()
                     && after.as_ref().is_none_or(|t| t.status.state.is_terminal())
                 {
+                    // No successor takes over the anonymous volumes of a removed slot.
+                    self.rescan |=
+                        task.extensions.keeps_anonymous && task.desired == Desired::Remove;
                     let claims = task.extensions.volumes.iter();
                     self.unsettled
                         .extend(claims.map(|claim| claim.name.clone()));
@@ -109,7 +112,7 @@ impl VolumeQueue {
                         && !task.spec.placement.constraints.is_empty()
                 });
                 self.regroup |= may_pin;
-                may_pin || protecting.is_some()
+                may_pin || protecting.is_some() || self.rescan
             }
             ObjectChange::Network { .. } => false,
         }

@@ -6,11 +6,14 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Slot,
     anonymous::{generation, inherited_prefix},
-    object::{Service, Task, Volume},
+    object::{Service, Task, TaskSlot, Volume},
     spec::VolumePolicy,
 };
 
-use super::mounts::{self, next_task};
+use super::{
+    mounts::{self, next_task},
+    nodes::{copy_on, is_drained},
+};
 use crate::schedule::Request;
 
 /// A slot of a service whose current spec mounts a volume.
@@ -78,7 +81,36 @@ fn anonymous_user<'a>(state: &'a State, volume: &Volume) -> Option<&'a Service> 
         Some(name) => name == volume.name,
         None => volume.name.starts_with(&task.anonymous_prefix()),
     });
-    is_used.then_some(service)
+    (is_used || idle_slot(state, service, &volume.name).is_some()).then_some(service)
+}
+
+/// Returns the slot of `service` that has no task, and whose next one inherits the volume `name`.
+pub(crate) fn idle_slot(state: &State, service: &Service, name: &str) -> Option<Slot> {
+    let (number, own) = name
+        .strip_prefix(&service.anonymous_prefix())?
+        .split_once('.')?;
+    let (slot, prefix) = (Slot(number.parse().ok()?), name.strip_suffix(own)?);
+
+    let mut tasks = state.tasks_of(service.id);
+    let mut reported = state
+        .nodes()
+        .flat_map(|node| node.description.extensions.volumes.keys());
+    let is_idle = !tasks
+        .any(|task| task.slot == TaskSlot::Slot(slot) && !task.status.state.is_terminal())
+        && !reported.any(|other| other.starts_with(prefix) && other.as_str() > name);
+    is_idle.then_some(slot)
+}
+
+/// Returns the user of an anonymous volume on a drained node that has no task to follow.
+pub(crate) fn stranded_user<'a>(state: &'a State, volume: &Volume) -> Option<User<'a>> {
+    let home = state
+        .node(&volume.body.home?)
+        .filter(|home| is_drained(home))?;
+    copy_on(home, &volume.name)?;
+
+    let service = anonymous_user(state, volume)?;
+    let user = User::new(state, service, idle_slot(state, service, &volume.name)?);
+    (user.policy != VolumePolicy::Any).then_some(user)
 }
 
 /// Returns the tasks on `node` that mount the volume and have not ended.

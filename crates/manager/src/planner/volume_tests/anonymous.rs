@@ -3,7 +3,7 @@
 use shoal_types::{
     TaskState,
     object::NodeState,
-    spec::{Availability, UpdateOrder, VolumePolicy},
+    spec::{Availability, ServiceMode, UpdateOrder, VolumePolicy},
 };
 
 use super::world::{World, number, spec};
@@ -163,4 +163,29 @@ fn project_files_allow_start_first_and_still_follow_their_task() {
     world.finish_moves();
     assert_ne!(world.running("app"), [home]);
     assert_eq!(volumes(&world), names);
+}
+
+#[test]
+fn a_drain_moves_the_volume_of_a_stopped_service() {
+    for named in [&[][..], &["data"]] {
+        let mut world = World::current();
+        let names = create(&mut world, 1, VolumePolicy::Follow, named);
+        let from = world.running("app")[0];
+        world.update("app", |spec| {
+            spec.mode = ServiceMode::Replicated { replicas: 0 }
+        });
+        assert_eq!(
+            crate::volume_services(&world.state, world.state.volume(&names[0]).unwrap()),
+            ["app"]
+        );
+
+        world.set_availability(from, Availability::Drain);
+        world.finish_moves();
+        world.set_state(from, NodeState::Down);
+        world.update("app", |spec| {
+            spec.mode = ServiceMode::Replicated { replicas: 1 }
+        });
+        world.finish_moves();
+        assert_eq!(volumes(&world), names);
+    }
 }

@@ -2,17 +2,22 @@
 //!
 //! The tasks keep running. The node gives its copy the epoch at the next task or move.
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use rand::{Rng, RngExt};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Slot, Timestamp,
+    anonymous::prefix_in,
     object::{Task, TaskSlot, Volume, VolumeState},
 };
 
 use crate::volumes::{
-    copies::split, lifecycle::claim_epoch, mounts, nodes::copy_on, users::tasks_using,
+    copies::split,
+    lifecycle::claim_epoch,
+    mounts,
+    nodes::copy_on,
+    users::{idle_slot, tasks_using},
 };
 
 /// Returns a claim for each unclaimed volume that tasks use on exactly one node.
@@ -56,6 +61,8 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
         );
     }
 
+    found.extend(idle_anonymous(state));
+
     let claims = found.into_iter().map(|(name, (home, writer))| {
         let others = tasks_using(state, home, &name).filter_map(|task| match task.slot {
             TaskSlot::Slot(slot) => Some((task.service_name.clone(), slot)),
@@ -89,6 +96,31 @@ fn unclaimed_anonymous(state: &State, task: &Task) -> Option<Found> {
 
     let is_current = task.desired.wants_run() && !copy.was_sent && copy.epoch == 0;
     (is_current && !copy.is_empty).then(|| (name, (node.id, (task.service_name.clone(), slot))))
+}
+
+/// Without a record, a drain and the backups would miss the anonymous volumes of a stopped service.
+fn idle_anonymous(state: &State) -> Vec<Found> {
+    let services = LazyCell::new(|| {
+        state
+            .services()
+            .map(|service| (service.anonymous_prefix(), service))
+            .collect::<BTreeMap<_, _>>()
+    });
+
+    let mut found = Vec::new();
+    for node in state.nodes() {
+        for (name, copy) in &node.description.extensions.volumes {
+            if copy.epoch == 0
+                && !copy.is_empty
+                && state.volume(name).is_none()
+                && let Some(service) = prefix_in(name).and_then(|prefix| services.get(prefix))
+                && let Some(slot) = idle_slot(state, service, name)
+            {
+                found.push((name.clone(), (node.id, (service.spec.name.clone(), slot))));
+            }
+        }
+    }
+    found
 }
 
 /// Returns the change that creates the record of a volume that is in use on `home`.

@@ -30,7 +30,7 @@ use crate::{
         mounts,
         nodes::{is_drained, is_local, node_name},
         sets::{self, linked::VolumeSet, members::is_grouped},
-        users::User,
+        users::{User, stranded_user},
     },
 };
 
@@ -57,6 +57,7 @@ pub(crate) enum Step {
 /// Decides whether a volume must leave its home, or its record is obsolete.
 pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Timestamp) -> Step {
     let mut group = sets::of_tasks(state, volume);
+    group.users.extend(stranded_user(state, volume));
     if group.users.is_empty() {
         return retire(state, volume, now).map_or(Step::Nothing, Step::Propose);
     }

@@ -140,7 +140,11 @@ fn a_restored_manager_does_not_use_a_copy_that_was_sent_away() {
     let mut world = World::current();
     let names = create(&mut world, 1, VolumePolicy::Prefer, &[]);
     let from = world.running("app")[0];
-    world.edit_copy(from, &names[0], |copy| copy.was_sent = true);
+    // A node gives its copy the epoch before it sends it.
+    let epoch = world.volume(&names[0]).epoch;
+    world.edit_copy(from, &names[0], |copy| {
+        (copy.epoch, copy.was_sent) = (epoch, true);
+    });
 
     world.set_availability(from, Availability::Drain);
     assert!(world.reason("app").contains("has not reported it yet"));

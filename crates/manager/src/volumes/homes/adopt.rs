@@ -9,6 +9,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Slot, Timestamp,
     anonymous::prefix_in,
+    format::FeatureLevel,
     object::{Task, TaskSlot, Volume, VolumeState},
 };
 
@@ -50,9 +51,10 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
         }
     }
 
-    if state
-        .backup_config()
-        .is_some_and(|config| config.body.is_enabled)
+    if state.supports(FeatureLevel::CHANGES)
+        || state
+            .backup_config()
+            .is_some_and(|config| config.body.is_enabled)
     {
         found.extend(
             state
@@ -83,7 +85,7 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
 /// The name of a volume, its node, and the service and slot that write to it.
 type Found = (String, (NodeId, (String, Slot)));
 
-/// Anonymous volumes get their record from the slot's next task, but backups need it sooner.
+/// Anonymous volumes get their record from the slot's next task, but restore points need it sooner.
 fn unclaimed_anonymous(state: &State, task: &Task) -> Option<Found> {
     let TaskSlot::Slot(slot) = task.slot else {
         return None;

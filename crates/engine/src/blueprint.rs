@@ -253,6 +253,15 @@ pub struct PortBinding {
 }
 
 impl MountPoint {
+    /// Returns the host path of a bind mount, or of a volume that is requested with `o=bind`.
+    pub fn host_path(&self) -> Option<&std::path::Path> {
+        match &self.source {
+            MountSource::Bind(bind) => Some(&bind.source),
+            MountSource::Volume(volume) => shoal_types::host_path::of_options(&volume.options),
+            _ => None,
+        }
+    }
+
     pub fn volume_name(&self) -> Option<&str> {
         match &self.source {
             MountSource::Volume(volume) => Some(&volume.name),

@@ -60,8 +60,8 @@ pub struct Container {
     detached: bool,
     /// The reservation of the published host ports.
     held: Option<Arc<Held>>,
-    /// The volumes that it mounts writable, if this daemon created it.
-    written: Vec<String>,
+    /// Its writable mounts, if this daemon created it.
+    written: Vec<crate::blueprint::MountPoint>,
 }
 
 impl Container {
@@ -157,7 +157,7 @@ impl Container {
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
         self.provide_volumes(blueprint).await?;
-        self.written = blueprint.written_volumes().map(str::to_owned).collect();
+        self.written = blueprint.written_mounts().cloned().collect();
         let node = self.tools.node_context(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;

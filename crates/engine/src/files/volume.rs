@@ -106,7 +106,8 @@ impl Engine {
 
     /// Returns the running and paused containers that mount a volume writable.
     async fn writers(&self, name: &str) -> Result<Vec<Snapshot>, EngineError> {
-        let writes = |mount: &MountPoint| mount.volume_name() == Some(name) && !mount.read_only;
+        let uses = self.volumes().mount_test(name);
+        let writes = |mount: &MountPoint| uses(mount) && !mount.read_only;
         let mut containers = self.containers(Selection::Active).await?;
         containers.retain(|container| {
             matches!(container.status(), Status::Running | Status::Paused)

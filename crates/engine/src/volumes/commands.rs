@@ -127,6 +127,7 @@ impl Engine {
     pub fn others_run_with_volume(&self, name: &str, except: Option<ContainerId>) -> bool {
         let mut rows = self.inner.containers().all();
         rows.retain(|(id, _)| Some(*id) != except);
+        let uses = self.volumes().mount_test(name);
         rows.iter().any(|(_, row)| match row {
             Row::Standalone(entry) => {
                 let desired = entry.desired();
@@ -136,10 +137,10 @@ impl Engine {
                     observed.run.start == desired.goal.starts && observed.run.end.is_some();
                 let is_active = observed.status.is_active()
                     || (desired.goal.state == GoalState::Running && !has_ended);
-                is_active && has_volume(&desired.blueprint.mounts, name)
+                is_active && desired.blueprint.mounts.iter().any(&uses)
             }
             Row::Managed(owner) => {
-                owner.stage() == Stage::Active && has_volume(&owner.mounts(), name)
+                owner.stage() == Stage::Active && owner.mounts().iter().any(&uses)
             }
         })
     }

@@ -178,6 +178,8 @@ fn draft(
         return Ok(Draft::Image);
     }
 
+    let source = volumes.readable(name).map_err(EngineError::failed)?;
+
     // Measuring fails if a file disappears meanwhile. The copy itself also stops on a full disk.
     let needed = volumes.size(name).unwrap_or(0);
     if let Some(spare) = volumes.spare_bytes().filter(|spare| *spare < needed) {
@@ -189,7 +191,7 @@ fn draft(
     }
 
     let scratch = volumes.scratch().map_err(EngineError::failed)?;
-    let baseline = transfer::copy_baseline(&volumes.mountpoint(name), scratch.path(), cancelled);
+    let baseline = transfer::copy_baseline(&source, scratch.path(), cancelled);
     Ok(Draft::Directory(
         Arc::new(scratch),
         baseline.map_err(EngineError::failed)?,
@@ -210,7 +212,7 @@ fn complete(
     };
 
     transfer::copy_changes(
-        &volumes.mountpoint(name),
+        &volumes.readable(name).map_err(EngineError::failed)?,
         scratch.path(),
         baseline,
         cancelled,

@@ -61,6 +61,10 @@ pub enum VolumeError {
     Touched { name: String },
     #[error("volume {name} has mount options, so it cannot be moved")]
     NotLocal { name: String },
+    #[error(
+        "the volume name {name} is reserved for the backups of a host path; use the path itself"
+    )]
+    Reserved { name: String },
     #[error("volume name must be unique: driver {driver} already has a volume named {name}")]
     OtherDriver { name: String, driver: String },
     #[error("cannot use the image of volume {name}")]
@@ -97,6 +101,7 @@ impl VolumeError {
             Self::TooShort
                 | Self::TooLong { .. }
                 | Self::Name { .. }
+                | Self::Reserved { .. }
                 | Self::Options(_)
                 | Self::Quota(QuotaError::Unsupported)
         )

@@ -23,6 +23,7 @@ impl Volumes {
         write: impl FnOnce(&Path) -> Result<(), EngineError>,
     ) -> Result<Volume, EngineError> {
         check_name(name).map_err(EngineError::invalid)?;
+        super::refuse_reserved(name).map_err(EngineError::invalid)?;
         self.check_importable(name, &is_used)?;
         if self.is_image(name) {
             self.fill_image(name, is_used, write)

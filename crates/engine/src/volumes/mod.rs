@@ -132,7 +132,7 @@ impl Volume {
     pub(crate) fn files(&self) -> PathBuf {
         match self.mountpoint.parent() {
             Some(directory) if self.is_image => shoal_storage::btrfs::Image::at(directory).live(),
-            _ => self.mountpoint.clone(),
+            _ => self.host_path().unwrap_or(&self.mountpoint).to_owned(),
         }
     }
 
@@ -339,6 +339,7 @@ impl Volumes {
         owner: Option<ContainerId>,
     ) -> Result<Volume, VolumeError> {
         check_name(name)?;
+        refuse_reserved(name)?;
         VolumeMount::of(options)?;
         let _changing = self.changing.lock();
         self.cancel_merge(name)?;
@@ -448,6 +449,11 @@ impl Volumes {
     }
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
+        refuse_reserved(name)?;
+        self.make_unchecked(name, record)
+    }
+
+    fn make_unchecked(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let (creating, directory) = (self.dir.join(MAKING).join(name), self.dir.join(name));
         // A previous attempt may have failed halfway.
         self.discard(&creating);
@@ -484,6 +490,15 @@ pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     }
     if name.len() > NAME_LIMIT {
         return Err(VolumeError::TooLong { length: name.len() });
+    }
+    Ok(())
+}
+
+/// Keeps users from creating, mounting or filling the volume of a host directory.
+fn refuse_reserved(name: &str) -> Result<(), VolumeError> {
+    if shoal_types::host_path::is_reserved(name) {
+        let name = name.to_owned();
+        return Err(VolumeError::Reserved { name });
     }
     Ok(())
 }

@@ -13,8 +13,13 @@ use tokio::{
 
 use super::Volumes;
 use crate::{
-    blueprint::Blueprint, containers::Selection, engine::Engine, error::EngineError,
-    owner::Command, snapshot::Snapshot, standalone::Status,
+    blueprint::{Blueprint, MountPoint},
+    containers::Selection,
+    engine::Engine,
+    error::EngineError,
+    owner::Command,
+    snapshot::Snapshot,
+    standalone::Status,
 };
 
 /// How long a pause waits for a container that a snapshot, an export or a commit has paused.
@@ -65,17 +70,20 @@ impl Pause {
 
 impl Volumes {
     /// Delays the start of a container while the other writers of its volumes are paused.
-    pub(crate) async fn await_resumption(&self, names: &[String]) {
-        let is_over = |paused: &BTreeSet<String>| !names.iter().any(|name| paused.contains(name));
+    pub(crate) async fn await_resumption(&self, written: &[MountPoint]) {
+        let is_over = |paused: &BTreeSet<String>| {
+            !paused
+                .iter()
+                .any(|name| written.iter().any(self.mount_test(name)))
+        };
         // The sender outlives this call.
         let _ = self.paused.subscribe().wait_for(is_over).await;
     }
 }
 
 impl Blueprint {
-    pub(crate) fn written_volumes(&self) -> impl Iterator<Item = &str> {
-        let writable = self.mounts.iter().filter(|mount| !mount.read_only);
-        writable.filter_map(|mount| mount.volume_name())
+    pub(crate) fn written_mounts(&self) -> impl Iterator<Item = &MountPoint> {
+        self.mounts.iter().filter(|mount| !mount.read_only)
     }
 }
 
@@ -266,10 +274,15 @@ impl Writers {
     /// Returns the running and paused containers that mount one of the volumes writable.
     async fn list(&self) -> Result<BTreeSet<ContainerId>, EngineError> {
         let mut containers = self.engine.containers(Selection::Active).await?;
+        let tests: Vec<_> = self
+            .names
+            .iter()
+            .map(|name| self.engine.volumes().mount_test(name))
+            .collect();
         containers.retain(|container| {
-            let mut written = container.desired.blueprint.written_volumes();
+            let mut written = container.desired.blueprint.written_mounts();
             matches!(container.status(), Status::Running | Status::Paused)
-                && written.any(|name| self.names.iter().any(|own| own == name))
+                && written.any(|mount| tests.iter().any(|uses| uses(mount)))
         });
         Ok(containers.iter().map(Snapshot::id).collect())
     }

@@ -125,6 +125,11 @@ impl Worker {
 
         let mut blueprint = blueprint(task, Some(&image), &node).map_err(failed)?;
         variables::expand(&mut blueprint.spec.env, task, &set).map_err(failed)?;
+        for from in volumes {
+            engine
+                .volumes()
+                .mount_by_name(&from.volume, &mut blueprint.mounts);
+        }
         if !blueprint
             .volumes()
             .any(|used| volumes.iter().any(|from| from.volume == used.name))

@@ -6,6 +6,7 @@
 //! Subvolumes whose names start with a dot are temporary, and are deleted at the daemon's start.
 
 mod capture;
+mod directories;
 mod maintenance;
 mod points;
 pub(super) mod replication;

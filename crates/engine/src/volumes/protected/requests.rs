@@ -105,7 +105,12 @@ impl Engine {
                 labels,
             } => {
                 let _guard = store.operations.lock(volume);
-                store.install(volume, *epoch, labels, &|| self.runs_with_volume(volume))?;
+                let is_used = || self.runs_with_volume(volume);
+                if shoal_types::host_path::is_reserved(volume) {
+                    store.install_directory(volume, *epoch, labels, &is_used)?;
+                } else {
+                    store.install(volume, *epoch, labels, &is_used)?;
+                }
             }
             SnapshotRequest::Unstage { volume, epoch } => {
                 let _guard = store.operations.lock(volume);

@@ -2,6 +2,7 @@
 
 mod commands;
 mod copies;
+mod coverage;
 mod describe;
 mod devices;
 mod host_paths;
@@ -235,6 +236,7 @@ impl Agent {
             )),
             tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),
+            tokio::spawn(inner.clone().track_coverage()),
             tokio::spawn(
                 inner
                     .clone()

@@ -92,7 +92,7 @@ fn scan(file: &Path, mounted: &Paths) -> Paths {
     paths
 }
 
-fn has_files(path: &Path) -> bool {
+pub(super) fn has_files(path: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(mut entries) => entries.next().is_some(),
         Err(_) => fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0),

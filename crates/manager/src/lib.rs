@@ -23,6 +23,7 @@ mod clock;
 mod cluster;
 mod confine;
 mod control;
+mod coverage;
 pub mod deployments;
 mod dispatch;
 mod draft;
@@ -60,7 +61,6 @@ mod volumes;
 pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
 pub use backups::{
     BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_statuses,
-    data_without_backup,
 };
 pub use certify::{
     check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,
@@ -70,6 +70,10 @@ pub use confine::{Confinement, Refusal, limit_stored_credentials, mark_restored}
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, FoundLogs, LogEvent, RestorePlan,
     RestoreRequest, RootSettings, Rotation, Snapshots, Unavailable, new_unlock_key,
+};
+pub use coverage::{
+    rules::backup_rules,
+    unsaved::{backup_notes, data_without_backup},
 };
 pub use init::{Founding, InitError, InitOptions};
 pub use liveness::LivenessConfig;

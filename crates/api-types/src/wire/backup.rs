@@ -47,6 +47,17 @@ object! {
         repositories: Vec<BackupRepository> = "Repositories";
         /// A sentence for each writable mount that backups cannot cover.
         uncovered: Vec<String> = "Uncovered" omitempty;
+        /// What users have included, each as a host path or as `KIND:NAME`.
+        included: Vec<String> = "Included" omitempty;
+        /// What users have excluded, in the same form.
+        excluded: Vec<String> = "Excluded" omitempty;
+    }
+
+    BackupRuleChange {
+        /// Absolute host paths, or names of volumes, services, stacks or containers.
+        names: Vec<String> = "Names";
+        /// Without this field, the rules for the names are removed.
+        include: Option<bool> = "Include" omitempty;
     }
 
     /// The state of the backups of a volume or of the cluster.

@@ -101,7 +101,7 @@ object! {
         /// Such as `node_down` or `crash_loop`. The kind and the object identify a problem.
         kind: String = "Kind";
         severity: Severity = "Severity";
-        /// `swarm`, `node`, `service`, `volume`, `backup`, `route`, `certificate` or `alert`.
+        /// `swarm`, `node`, `service`, `volume`, `backup`, `data`, `route`, `certificate` or `alert`.
         object_type: String = "ObjectType";
         /// The name of the object.
         object: String = "Object";

@@ -52,6 +52,8 @@ object! {
         services: Vec<String> = "Services";
         /// The other volumes of those services, which keep their data.
         other_volumes: Vec<String> = "OtherVolumes";
+        /// The node's directory whose content is replaced, if the volume stands for one.
+        host_path: String = "HostPath" omitempty;
     }
 
     /// The current or last restore or conversion of a volume.

@@ -33,6 +33,5 @@ pub(crate) use self::{
 pub use self::{
     requests::Backups,
     status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
-    subject::data_without_backup,
     verify::Verification,
 };

@@ -118,6 +118,22 @@ impl Backups {
         })
     }
 
+    /// Includes `names` in the backups or excludes them. `None` restores the default.
+    pub fn set_rules(
+        &self,
+        names: Vec<String>,
+        is_included: Option<bool>,
+    ) -> BoxFuture<'_, Result<(), ControlError>> {
+        Box::pin(async move {
+            self.lead().await?;
+            let changes = |state: &State| {
+                crate::coverage::request::set_rules(state, &names, is_included)
+                    .map(|change| vec![change])
+            };
+            records::commit(&self.0.store, &changes).await
+        })
+    }
+
     /// Returns the current size of each volume, if its home answers.
     pub fn sizes(&self) -> BoxFuture<'_, BTreeMap<String, u64>> {
         let mut homes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();

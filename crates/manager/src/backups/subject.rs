@@ -1,16 +1,16 @@
 //! What is backed up, and when.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Timestamp,
     object::{BackupConfig, BackupFailure, BackupState, CLUSTER_BACKUP, LastBackup, Volume},
-    spec::{BackupTimes, MountKind, Protect, Retention, Schedule, Times},
-    template,
+    spec::{BackupTimes, Protect, Retention, Schedule, Times},
 };
 
-use crate::volumes::{groups::is_data, restore_points::origin};
+use crate::coverage::rules;
+use crate::volumes::restore_points::origin;
 
 /// The delay between a new target, volume or spec and its backup. Changes often come in a series.
 const SETTLE: Duration = Duration::from_mins(1);
@@ -89,7 +89,11 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     Some(Subject {
         name: &volume.name,
         volume: Some(volume),
-        times: protect.map_or(BackupTimes::Daily, |protect| protect.backup),
+        times: if rules::excludes(state, volume) {
+            BackupTimes::Off
+        } else {
+            protect.map_or(BackupTimes::Daily, |protect| protect.backup)
+        },
         keep: own_retention.map_or(cluster.keep, |protect| {
             crate::volumes::protection::retention(state, protect.keep)
         }),
@@ -201,54 +205,4 @@ pub(super) fn past(time: Timestamp, now: Timestamp) -> Timestamp {
 fn hash(id: &str) -> u64 {
     let step = |sum: u64, byte: u8| sum.wrapping_mul(31).wrapping_add(u64::from(byte));
     id.bytes().fold(0, step)
-}
-
-/// Describes each mount that tasks can write data to, and that backups cannot cover.
-pub fn data_without_backup(state: &State) -> Vec<String> {
-    let mut found = BTreeSet::new();
-    for task in state.tasks().filter(|task| task.desired.wants_run()) {
-        let Some(node) = task.node.and_then(|node| state.node(&node)) else {
-            continue;
-        };
-
-        let copies = &node.description.extensions.volumes;
-        let has_anonymous_data = task.anonymous_volume().is_some_and(|name| {
-            copies.get(&name).is_some_and(|copy| !copy.is_empty) && named(state, &name).is_none()
-        });
-        if has_anonymous_data && active_config(state).is_some() {
-            found.insert(format!(
-                "an anonymous volume of service {} has no home",
-                task.service_name
-            ));
-        }
-
-        let mounts = task.spec.container.mounts.iter();
-        for mount in mounts.filter(|mount| !mount.read_only) {
-            let (what, why) = match &mount.kind {
-                MountKind::Bind(bind) if is_data(&bind.source) => {
-                    (bind.source.display().to_string(), "is a host path")
-                }
-                MountKind::PluginVolume { name, .. } => (name.clone(), "belongs to a plugin"),
-                MountKind::Volume { name, .. } if !name.is_empty() => {
-                    let name = template::expanded(name, task, &node.description);
-                    let home = state.volume(&name).and_then(|volume| volume.body.home);
-                    let copy = copies.get(&name);
-                    let why = match home {
-                        _ if copy.is_some_and(|copy| copy.has_options) => "has driver options",
-                        None => "has no home",
-                        Some(home) if home != node.id => "is a copy outside the volume's home",
-                        Some(_) if named(state, &name).is_none() => "has no data yet",
-                        Some(_) => continue,
-                    };
-                    (name, why)
-                }
-                _ => continue,
-            };
-            found.insert(format!("{what} of service {} {why}", task.service_name));
-        }
-    }
-
-    let lost = state.volumes().filter(|v| v.extensions.awaits_restore);
-    found.extend(lost.map(|volume| format!("{} waits for a restore", volume.name)));
-    found.into_iter().collect()
 }

@@ -149,18 +149,24 @@ fn user(
     node: NodeId,
     name: &str,
 ) -> Result<(TaskId, BTreeSet<String>), ControlError> {
+    let used = |task: &shoal_types::object::Task| -> Vec<String> {
+        used_volumes(task)
+            .chain(crate::volumes::directories::reached_by(state, task))
+            .collect()
+    };
+
     // The volume's writer is a better test than a task that only reads it.
     let task = state
         .tasks_on(node)
         .filter(|task| task.status.state == TaskState::Running)
-        .filter(|task| used_volumes(task).any(|volume| volume == name))
+        .filter(|task| used(task).iter().any(|volume| volume == name))
         .max_by_key(|task| task.spec.container.mounts.iter().any(|m| !m.read_only));
     let Some(task) = task else {
         let message = format!("no running task uses volume {name}: verify it without --start");
         return Err(ControlError::precondition(message));
     };
 
-    let others = used_volumes(task).filter(|other| {
+    let others = used(task).into_iter().filter(|other| {
         other != name && subject::named(state, other).is_some_and(|s| s.last().is_some())
     });
     Ok((task.id, others.collect()))

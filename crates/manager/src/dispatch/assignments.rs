@@ -215,6 +215,12 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     if state.feature_level() >= FeatureLevel::STORAGE {
         extensions.replicated = crate::volumes::replicas::replicated_volumes(state, node);
     }
+    if own.is_some_and(|own| own.description.extensions.feature_level >= FeatureLevel::CHANGES) {
+        extensions.directories = crate::volumes::directories::assigned(state, node);
+        extensions.has_backups = state
+            .backup_config()
+            .is_some_and(|config| config.body.is_enabled);
+    }
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
     extensions.is_drill = state.is_drill();
     Assignments {

@@ -8,6 +8,7 @@ use shoal_types::{
     object::{NamedKind, Volume, kind},
 };
 
+use crate::coverage::rules::written_paths;
 use crate::volumes::{has_named_volumes, requests_protection};
 
 #[derive(Debug, Default)]
@@ -40,8 +41,11 @@ impl VolumeQueue {
                 let [old, new] = [before, after].map(|s| s.as_ref().map(|s| s.spec_version));
                 let mut services = before.iter().chain(after);
                 let matters = old != new
-                    && services
-                        .any(|s| s.spec.extensions.compose || has_named_volumes(&s.spec.task));
+                    && services.any(|s| {
+                        s.spec.extensions.compose
+                            || has_named_volumes(&s.spec.task)
+                            || written_paths(&s.spec.task).next().is_some()
+                    });
                 self.rescan |= matters;
                 matters
             }
@@ -77,6 +81,7 @@ impl VolumeQueue {
                 }
                 self.regroup = true;
                 for volume in old.into_iter().chain(new) {
+                    self.rescan |= volume.extensions.host_path.is_some();
                     self.unsettled.insert(volume.name.clone());
                     self.users.extend(volume.body.users.keys().cloned());
                 }
@@ -112,6 +117,12 @@ impl VolumeQueue {
                         && !task.spec.placement.constraints.is_empty()
                 });
                 self.regroup |= may_pin;
+
+                // A saved directory gets its record once a task has run on it.
+                self.rescan |= after.as_ref().is_some_and(|task| {
+                    matches!(task.status.state, TaskState::Running | TaskState::Complete)
+                        && written_paths(&task.spec).next().is_some()
+                });
                 may_pin || protecting.is_some() || self.rescan
             }
             ObjectChange::Network { .. } => false,

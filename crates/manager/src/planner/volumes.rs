@@ -46,6 +46,10 @@ impl Planner {
 
     /// Updates the records from the nodes' reports, and queues all volumes and groups.
     fn rescan_volumes(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
+        for change in volumes::directory_records(&draft.state, draft.now, rng) {
+            self.push(draft, change);
+        }
+
         let mut changes = volumes::adoptions(&draft.state, draft.now, rng);
         for volume in draft.state.volumes() {
             self.volumes.unsettled.insert(volume.name.clone());
@@ -127,7 +131,8 @@ impl Planner {
         self.convert_volumes(draft, task)?;
 
         let Some(placement) = placement else {
-            let likely = volumes::likely_home(&draft.state, &service, task);
+            let likely = volumes::likely_home(&draft.state, &service, task)
+                .or_else(|| volumes::directories::preferred_node(&draft.state, &service));
             if likely.is_some_and(|node| self.place_on(task, node).is_ok()) {
                 return Ok(());
             }

@@ -43,6 +43,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     super::anonymous::check(findings);
     super::protection::check(findings);
     super::backups::check(findings);
+    super::unsaved::check(findings);
     volumes::check(findings);
     super::restore::check(findings);
     for alert in state.list::<kind::Alert>() {

@@ -25,6 +25,7 @@ mod tasks;
 mod tests;
 mod time;
 mod tracker;
+mod unsaved;
 mod volumes;
 
 pub use self::{

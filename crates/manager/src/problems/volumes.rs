@@ -184,6 +184,7 @@ fn check_drain(findings: &mut Findings<'_>, volume: &Volume) {
     let waiting =
         tasks.find(|task| task.status.state == TaskState::Pending && task.desired.wants_run());
     let cause = match (&claim.failure, claim.moving, waiting) {
+        _ if volume.extensions.host_path.is_some() => "a host path never moves".to_owned(),
         (Some(failure), ..) => format!("its last move failed: {}", failure.message),
         (None, Some(moving), _) if moving.phase == MovePhase::Copying => {
             "it is still being copied, or the target cannot fetch an image".to_owned()

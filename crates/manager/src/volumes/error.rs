@@ -68,6 +68,14 @@ pub enum VolumeError {
     #[error("no node is ready and active, so volume {name} cannot be restored")]
     NoNode { name: String },
     #[error(
+        "volume {name} stands for a host path that no service saves; deploy its project first, or restore it under another name"
+    )]
+    UnknownDirectory { name: String },
+    #[error(
+        "volume {other} has the same host path on that node; restore {name} on another node, or under another name"
+    )]
+    SameDirectory { name: String, other: String },
+    #[error(
         "volume {name} is in use by service {service} on {node}; scale that service to 0 first"
     )]
     InUse {

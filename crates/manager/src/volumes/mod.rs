@@ -2,7 +2,7 @@
 //!
 //! | Question | Modules |
 //! |---|---|
-//! | Who uses a volume? | `mounts`, `users` |
+//! | Who uses a volume? | `mounts`, `users`, `directories` |
 //! | Which volumes belong together? | `sets` |
 //! | Where is the data? | `nodes`, `copies` |
 //! | May an operation start? | `lifecycle` |
@@ -13,6 +13,7 @@
 //! no import cycle, and `simulation` runs all operations against each other.
 
 pub(crate) mod copies;
+pub(crate) mod directories;
 mod error;
 mod fence;
 pub(crate) mod groups;
@@ -51,7 +52,7 @@ pub(crate) use self::{
         split,
     },
     fence::writers::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
-    homes::{adopt::adoptions, merge},
+    homes::{adopt::adoptions, directories::directory_records, merge},
     mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
     moves::{
         arrivals::{arrivals, required_images},

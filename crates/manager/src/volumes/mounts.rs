@@ -6,6 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Slot, TaskId,
     format::FeatureLevel,
+    host_path,
     object::{EndpointAtBirth, NodeDescription, Service, Task, TaskSlot},
     spec::{Mount, MountKind, Protect, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy},
     template::{self, Scope},
@@ -22,7 +23,7 @@ fn named(mount: &Mount) -> Option<(&str, Scope)> {
         return None;
     };
     let scope = template::scope(name);
-    let is_plain = !name.is_empty() && driver_options.is_empty();
+    let is_plain = !name.is_empty() && driver_options.is_empty() && !host_path::is_reserved(name);
     (is_plain && scope != Scope::Task).then_some((name.as_str(), scope))
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn claims_volumes(state: &State, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns whether the tasks of `spec` go to the homes of their volumes.
-pub(super) fn follows_homes(state: &State, spec: &ServiceSpec) -> bool {
+pub(crate) fn follows_homes(state: &State, spec: &ServiceSpec) -> bool {
     state.volume_policy(spec) != VolumePolicy::Any && state.supports(FeatureLevel::DATA)
 }
 

@@ -55,6 +55,10 @@ pub(crate) fn users<'a>(state: &'a State, volume: &Volume) -> Vec<User<'a>> {
 
 /// Returns the names of the services that have used `volume` and still mount it.
 pub fn volume_services(state: &State, volume: &Volume) -> Vec<String> {
+    if volume.extensions.host_path.is_some() {
+        return volume.body.users.keys().cloned().collect();
+    }
+
     let users = current_users(state, volume);
     let services = users
         .map(|user| user.service)

@@ -28,6 +28,12 @@ impl Client {
             .decode()
     }
 
+    pub fn set_backup_rules(&self, change: &wire::BackupRuleChange) -> Call<wire::BackupOverview> {
+        self.post(&["swarm", "backups", "rules"])
+            .json(change)
+            .decode()
+    }
+
     pub fn disable_backups(&self) -> Call<()> {
         self.post(&["swarm", "backups", "disable"])
     }

@@ -470,6 +470,10 @@ fn backups() -> Vec<Operation> {
         Operation::new("POST /swarm/backups/disable", "disableBackups")
             .doc("Turns backups off, and keeps the existing ones.")
             .returns(204, Body::Empty),
+        Operation::new("POST /swarm/backups/rules", "setBackupRules")
+            .doc("Includes data in the backups, or excludes it.")
+            .accepts(json::<wire::BackupRuleChange>())
+            .returns(200, json::<wire::BackupOverview>()),
         Operation::new("POST /swarm/backups/run", "runBackups")
             .doc("Requests backups. Returns for each name the value of `Runs` after its run.")
             .accepts(json::<wire::BackupRunRequest>())

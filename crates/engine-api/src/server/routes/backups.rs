@@ -8,7 +8,8 @@ use http::{HeaderValue, StatusCode, header};
 use shoal_api_types::convert::signed;
 use shoal_engine::clock::now;
 use shoal_manager::{
-    BackupHealth, BackupStatus, Backups, State, Verification, backup_preview, data_without_backup,
+    BackupHealth, BackupStatus, Backups, State, Verification, backup_preview, backup_rules,
+    data_without_backup,
 };
 use shoal_types::{
     format::FeatureLevel,
@@ -90,6 +91,16 @@ pub(crate) async fn enable(
 pub(crate) async fn disable(backend: Backend) -> ApiResult<StatusCode> {
     backups(&backend)?.disable().await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn set_rules(
+    backend: Backend,
+    Json(change): Json<wire::BackupRuleChange>,
+) -> ApiResult<Json<wire::BackupOverview>> {
+    backups(&backend)?
+        .set_rules(change.names, change.include)
+        .await?;
+    overview(backend).await
 }
 
 pub(crate) async fn run(
@@ -224,6 +235,12 @@ fn describe(state: &State, backups: &Backups) -> wire::BackupOverview {
         .filter(|record| statuses.iter().all(|status| status.name() != record.name))
         .filter_map(|record| retained(record));
 
+    let selected = |is_included| -> Vec<String> {
+        let rules = backup_rules(state)
+            .iter()
+            .filter(|rule| rule.is_included == is_included);
+        rules.map(|rule| rule.selector.to_string()).collect()
+    };
     let settings = state.backup_config().map(|config| &config.body);
     wire::BackupOverview {
         target: settings.map(|s| s.target.to_string()).unwrap_or_default(),
@@ -231,6 +248,8 @@ fn describe(state: &State, backups: &Backups) -> wire::BackupOverview {
         keep: settings.map(|s| s.keep).unwrap_or_default().to_string(),
         repositories: current.chain(retained).collect(),
         uncovered: data_without_backup(state),
+        included: selected(true),
+        excluded: selected(false),
     }
 }
 

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use shoal_manager::{
-    DryRun, GroupForecast, State, check_volume_options, protection_notes, snapshot_volumes,
+    DryRun, GroupForecast, State, backup_notes, check_volume_options, protection_notes,
+    snapshot_volumes,
 };
 use shoal_types::{
     object::{Kind, kind},
@@ -120,6 +121,9 @@ pub(super) async fn check(
         verdict.groups = run.groups(&names).into_iter().map(group).collect();
         verdict.empty_volumes = run.empty_volumes(&names);
         verdict.protection_notes = protection_notes(run.state(), &names);
+        verdict
+            .protection_notes
+            .extend(backup_notes(run.state(), &names));
         verdict.snapshot_volumes = snapshot_volumes(run.state(), &names);
         verdict.architectures = names
             .iter()

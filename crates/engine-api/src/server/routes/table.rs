@@ -212,6 +212,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/backups/prepare"       both(backups::slow_gate), Admin => backups::prepare;
         POST   "/swarm/backups/enable"        both(backups::slow_gate), Admin => backups::enable;
         POST   "/swarm/backups/disable"       both(backups::gate),      Admin => backups::disable;
+        POST   "/swarm/backups/rules"         both(backups::gate),      Admin => backups::set_rules;
         POST   "/swarm/backups/run"           both(backups::gate),      Admin => backups::run;
         GET    "/swarm/backups/{name}/list"   both(backups::slow_gate), Admin => backups::list;
         POST   "/swarm/backups/{name}/verify" both(backups::slow_gate), Admin => backups::verify;

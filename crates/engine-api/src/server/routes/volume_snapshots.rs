@@ -90,6 +90,10 @@ pub(crate) async fn restore(
         created: plan.point.time().into(),
         services: record.map_or_else(Vec::new, |volume| volume_services(&state, volume)),
         other_volumes: plan.companions,
+        host_path: record
+            .and_then(|volume| volume.extensions.host_path.as_ref())
+            .map(|path| path.display().to_string())
+            .unwrap_or_default(),
         volume: request.target,
         ..wire::RestorePlan::default()
     };

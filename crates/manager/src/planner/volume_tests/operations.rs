@@ -52,7 +52,7 @@ fn protection(world: &World) -> Option<Protect> {
         .copied()
 }
 
-fn restore(world: &mut World, name: &str) -> Result<(), VolumeError> {
+pub(super) fn restore(world: &mut World, name: &str) -> Result<(), VolumeError> {
     let request = Restore {
         name: name.to_owned(),
         source: OperationSource::Backup {
@@ -69,7 +69,7 @@ fn restore(world: &mut World, name: &str) -> Result<(), VolumeError> {
 }
 
 /// Ends the current phase of every operation, as its node would.
-fn answer(world: &mut World, result: Result<(), &str>) {
+pub(super) fn answer(world: &mut World, result: Result<(), &str>) {
     for job in Job::all(&world.state) {
         let operation = &job.operation;
         if operation.phase == OperationPhase::Installing && result.is_ok() {

@@ -36,6 +36,7 @@ pub(crate) fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<V
             body.epoch != body.first_epoch && now.since(body.since) < REPORT_TIMEOUT;
         if home.status.state != NodeState::Ready
             || has_just_moved
+            || (volume.extensions.host_path.is_some() && !body.users.is_empty())
             || copy_on(home, &name).is_some()
             || tasks_using(state, home.id, &name).next().is_some()
             || (body.first_use() == FirstUse::Adopt && is_awaited(state, &name))

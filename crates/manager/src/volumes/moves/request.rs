@@ -2,7 +2,7 @@
 
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
-    NodeId, Timestamp,
+    NodeId, Timestamp, host_path,
     object::{Volume, VolumeId, VolumeState},
 };
 
@@ -14,7 +14,7 @@ use crate::{
         homes::request::set_volume_home,
         lifecycle::{self, Action, claim_epoch},
         nodes::{existing_node, is_lost, node_name},
-        sets::{self, members::ServiceGroup},
+        sets::{self, host_paths::describe, members::ServiceGroup},
     },
 };
 
@@ -42,6 +42,16 @@ pub fn move_volume(
     let services = ServiceGroup::of_volume(state, name).filter(|_| changes.is_empty());
     let group = sets::of_group(state, volume, services.as_ref());
     let (name, node) = (name.to_owned(), node_name(state, to));
+    if host_path::is_reserved(&name) {
+        let path = describe(
+            volume
+                .extensions
+                .host_path
+                .as_deref()
+                .unwrap_or_else(|| name.as_ref()),
+        );
+        return Err(VolumeError::Pinned { name, path });
+    }
     let Some(from) = volume.body.home else {
         return Err(VolumeError::NoHome { name });
     };

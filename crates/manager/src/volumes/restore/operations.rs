@@ -15,6 +15,7 @@ use shoal_types::{
 
 use crate::volumes::{
     copies::{outage, split},
+    directories,
     lifecycle::edited,
     mounts,
     nodes::{is_ready, node_name},
@@ -132,24 +133,26 @@ pub(crate) fn obstructing_tasks<'a>(
     let nodes = fenced_nodes(volume).filter(move |node| outage::problem(state, *node).is_none());
     let tasks = nodes.flat_map(move |node| state.tasks_on(node));
     tasks.map(|task| &**task).filter(move |task| {
-        !task.status.state.is_terminal() && names(task).any(|name| name == volume.name)
+        !task.status.state.is_terminal() && names(state, task).any(|name| name == volume.name)
     })
 }
 
-fn names(task: &Task) -> impl Iterator<Item = String> {
-    mounts::used(task).chain(mounts::shared_names(task))
+fn names(state: &State, task: &Task) -> impl Iterator<Item = String> {
+    mounts::used(task)
+        .chain(mounts::shared_names(task))
+        .chain(directories::reached_by(state, task))
 }
 
 /// Returns whether a task on `node` must stop, because one of its volumes is being replaced.
 pub(crate) fn evicts(state: &State, task: &Task, node: NodeId) -> bool {
-    names(task)
+    names(state, task)
         .filter_map(|name| state.volume(&name))
         .any(|volume| fenced_nodes(volume).any(|fenced| fenced == node))
 }
 
 /// Returns why a new task must wait for the data of one of its volumes.
 pub(crate) fn hold(state: &State, task: &Task) -> Option<String> {
-    let named = names(task).filter_map(|name| state.volume(&name));
+    let named = names(state, task).filter_map(|name| state.volume(&name));
     let mut volumes = named.map(|v| &**v).chain(inherited_volume(state, task));
     volumes.find_map(|volume| {
         let operation = current(volume);
@@ -158,7 +161,8 @@ pub(crate) fn hold(state: &State, task: &Task) -> Option<String> {
         let lacks_data = volume.extensions.awaits_restore
             || operation.is_some_and(|operation| volume.body.home != Some(operation.node));
 
-        let must_wait = is_fenced || (lacks_data && !split::is_per_node(state, task));
+        let has_own_copy = volume.extensions.host_path.is_none() && split::is_per_node(state, task);
+        let must_wait = is_fenced || (lacks_data && !has_own_copy);
         must_wait.then(|| waiting_reason(state, volume))
     })
 }

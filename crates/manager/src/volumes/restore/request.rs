@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    NodeId, Slot, Timestamp,
+    NodeId, Slot, Timestamp, host_path,
     object::{
         Node, OperationPhase, OperationSource, Service, Task, Volume, VolumeId, VolumeOperation,
         VolumeState,
@@ -17,6 +17,7 @@ use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
         copies::{archives::volume_owner, split},
+        directories,
         error::VolumeError,
         lifecycle::{self, Action, claim_epoch, edited},
         mounts::{self, next_task},
@@ -47,6 +48,7 @@ pub(crate) fn start_restore(
         lifecycle::check(state, volume, Action::Restore, now)?;
     }
     let node = restore_node(state, name, request.node)?;
+    directories::check_restore(state, name, node.id)?;
 
     let tasks = next_tasks(state, name);
     let mut requested = tasks
@@ -173,6 +175,7 @@ fn next_tasks(state: &State, name: &str) -> Vec<Task> {
         let task = next_task(service, slot.copied().unwrap_or(Slot(1)));
         let is_user = mounts::names(&task).any(|mounted| mounted == name)
             || name.starts_with(&task.anonymous_prefix())
+            || (slot.is_some() && host_path::is_reserved(name))
             || members.iter().any(|member| member.id == service.id);
         is_user.then_some(task)
     });
@@ -181,6 +184,10 @@ fn next_tasks(state: &State, name: &str) -> Vec<Task> {
 
 /// Returns the labels for a volume that a restore creates.
 pub(crate) fn restored_labels(state: &State, name: &str) -> BTreeMap<String, String> {
+    if let Some((volume, path)) = directories::all(state).find(|(volume, _)| volume.name == name) {
+        return directories::labels(state, volume, path);
+    }
+
     let mut all = BTreeMap::new();
     for mount in state.services().flat_map(|s| &s.spec.task.container.mounts) {
         if let MountKind::Volume {
@@ -196,6 +203,7 @@ pub(crate) fn restored_labels(state: &State, name: &str) -> BTreeMap<String, Str
 
     // The stack's label lets its deploy token mount the volume, so a mount alone cannot set it.
     all.remove(STACK_LABEL);
+    all.remove(host_path::DIRECTORY_LABEL);
     let owner = volume_owner(state, name).or_else(|| future_owner(state, name));
     all.extend(owner.map(|stack| (STACK_LABEL.to_owned(), stack)));
     all

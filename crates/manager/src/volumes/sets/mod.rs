@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_raft_store::State;
 use shoal_types::{
     anonymous::generation,
+    host_path,
     object::{Service, Volume},
     spec::{MountKind, stack_of},
 };
@@ -25,7 +26,7 @@ use self::{
     linked::VolumeSet,
     members::{Member, ServiceGroup},
 };
-use super::nodes::copy_on;
+use super::{directories, nodes::copy_on};
 
 /// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
 pub(crate) fn of_tasks<'a>(state: &'a State, volume: &'a Volume) -> VolumeSet<'a> {
@@ -69,7 +70,8 @@ fn may_use(service: &Service, volume: &str) -> bool {
     mounts.any(|mount| match &mount.kind {
         MountKind::Volume { name, .. } => name == volume || name.contains("{{"),
         _ => false,
-    }) || (generation(volume).is_some() && volume.starts_with(&service.anonymous_prefix()))
+    }) || host_path::is_reserved(volume)
+        || (generation(volume).is_some() && volume.starts_with(&service.anonymous_prefix()))
 }
 
 fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
@@ -80,6 +82,7 @@ fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
     let named = Member::new(state, service).volumes(state).into_keys();
     named
         .chain(newest_anonymous(state, service))
+        .chain(directories::of_service(state, service).map(|(volume, _)| volume.name.clone()))
         .filter(|name| state.volume(name).is_some_and(|v| v.body.must_exist()))
         .collect()
 }

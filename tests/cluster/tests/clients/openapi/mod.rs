@@ -171,6 +171,11 @@ fn backups(host: &Host, api: &mut Client<'_>) {
     let setup = json!({"Address": host.path("backups"), "Key": "0".repeat(64), "Marker": "a1"});
     api.send_json("prepareBackups", &[], setup.clone());
     api.send_json("enableBackups", &[], setup);
+    api.send_json(
+        "setBackupRules",
+        &[],
+        json!({"Names": ["job"], "Include": false}),
+    );
 
     api.send_json("runBackups", &[], json!({"Names": ["_cluster"]}));
     let overview = || api.call("getBackupOverview", &[]).to_string();

@@ -1,0 +1,134 @@
+//! Finds the volumes that stand for [saved host directories](shoal_types::host_path).
+//!
+//! The users of such a record are the services for which the directory is saved. A record without
+//! users remains for its snapshots and backups, until a user removes the volume.
+
+use std::{collections::BTreeMap, path::Path};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    host_path::{self, DIRECTORY_LABEL, SavedDirectory},
+    object::{Service, Task, Volume},
+    spec::{STACK_LABEL, stack_of},
+};
+
+use super::{error::VolumeError, mounts};
+use crate::coverage::rules::saved_paths;
+
+pub(crate) fn all(state: &State) -> impl Iterator<Item = (&Volume, &Path)> {
+    state
+        .volumes()
+        .filter_map(|volume| Some((&**volume, volume.extensions.host_path.as_deref()?)))
+}
+
+pub(crate) fn of_service<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = (&'a Volume, &'a Path)> {
+    all(state).filter(|(volume, _)| volume.body.users.contains_key(&service.spec.name))
+}
+
+pub(crate) fn saved_on(state: &State, node: NodeId) -> impl Iterator<Item = (&Volume, &Path)> {
+    all(state).filter(move |(volume, _)| {
+        volume.body.home == Some(node)
+            && !volume.body.users.is_empty()
+            && !volume.extensions.awaits_restore
+    })
+}
+
+/// Returns the directory that is saved for a written path. Nested paths share one only within a
+/// stack, so that restoring a project leaves the others as they are.
+pub(crate) fn outermost<'a>(
+    state: &'a State,
+    service: &'a Service,
+    path: &Path,
+) -> Option<&'a Path> {
+    let siblings = stack_of(&service.spec.labels)
+        .into_iter()
+        .flat_map(|stack| state.services_in_stack(stack));
+    let services = siblings.map(|sibling| &**sibling).chain([service]);
+    services
+        .flat_map(|own| saved_paths(state, own))
+        .filter(|above| path.starts_with(above))
+        .min()
+}
+
+/// Returns the volumes whose directories the task would use on their nodes.
+pub(crate) fn reached_by(state: &State, task: &Task) -> Vec<String> {
+    let sources = task
+        .spec
+        .container
+        .mounts
+        .iter()
+        .filter_map(|mount| host_path::of_mount(&mount.kind));
+    let reached = sources
+        .flat_map(|source| all(state).filter(move |(_, path)| host_path::reaches(source, path)));
+    reached
+        .filter(|(volume, _)| {
+            let node = task.meant_node();
+            node.is_none() || node == volume.body.home || node == volume.destination()
+        })
+        .map(|(volume, _)| volume.name.clone())
+        .collect()
+}
+
+/// Returns the node of a single task's directory. Outside of groups, nothing else leads the task
+/// back to it after a restore.
+pub(crate) fn preferred_node(state: &State, service: &Service) -> Option<NodeId> {
+    if !mounts::is_single(service.spec.mode) || saved_paths(state, service).is_empty() {
+        return None;
+    }
+    of_service(state, service).find_map(|(volume, _)| volume.body.home)
+}
+
+/// Returns the volumes that `node` must keep for its directories.
+pub(crate) fn assigned(state: &State, node: NodeId) -> BTreeMap<String, SavedDirectory> {
+    let assigned = saved_on(state, node).map(|(volume, path)| {
+        let (epoch, labels) = (volume.body.epoch, labels(state, volume, path));
+        (volume.name.clone(), SavedDirectory { epoch, labels })
+    });
+    assigned.collect()
+}
+
+/// Returns the labels that tell a node the directory, and the stack whose removal ends the volume.
+pub(crate) fn labels(state: &State, volume: &Volume, path: &Path) -> BTreeMap<String, String> {
+    let users = volume
+        .body
+        .users
+        .keys()
+        .filter_map(|name| state.service_named(name));
+    let stack = users
+        .filter_map(|service| stack_of(&service.spec.labels))
+        .find(|stack| volume.name.starts_with(&format!("{stack}_")));
+
+    let mut labels = BTreeMap::from([(DIRECTORY_LABEL.to_owned(), path.display().to_string())]);
+    labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
+    labels
+}
+
+/// Refuses a restore without a known directory, or into the directory of another volume.
+pub(crate) fn check_restore(state: &State, name: &str, node: NodeId) -> Result<(), VolumeError> {
+    if !host_path::is_reserved(name) {
+        return Ok(());
+    }
+
+    let name = name.to_owned();
+    let Some(path) = state
+        .volume(&name)
+        .and_then(|own| own.extensions.host_path.as_deref())
+    else {
+        return Err(VolumeError::UnknownDirectory { name });
+    };
+    let rival = all(state).find(|(other, own)| {
+        let is_saved = !other.extensions.awaits_restore && !other.body.users.is_empty();
+        other.name != name
+            && *own == path
+            && other.destination() == Some(node)
+            && (is_saved || other.extensions.operation.is_some())
+    });
+    rival.map_or(Ok(()), |(other, _)| {
+        let other = other.name.clone();
+        Err(VolumeError::SameDirectory { name, other })
+    })
+}

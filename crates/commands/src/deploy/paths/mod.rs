@@ -9,6 +9,7 @@ pub(super) mod earlier;
 mod guess;
 mod identity;
 mod rewrite;
+mod saved;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -110,6 +111,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             continue;
         };
 
+        saved::label(loaded, source, kind, earlier);
         let inner = rewrite::inner(source, &sources, &kinds);
         for used in &source.uses {
             rewrite::replace(&mut loaded.project, used, (source, kind), &inner, earlier);

@@ -80,6 +80,17 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
         " (backups are off)"
     };
     output::line(format!("\nTarget: {}{state}", overview.target))?;
+    for (title, names) in [
+        ("Included", &overview.included),
+        ("Excluded", &overview.excluded),
+    ] {
+        if !names.is_empty() {
+            output::line(format!(
+                "{title}: {}",
+                printable::one_line(&names.join(", "))
+            ))?;
+        }
+    }
     for repository in &overview.repositories {
         let (name, errors) = (&repository.name, errors(repository));
         if !errors.is_empty() {

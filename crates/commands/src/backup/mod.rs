@@ -2,6 +2,7 @@
 
 mod init;
 mod list;
+mod rules;
 mod run;
 mod ssh_keys;
 
@@ -23,6 +24,10 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
+    /// Leave data out of the backups, and stop reporting that it has none
+    Exclude(rules::RuleArgs),
+    /// Back up a host directory, a preview, or data that was excluded
+    Include(rules::RuleArgs),
     /// Turn on backups of all volumes and of the cluster, or change their settings
     Init(init::InitArgs),
     /// Show the state of all backups, or list the backups of one volume
@@ -75,6 +80,8 @@ pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
     let api = &session.api;
     let overview = api.backup_overview().await.map_err(explain)?;
     match command {
+        BackupCommand::Exclude(args) => rules::set(api, args, false).await,
+        BackupCommand::Include(args) => rules::set(api, args, true).await,
         BackupCommand::Init(args) => init::init(api, &args).await,
         _ if overview.target.is_empty() => Err(CliError::message(
             "the cluster has no backup target: run \"shoal backup init\"",

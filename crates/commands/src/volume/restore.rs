@@ -127,6 +127,12 @@ fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
         taken.strftime("%F %T %:z")
     ))?;
 
+    if !plan.host_path.is_empty() {
+        output::line(format!(
+            "Host directory whose files are all replaced: {}",
+            plan.host_path
+        ))?;
+    }
     for (title, names) in [
         ("Services that restart", &plan.services),
         (

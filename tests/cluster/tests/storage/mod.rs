@@ -10,6 +10,8 @@ mod failover;
 mod fencing_slow;
 mod group_failover;
 mod groups;
+mod host_paths;
+mod host_paths_slow;
 mod image_faults;
 mod images;
 mod installer;

@@ -29,21 +29,25 @@ pub const IMAGE_LABEL: &str = "shoal.files";
 pub const UPDATE_LABEL: &str = "shoal.files.update";
 /// The name of a single mounted file in its archive and its volume.
 pub const SINGLE_FILE: &str = ".shoal-file";
+/// The status message of a task that was rejected because its files conflict with the service's.
+pub const CONFLICT_STATUS: &str = "conflicting files";
 
 /// No registry can have a name below `.invalid`.
 const PREFIX: &str = "files.invalid/project@";
 
-/// What happens to a text file that both a service and a deployment have changed.
+/// What happens to a file that both a service and a deployment have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Update {
     /// The deployment fails.
     Stop,
     /// The service's version stays.
     Keep,
-    /// The deployment's version replaces it.
+    /// The deployment's version replaces it. If it may be a database, the deployment fails.
     Replace,
-    /// Like `Keep`. The shipped files may be initial data, so fewer of them are ever deleted.
+    /// Like `Stop`. The shipped files may be initial data, so fewer of them are ever deleted.
     Data,
+    /// Like `Data`, but the service's version stays.
+    KeepData,
 }
 
 impl Update {
@@ -53,7 +57,17 @@ impl Update {
             Self::Keep => "keep",
             Self::Replace => "replace",
             Self::Data => "data",
+            Self::KeepData => "keep-data",
         }
+    }
+
+    pub fn is_data(self) -> bool {
+        matches!(self, Self::Data | Self::KeepData)
+    }
+
+    /// Returns whether the user has chosen the service's version for all conflicts.
+    pub fn accepts_conflicts(self) -> bool {
+        matches!(self, Self::Keep | Self::KeepData)
     }
 
     /// Returns the rule in the labels of a volume mount.
@@ -61,7 +75,18 @@ impl Update {
         let value = labels
             .get(UPDATE_LABEL)
             .filter(|_| labels.contains_key(PATH_LABEL))?;
-        let mut all = [Self::Stop, Self::Keep, Self::Replace, Self::Data].into_iter();
+        Self::parse(value)
+    }
+
+    pub fn parse(value: &str) -> Option<Self> {
+        let mut all = [
+            Self::Stop,
+            Self::Keep,
+            Self::Replace,
+            Self::Data,
+            Self::KeepData,
+        ]
+        .into_iter();
         all.find(|rule| rule.as_str() == value)
     }
 }

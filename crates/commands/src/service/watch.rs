@@ -321,7 +321,7 @@ fn cause(task: &Task) -> String {
 /// Returns the end of a task's output, as lines to append to an error. A task that never started gets a hint instead.
 async fn last_lines(api: &Client, task: &Task) -> String {
     // The error about a conflict among shipped files names its own fix.
-    if task.status.err.contains("x-shoal-mounts") {
+    if task.status.message == shoal_types::project_files::CONFLICT_STATUS {
         return String::new();
     }
     if task.status.state == TaskState::Rejected {

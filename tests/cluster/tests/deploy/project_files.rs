@@ -68,6 +68,13 @@ fn a_rollback_restores_project_files_without_reverting_application_data() {
     run("printf a >>/data/rows && printf b >/new/row && printf d >/etc/web/own");
     contains_all(&deploy("1"), &["No changes"]);
 
+    write(host, "data/rows", "2", 0o644);
+    let refusal = try_shoal(host, &deploy_line(host)).stderr;
+    contains_all(&refusal, &["changed ./data/rows"]);
+    assert!(!refusal.contains("shoal login"), "{refusal}");
+
+    let keeping = format!("{COMPOSE}x-shoal-mounts: {{./data: keep}}");
+    write(host, "compose.yaml", &keeping, 0o644);
     deploy("2");
     deploy("3");
     let read = "cat /etc/web/version /data/rows /data/new/row /etc/web/own";

@@ -123,7 +123,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             .collect();
         let rule = updates::rule(source, kind, earlier);
         let options = content::Options {
-            is_data: *kind != Kind::Shipped && matches!(rule, None | Some(Update::Data)),
+            is_data: *kind != Kind::Shipped && rule.is_none_or(Update::is_data),
             is_sent_once: *kind != Kind::Shipped && rule.is_none(),
             max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
             excluded: &excluded,
@@ -140,7 +140,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         let (content, rule) = match read(source, kind, earlier, &options) {
             Ok(content) => (content, rule),
             // A developer's own data may be large or unreadable, and the service does not need it.
-            Err(_) if exists && rule == Some(Update::Data) => (Content::default(), None),
+            Err(_) if exists && rule.is_some_and(Update::is_data) => (Content::default(), None),
             Err(problem) => {
                 report.mount_problem(
                     &first.key,
@@ -266,7 +266,7 @@ fn plan_line(
         Kind::Data { volume, root, .. } => {
             let state = if *root != source.id {
                 format!("as a part of {root}")
-            } else if rule == Some(Update::Replace) {
+            } else if rule.is_some_and(|rule| !rule.accepts_conflicts()) {
                 format!("which gets this machine's changed files ({size})")
             } else if rule.is_some() {
                 format!(

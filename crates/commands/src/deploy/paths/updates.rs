@@ -34,11 +34,14 @@ pub(super) fn rule(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Up
         Kind::Data { volume, root, .. } if *root == source.id && source.local.has_content() => {
             let deployed = earlier.label_of(volume, UPDATE_LABEL);
             let is_data = source.guess() != Some(Guess::Files)
-                || deployed.is_some_and(|rule| rule == Update::Data.as_str());
+                || deployed
+                    .and_then(|rule| Update::parse(rule))
+                    .is_some_and(Update::is_data);
             match chosen {
                 // The node would protect the data, but each deployment would restart its service.
                 None if source.is_local_state || earlier.was_filled_once(volume) => None,
-                None | Some(Update::Keep) if is_data => Some(Update::Data),
+                None if is_data => Some(Update::Data),
+                Some(Update::Keep) if is_data => Some(Update::KeepData),
                 _ => chosen.or(Some(Update::Stop)),
             }
         }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use shoal_image::HashingWriter;
 use shoal_types::project_files::{SINGLE_FILE, Update};
 
-use self::plan::{Entries, Entry, Format, Plan, Versions, family, is_same, split};
+use self::plan::{Entries, Entry, Format, Plan, Versions, family, is_media, is_same, split};
 use super::{
     project::walk_all,
     root::{Root, kind, open, reopen},
@@ -48,8 +48,6 @@ const MAX_LISTED_BYTES: u64 = 8 << 30;
 const REMEMBERED_VERSIONS: usize = 20;
 /// A file is binary if this many of its first bytes include a zero.
 const SNIFFED_BYTES: u64 = 8000;
-/// The extensions of binary files that are no databases. A missing one only costs an interruption.
-const WRITTEN_ONCE: &str = "avif gif gz ico jpeg jpg mp3 mp4 pdf png pyc webp woff2 zip";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -212,11 +210,8 @@ impl Shipped {
                 return Ok(());
             }
 
-            let extension = path.rsplit('.').next().unwrap_or_default();
             let may_be_database = kind(stat) == FileType::RegularFile
-                && !WRITTEN_ONCE
-                    .split(' ')
-                    .any(|known| known.eq_ignore_ascii_case(extension))
+                && !is_media(&path)
                 && start_of(&reopen(found, OFlags::RDONLY)?.into())?.contains(&0);
             writes = if may_be_database {
                 Writes::State

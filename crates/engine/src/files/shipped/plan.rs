@@ -7,6 +7,8 @@ use shoal_types::project_files::Update;
 
 /// The suffixes of the files that hold a database's newest writes.
 const JOURNALS: [&str; 4] = ["-journal", "-shm", "-wal", ".wal"];
+/// The extensions of binary files that are no databases.
+const MEDIA: &str = "avif gif gz ico jpeg jpg mp3 mp4 pdf png pyc webp woff2 zip";
 
 /// Entries by their path; see [`super::key`].
 pub(super) type Entries = BTreeMap<String, Entry>;
@@ -42,6 +44,17 @@ pub(super) fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
+pub(super) fn is_media(path: &str) -> bool {
+    let extension = path.rsplit('.').next().unwrap_or_default();
+    MEDIA
+        .split(' ')
+        .any(|known| known.eq_ignore_ascii_case(extension))
+}
+
+fn may_be_database(path: &str, entry: &Entry) -> bool {
+    entry.format == Format::Sqlite || (entry.format == Format::Binary && !is_media(path))
+}
+
 fn parents(path: &str) -> impl Iterator<Item = &str> {
     path.rmatch_indices('/')
         .map(|(at, _)| &path[..at])
@@ -71,7 +84,7 @@ pub(super) struct Versions<'a> {
 pub(super) struct Plan {
     /// The paths that get their new version, or are deleted if they have none. They are sorted.
     pub(super) changes: Vec<String>,
-    /// The paths that both sides have changed. They keep the service's version.
+    /// The paths whose new version is held back by the service's writes.
     pub(super) conflicts: Vec<String>,
 }
 
@@ -80,14 +93,14 @@ impl Versions<'_> {
         let update = self.update;
         // The files of two databases must not be mixed, even if their names differ.
         let databases: BTreeSet<&str> = (self.new.iter())
-            .filter(|(path, new)| new.format == Format::Binary && self.has_own_content(path))
-            .map(|(path, _)| {
-                if update == Update::Data {
-                    ""
-                } else {
-                    split(path).0
-                }
+            .filter(|(path, new)| {
+                new.format == Format::Binary && !is_media(path) && self.has_own_content(path)
             })
+            .map(
+                |(path, _)| {
+                    if update.is_data() { "" } else { split(path).0 }
+                },
+            )
             .collect();
         // Other directories may have been initial data, which this checkout simply lacks.
         let maintained: BTreeSet<&str> = (self.base.iter())
@@ -105,26 +118,27 @@ impl Versions<'_> {
                 continue;
             };
 
-            let is_database = matches!(entry.format, Format::Binary | Format::Sqlite)
+            let is_database = may_be_database(path, entry)
                 && (family(path).any(|member| self.has_own_content(&member))
                     || parents(path).any(|parent| databases.contains(parent)));
-            let may_be_data = update == Update::Data
+            let may_be_data = update.is_data()
                 && (entry.format != Format::Text || !maintained.contains(split(path).0));
             let is_written = self.is_written(path);
-            if is_database || (new.is_none() && (is_written || may_be_data)) {
+            if new.is_none() && (is_database || is_written || may_be_data) {
                 continue;
             }
 
             // Neither a new mode nor a placeholder, such as an empty database file, is a new version.
-            let is_binary = self
-                .found
-                .get(path)
-                .is_some_and(|found| matches!(found.format, Format::Binary | Format::Sqlite));
-            let replaces =
-                update == Update::Replace && !is_same(old, new) && entry.size > 0 && !is_binary;
-            if !is_written || replaces {
+            let is_placeholder = old.is_none() && entry.format == Format::Text && entry.size == 0;
+            let is_new_version = !is_same(old, new) && !is_placeholder;
+            let found = self.found.get(path);
+            let replaces = update == Update::Replace
+                && is_new_version
+                && entry.size > 0
+                && !found.is_some_and(|found| may_be_database(path, found));
+            if !is_database && (!is_written || replaces) {
                 plan.changes.push(path.clone());
-            } else if !is_same(old, new) && !is_same(self.found.get(path), new) {
+            } else if is_new_version && !is_same(found, new) {
                 plan.conflicts.push(path.clone());
             }
         }

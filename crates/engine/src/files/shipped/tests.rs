@@ -102,7 +102,7 @@ fn a_local_database_is_never_mixed_into_the_services() {
         );
         let new = "a=@2 b=@2 b-wal=#2 kv/head=#2 kv/log/2=#2 logo=#2";
 
-        assert_eq!(site.deploy(new, update), "");
+        assert_eq!(site.deploy(new, update), "a b b-wal kv/head kv/log/2");
         assert_eq!(
             site.files(),
             "a-wal=#x a=@1 b=@x kv/1=#1 kv/head=#x logo=#2"
@@ -185,7 +185,7 @@ fn files_that_were_copied_from_the_service_stay_its_own() {
 #[test]
 fn a_placeholder_replaces_no_data() {
     let site = Site::new("", "a=@rows b=rows c=#rows d=edited");
-    site.deploy("a= b= c=text d=new", Update::Replace);
+    assert_eq!(site.deploy("a= b= c=text d=new", Update::Replace), "c");
     assert_eq!(site.files(), "a=@rows b=rows c=#rows d=new");
 }
 
@@ -200,4 +200,12 @@ fn a_forged_manifest_with_too_much_in_it_is_ignored() {
         forged.save().unwrap();
         assert!(!site.open().has_had("a=1"));
     }
+}
+
+#[test]
+fn a_picture_conflicts_and_is_replaced_like_text() {
+    let site = Site::new("a.png=#1 b.png=#1", "a.png=#x");
+    assert_eq!(site.deploy("a.png=#2 b.png=#2", Update::Data), "a.png");
+    assert_eq!(site.deploy("a.png=#2 b.png=#2", Update::Replace), "");
+    assert_eq!(site.files(), "a.png=#2 b.png=#2");
 }

@@ -11,7 +11,10 @@ use shoal_engine::{
     runtime::{ContainerFile, Phase},
 };
 use shoal_types::{
-    Desired, TaskState, object::Task, project_files::MODES_LABEL, text::error_chain,
+    Desired, TaskState,
+    object::Task,
+    project_files::{CONFLICT_STATUS, MODES_LABEL},
+    text::error_chain,
 };
 use tokio::{
     sync::watch,
@@ -38,6 +41,12 @@ pub(super) fn defers_container(task: &Task) -> bool {
     task.desired == Desired::Ready && (tmpfs::needs_reset(task) || task.spec.updates_files())
 }
 
+enum Creation {
+    Done,
+    /// The service has changed files that the task would replace. The text names them.
+    Conflict(String),
+}
+
 impl Worker {
     /// Creates and attaches the container, then enters Ready. Cancelled if the task should no longer run.
     pub(super) async fn prepare(&mut self, task: &Task) -> Result<(), StepError> {
@@ -48,7 +57,7 @@ impl Worker {
             () = cancelled(updates) => return self.delete().await,
         };
         match created {
-            Ok(()) => {
+            Ok(Creation::Done) => {
                 if !defers_container(task) {
                     self.attach(task).await?;
                     self.container.events.connected();
@@ -59,6 +68,11 @@ impl Worker {
                 }
                 Ok(())
             }
+            Ok(Creation::Conflict(err)) => {
+                self.delete().await?;
+                self.enter_now(TaskState::Rejected, CONFLICT_STATUS, err)
+                    .await
+            }
             Err(StepError::Permanent(err)) => {
                 self.delete().await?;
                 self.enter_now(TaskState::Rejected, "preparing", err).await
@@ -67,17 +81,19 @@ impl Worker {
         }
     }
 
-    async fn create(&mut self, task: &Task) -> Result<(), StepError> {
+    async fn create(&mut self, task: &Task) -> Result<Creation, StepError> {
         if let Some(fake) = self.context.engine.runtime().as_fake() {
             // A fake container needs no image, mounts or secrets.
             fake.create(self.container.id().as_str());
-            return Ok(());
+            return Ok(Creation::Done);
         }
         let (engine, saved) = (&self.context.engine, &self.context.saved);
         let private = self.context.newest().0.extensions.private_images.clone();
         let granted = confined::check_images(engine, saved, task, &private).await?;
         let image = self.image(task).await?;
-        Box::pin(self.check_project_files(task, &image)).await?;
+        if let Some(conflicts) = Box::pin(self.find_conflicts(task, &image)).await? {
+            return Ok(Creation::Conflict(conflicts));
+        }
         if let Some(files) = self.files(task).await?
             && !defers_container(task)
         {
@@ -86,7 +102,7 @@ impl Worker {
         confined::record_images(&self.context.engine, &self.context.saved, task, &granted);
         // The state change that follows wakes the watchers.
         self.local().image = Some(Arc::clone(&image));
-        Ok(())
+        Ok(Creation::Done)
     }
 
     async fn create_from(

@@ -78,26 +78,29 @@ impl Worker {
         Ok(())
     }
 
-    /// Rejects a task whose files conflict with the service's writes. It does so only while an
+    /// Describes the task's files that conflict with the service's writes. It does so only while an
     /// earlier version runs, so that a conflict never keeps a service down.
-    pub(super) async fn check_project_files(
+    pub(super) async fn find_conflicts(
         &self,
         task: &Task,
         image: &Image,
-    ) -> Result<(), StepError> {
+    ) -> Result<Option<String>, StepError> {
         let other = self.running_with_other_files(task).await?;
         if other.is_none_or(|other| other.meta.created_at > task.meta.created_at) {
-            return Ok(());
+            return Ok(None);
         }
 
         let blueprint = self.confined_blueprint(task, image).await?;
         for mount in &blueprint.mounts {
             let request = self.request(task, &blueprint, image, mount).await?;
-            let Some((request, _lease)) = request
-                .filter(|(request, _)| Update::of(&request.volume.labels) == Some(Update::Stop))
-            else {
+            let Some((request, _lease)) = request else {
                 continue;
             };
+            let rule = Update::of(&request.volume.labels);
+            let Some(rule) = rule.filter(|rule| !rule.accepts_conflicts()) else {
+                continue;
+            };
+
             let (volumes, path) = (
                 self.context.engine.volumes().clone(),
                 request.volume.labels[PATH_LABEL].clone(),
@@ -107,10 +110,10 @@ impl Worker {
                 .map_err(StepError::transient)?
                 .map_err(StepError::transient)?;
             if !conflicts.is_empty() {
-                return Err(StepError::Permanent(describe_conflicts(&path, &conflicts)));
+                return Ok(Some(describe_conflicts(&path, &conflicts, rule)));
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Gives the task that outlives this one its own version of the files, as after a failed update.
@@ -287,7 +290,7 @@ impl Worker {
     }
 }
 
-fn describe_conflicts(path: &str, conflicts: &[String]) -> String {
+fn describe_conflicts(path: &str, conflicts: &[String], rule: Update) -> String {
     let named = conflicts
         .iter()
         .take(NAMED_CONFLICTS)
@@ -296,8 +299,15 @@ fn describe_conflicts(path: &str, conflicts: &[String]) -> String {
             name => format!("{path}/{name}"),
         });
     let more = (conflicts.len() > NAMED_CONFLICTS).then(|| "and more".to_owned());
+    let for_yours = if rule == Update::Replace {
+        "delete that version first: replace never overwrites a possible database, or empties a file"
+            .to_owned()
+    } else {
+        format!("{{{path}: replace}} for yours")
+    };
+
     format!(
-        "both the service and this deployment have changed {}. Set the top-level key x-shoal-mounts: {{{path}: keep}} for the service's version, or {{{path}: replace}} for yours",
+        "both the service and this deployment have changed {}. Set the top-level key x-shoal-mounts: {{{path}: keep}} for the service's version, or {for_yours}",
         named.chain(more).collect::<Vec<_>>().join(", ")
     )
 }

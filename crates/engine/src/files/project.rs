@@ -97,6 +97,19 @@ impl ProjectMount {
         Ok(volume)
     }
 
+    /// Keeps what an ended container wrote to a single file after an update replaced it. Blocks.
+    pub fn carry_writes(&self, volumes: &Arc<Volumes>) -> io::Result<()> {
+        let Some((version, _)) = self.version().filter(|(_, rule)| *rule != Update::Replace) else {
+            return Ok(());
+        };
+        volumes.exclusively(&self.volume.name, || match self.shipped(volumes) {
+            Ok(mut shipped) if shipped.has_had(&version) && !shipped.is_at(&version) => {
+                shipped.carry_writes()
+            }
+            _ => Ok(()),
+        })
+    }
+
     /// Identifies the files together with their rule, because a new rule may resolve conflicts.
     fn version(&self) -> Option<(String, Update)> {
         let (id, update) = image_in(&self.volume.labels).zip(Update::of(&self.volume.labels))?;

@@ -103,6 +103,31 @@ fn a_rollback_restores_project_files_without_reverting_application_data() {
 }
 
 #[test]
+fn the_old_tasks_last_write_to_a_replaced_file_is_kept() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    load_busybox(host);
+    let text = COMPOSE
+        .replace(
+            "./conf:/etc/web, ./key:/etc/web/tls/key:ro, ./data:/data, ./data/new:/new, /own",
+            "./web.conf:/web.conf",
+        )
+        .replace(
+            "sleep 1000",
+            r#"sh -c 'trap "printf x >>/web.conf; exit" TERM; sleep 1000 & wait'"#,
+        )
+        .replace("period: 0s", "period: 1m");
+    write(host, "compose.yaml", &text, 0o644);
+
+    for version in ["1", "2"] {
+        write(host, "web.conf", version, 0o644);
+        shoal(host, &deploy_line(host));
+    }
+    let read = || try_shoal(host, "exec shop_web cat /web.conf").stdout;
+    wait_for("both changes", read, |text| text == "2x");
+}
+
+#[test]
 fn a_failed_or_conflicting_update_leaves_the_running_task_its_files() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);

@@ -5,6 +5,7 @@
 //! using the volume, so all paths are resolved through [`Root`], and the manifest is untrusted.
 
 mod plan;
+mod single_file;
 #[cfg(test)]
 mod tests;
 
@@ -59,6 +60,8 @@ struct Manifest {
     /// The changes of an unfinished update, each of which may have happened. `None` is a deletion.
     #[serde(deserialize_with = "bounded")]
     pending: Vec<(String, Option<Entry>)>,
+    /// The content of [`REPLACED`] after which its writes are missing from the current file.
+    replaced: Option<Entry>,
 }
 
 impl Manifest {
@@ -163,7 +166,7 @@ impl Shipped {
         self.manifest = Manifest {
             versions: vec![version],
             files: read_all(&self.files)?,
-            pending: Vec::new(),
+            ..Manifest::default()
         };
         self.save()
     }
@@ -266,18 +269,21 @@ impl Shipped {
         version: &str,
         mount_points: &[&[u8]],
     ) -> io::Result<()> {
+        // After a crash, the stored entry could describe either file.
+        let has_changes = !incoming.plan.changes.is_empty();
+        let replaced = self.manifest.replaced.take_if(|_| has_changes);
         self.announce(incoming, mount_points)?;
 
         // Deletions come first and from the inside, so that a file can replace a directory.
-        let changes = &self.manifest.pending;
+        let changes = self.manifest.pending.clone();
         for (path, _) in changes.iter().rev().filter(|(_, new)| new.is_none()) {
             if let Some(parent) = find(&self.files, split(path).0)? {
                 remove(&parent, &bytes(split(path).1))?;
             }
         }
-        for (path, new) in changes {
+        for (path, new) in &changes {
             if let Some(new) = new {
-                self.install(&incoming.files, path, new)?;
+                self.install(&incoming.files, path, new, replaced.as_ref())?;
             }
         }
         let parents: BTreeSet<_> = changes.iter().map(|(path, _)| split(path).0).collect();
@@ -348,7 +354,13 @@ impl Shipped {
 
     /// Gives `path` its version from `staging` in one step. It is skipped if the service has
     /// removed its directory, or has files in a directory of that name.
-    fn install(&self, staging: &Root, path: &str, new: &Entry) -> io::Result<()> {
+    fn install(
+        &mut self,
+        staging: &Root,
+        path: &str,
+        new: &Entry,
+        replaced: Option<&Entry>,
+    ) -> io::Result<()> {
         let (directory, name) = (split(path).0, bytes(split(path).1));
         let Some(parent) = self.directory(directory)? else {
             return Ok(());
@@ -370,13 +382,8 @@ impl Shipped {
         if old.iter().chain([new]).any(is_directory) && !remove(&parent, &name)? {
             return Ok(());
         }
-        if path == SINGLE_FILE && old.is_some() {
-            let replaced = read(&self.files, REPLACED, |size| size == new.size)?;
-            if is_same(replaced.as_ref(), Some(new)) {
-                return Ok(fs::renameat(&parent, REPLACED, &parent, SINGLE_FILE)?);
-            }
-            remove(&parent, REPLACED.as_bytes())?;
-            fs::linkat(&parent, SINGLE_FILE, &parent, REPLACED, AtFlags::empty())?;
+        if path == SINGLE_FILE && old.is_some() && self.set_aside(&parent, new, replaced)? {
+            return Ok(());
         }
 
         // An entrypoint may have given the files to the service's user.

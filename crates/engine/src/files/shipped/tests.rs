@@ -128,7 +128,7 @@ fn any_version_can_follow_an_interrupted_update() {
         shipped.announce(&incoming, &[]).unwrap();
         fs::remove_file(site.path("z")).unwrap();
         for (path, new) in incoming.entries.iter().take(done) {
-            shipped.install(&incoming.files, path, new).unwrap();
+            shipped.install(&incoming.files, path, new, None).unwrap();
         }
 
         assert!(!site.open().is_at(first));
@@ -153,9 +153,32 @@ fn an_undone_update_returns_to_the_single_file_that_is_still_mounted() {
     let mounted = File::options().append(true).open(site.path(SINGLE_FILE));
 
     site.deploy(".shoal-file=2", Update::Stop);
+    mounted.as_ref().unwrap().write_all(b"x").unwrap();
     site.deploy(".shoal-file=1", Update::Stop);
-    mounted.unwrap().write_all(b"x").unwrap();
-    assert_eq!(site.files(), ".shoal-file=1x");
+    mounted.unwrap().write_all(b"y").unwrap();
+    site.open().carry_writes().unwrap();
+
+    assert_eq!(site.files(), ".shoal-file=1xy .shoal-replaced=2");
+    assert_eq!(site.deploy(".shoal-file=2", Update::Stop), SINGLE_FILE);
+}
+
+#[test]
+fn writes_to_a_replaced_single_file_reach_the_new_task() {
+    for (appends, text, expected) in [(true, "", "new"), (true, "x", "newx"), (false, "x", "x")] {
+        let site = Site::new(".shoal-file=1", "");
+        let old = File::options()
+            .write(true)
+            .append(appends)
+            .open(site.path(SINGLE_FILE));
+        site.deploy(".shoal-file=new", Update::Stop);
+        let new = File::open(site.path(SINGLE_FILE)).unwrap();
+
+        old.unwrap().write_all(text.as_bytes()).unwrap();
+        for _ in 0..2 {
+            site.open().carry_writes().unwrap();
+        }
+        assert_eq!(io::read_to_string(new).unwrap(), expected);
+    }
 }
 
 #[test]

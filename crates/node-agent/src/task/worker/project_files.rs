@@ -139,6 +139,42 @@ impl Worker {
         }
     }
 
+    /// Passes on what this ended task wrote to single files that an update had already replaced.
+    pub(super) async fn carry_project_writes(&self) {
+        let task = self.task();
+        if !task.spec.updates_files() {
+            return;
+        }
+
+        let carried = Box::pin(async {
+            let image = self.context.engine.images().get(&task.spec.container.image);
+            let image = image.map_err(StepError::transient)?;
+            for mount in self.confined_blueprint(&task, &image).await?.mounts {
+                let volume = match mount.source {
+                    MountSource::Volume(volume) if volume.subpath.ends_with(SINGLE_FILE) => volume,
+                    _ => continue,
+                };
+                let request = ProjectMount {
+                    volume,
+                    read_only: mount.read_only,
+                    container: self.container.id(),
+                    user: (0, 0),
+                    archive: None,
+                    inner: Vec::new(),
+                };
+                let volumes = self.context.engine.volumes().clone();
+                let carried = spawn_blocking(move || request.carry_writes(&volumes)).await;
+                carried
+                    .map_err(StepError::transient)?
+                    .map_err(StepError::transient)?;
+            }
+            Ok(())
+        });
+        if let Err(StepError::Permanent(error) | StepError::Transient(error)) = carried.await {
+            warn!(error, "failed to keep the task's writes to a replaced file");
+        }
+    }
+
     /// Returns the newest other task that should run in the slot, if it runs with other files.
     async fn running_with_other_files(&self, task: &Task) -> Result<Option<Arc<Task>>, StepError> {
         if !task.spec.updates_files() {

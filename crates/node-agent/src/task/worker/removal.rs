@@ -52,6 +52,7 @@ impl Worker {
         kept.map_err(StepError::transient)?;
         self.container.remove_volumes().await?;
         self.return_project_files().await;
+        self.carry_project_writes().await;
         self.mark_removed();
         Ok(())
     }

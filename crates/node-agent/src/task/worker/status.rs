@@ -28,6 +28,7 @@ impl Worker {
         }
         if has_ended {
             self.return_project_files().await;
+            self.carry_project_writes().await;
         }
     }
 

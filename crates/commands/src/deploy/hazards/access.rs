@@ -21,13 +21,8 @@ pub(in crate::deploy) fn routes(spec: &ServiceSpec) -> Vec<Route> {
 /// Returns the protection of `old` that `new` lacks. Without a route, there is none.
 fn lost(old: &Route, new: Option<&Route>) -> Option<&'static str> {
     let has_login = |route: &Route| route.auth.is_some() || route.proxy.forward_auth.is_some();
-    let is_restricted = |route: &Route| {
-        !route.allow.is_empty()
-            && !route
-                .allow
-                .iter()
-                .any(|range| range.to_string().ends_with("/0"))
-    };
+    let is_restricted =
+        |route: &Route| !route.allow.is_empty() && route.allow.iter().all(|range| range.prefix > 0);
 
     if new.is_some_and(|new| new.redirect.is_some()) {
         None

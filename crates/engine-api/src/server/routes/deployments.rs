@@ -32,6 +32,22 @@ const MAX_NAME: usize = 256;
 /// The largest list of specs that is recorded. It must fit in one entry of the Raft log.
 const MAX_RECORD: usize = 2 << 20;
 
+/// Converts between the stored form of a data entry and the API's, which have the same fields.
+macro_rules! convert_entry {
+    ($entry:ident => $module:ident::$name:ident) => {
+        $module::$name {
+            source: $entry.source,
+            subpath: $entry.subpath,
+            service: $entry.service,
+            target: $entry.target,
+            image: $entry.image,
+            remaining: $entry.remaining,
+            alias: $entry.alias,
+            is_accepted: $entry.is_accepted,
+        }
+    };
+}
+
 pub(crate) async fn list(
     backend: Backend,
     caller: Caller,
@@ -58,7 +74,7 @@ pub(crate) async fn list(
         volumes: Some(data::volumes(&state, stack, recorded).into_iter().collect()),
         data: data::entries(&state, stack)
             .into_iter()
-            .map(show_data)
+            .map(|entry| convert_entry!(entry => wire::DataEntry))
             .collect(),
         lease: show_lease(&state, stack),
     }))
@@ -123,19 +139,6 @@ pub(crate) async fn acquire(
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
 }
 
-fn show_data(entry: data::Entry) -> wire::DataEntry {
-    wire::DataEntry {
-        source: entry.source,
-        subpath: entry.subpath,
-        service: entry.service,
-        target: entry.target,
-        image: entry.image,
-        remaining: entry.remaining,
-        alias: entry.alias,
-        is_accepted: entry.is_accepted,
-    }
-}
-
 fn data_entries(
     state: &State,
     caller: &Caller,
@@ -163,16 +166,7 @@ fn data_entries(
             confinement.volume_name(state, &entry.alias)?;
         }
 
-        entries.push(data::Entry {
-            source: entry.source,
-            subpath: entry.subpath,
-            service: entry.service,
-            target: entry.target,
-            image: entry.image,
-            remaining: entry.remaining,
-            alias: entry.alias,
-            is_accepted: entry.is_accepted,
-        });
+        entries.push(convert_entry!(entry => data::Entry));
     }
     Ok(entries)
 }

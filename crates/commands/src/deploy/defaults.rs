@@ -9,10 +9,7 @@ use shoal_api_types::{
 use shoal_types::spec::NetworkSpec;
 
 use super::{one_shot, service_list};
-use crate::stack::{desired::Desired, plan::Existing};
-
-/// How long a new task must run for its update to succeed, in nanoseconds.
-const MONITOR: i64 = 5_000_000_000;
+use crate::stack::{desired::Desired, internals::MONITOR, plan::Existing};
 
 /// The properties of the cluster that the defaults depend on.
 #[derive(Debug, Clone, Copy, Default)]

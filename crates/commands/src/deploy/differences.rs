@@ -194,7 +194,10 @@ mod tests {
             Step::Submit(Box::new(Submission { reason, ..new }))
         };
         let plan = Plan {
-            steps: vec![step(Reason::Rerun), step(Reason::Changed(Vec::new()))],
+            steps: vec![
+                step(Reason::Rerun),
+                step(Reason::Changed(changes::Description::default())),
+            ],
             ..Plan::default()
         };
         assert_eq!(changed(&plan).count(), 1);

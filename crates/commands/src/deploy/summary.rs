@@ -13,25 +13,6 @@ use crate::stack::{
     step::{Plan, Step, Submission},
 };
 
-/// The starts of the lines about labels and defaults that the deployment sets by itself.
-const INTERNAL_LINES: [&str; 8] = [
-    "deploy.labels.shoal-stack.",
-    "deploy.labels.shoal.group.node:",
-    "deploy.labels.shoal.restart.max-delay: (none) -> 1m",
-    "deploy.labels.shoal.volumes: (none) -> follow",
-    "deploy.rollback_config.",
-    "deploy.update_config.failure_action: (none) -> rollback",
-    "deploy.update_config.monitor: (none) -> 5s",
-    "deploy.update_config.parallelism: (none) -> 1",
-];
-/// The starts of such options in the line of a mount.
-const INTERNAL_OPTIONS: [&str; 4] = [
-    "labels.shoal.files.",
-    "labels.shoal.migrated.",
-    "labels.shoal.path.",
-    "nocopy=true",
-];
-
 pub(super) struct Summary<'a> {
     pub(super) plan: &'a Plan,
     pub(super) hazards: &'a [Hazard],
@@ -76,10 +57,9 @@ impl Summary<'_> {
             lines.extend(items.iter().map(|item| format!("  {item}")));
         }
         for step in &self.plan.steps {
-            lines.extend(if self.is_verbose {
-                step.lines()
-            } else {
-                without_internals(&step.lines())
+            lines.extend(match step {
+                Step::Submit(new) => new.lines(self.is_verbose),
+                _ => step.lines(),
             });
         }
         lines.extend(self.plan.notes.iter().cloned());
@@ -138,70 +118,5 @@ impl Summary<'_> {
             }
             _ => None,
         }
-    }
-}
-
-fn without_internals(lines: &[String]) -> Vec<String> {
-    let starts_with_any = |text: &str, starts: &[&str]| {
-        starts
-            .iter()
-            .any(|start| text.trim_start().starts_with(start))
-    };
-    let kept = lines
-        .iter()
-        .filter(|line| !starts_with_any(line, &INTERNAL_LINES));
-    let kept: Vec<String> = kept
-        .map(|line| {
-            let parts: Vec<_> = line
-                .split(", ")
-                .filter(|part| !starts_with_any(part, &INTERNAL_OPTIONS))
-                .collect();
-            parts.join(", ")
-        })
-        .collect();
-
-    // A mount that differs only in such options would appear as removed and added.
-    let has_twin = |line: &String| {
-        [
-            ("volumes: - ", "volumes: + "),
-            ("volumes: + ", "volumes: - "),
-        ]
-        .iter()
-        .any(|(own, other)| line.contains(own) && kept.contains(&line.replacen(own, other, 1)))
-    };
-    let mut shown: Vec<String> = kept
-        .iter()
-        .filter(|line| !has_twin(line))
-        .cloned()
-        .collect();
-    if shown.len() == 1 && lines.len() > 1 {
-        shown.push("  details that --verbose shows".to_owned());
-    }
-    shown
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn internal_labels_and_defaults_are_left_out() {
-        let lines = [
-            "Update service db",
-            "  deploy.rollback_config.order: (none) -> stop-first",
-            "  volumes: - a:/a, labels.shoal.migrated.own=true, nocopy=true",
-            "  volumes: + a:/a",
-            "  volumes: + b:/b, nocopy=true, subpath=c",
-        ]
-        .map(str::to_owned);
-
-        assert_eq!(
-            without_internals(&lines)[1..],
-            ["  volumes: + b:/b, subpath=c"]
-        );
-        assert_eq!(
-            without_internals(&lines[..4])[1..],
-            ["  details that --verbose shows"]
-        );
     }
 }

@@ -14,7 +14,8 @@ use shoal_types::{
 };
 
 use super::{
-    convert::IMAGE, file_keys::Spelling, order, plan::is_compose, pre_start, settings, variables,
+    convert::IMAGE, file_keys::Spelling, internals, order, plan::is_compose, pre_start, settings,
+    variables,
 };
 use crate::{object, output::printable};
 
@@ -25,32 +26,60 @@ pub(crate) fn describe(
     new: &ServiceSpec,
     networks: &[NetworkInspect],
 ) -> Vec<String> {
-    describe_as(old, new, networks, &Spelling::default())
+    Description::of(old, new, networks, &Spelling::default()).all
 }
 
-/// Like [`describe`], with the short keys that the Compose file uses.
-pub(super) fn describe_as(
-    old: Option<&ServiceSpec>,
-    new: &ServiceSpec,
-    networks: &[NetworkInspect],
-    spelling: &Spelling,
-) -> Vec<String> {
-    let Some(old) = old else {
-        let none = ServiceSpec::default();
-        return [route_changes(&none, new), opened_ports(&none, new)].concat();
-    };
+/// The lines of a plan about one service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Description {
+    pub(crate) all: Vec<String>,
+    /// Without the [`internals`].
+    pub(crate) brief: Vec<String>,
+}
 
-    let has_other_uses = old.labels.get(USES_LABEL) != new.labels.get(USES_LABEL);
-    let (mut old, mut new) = (old.clone(), new.clone());
-    let stored = variables::take_changes(&mut old, &mut new);
-    let rest = [stored, opened_ports(&old, &new), changed_files(&old, &new)].concat();
-    let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec, networks)));
+impl Description {
+    /// Like [`describe`], with the short keys that the Compose file uses.
+    pub(super) fn of(
+        old: Option<&ServiceSpec>,
+        new: &ServiceSpec,
+        networks: &[NetworkInspect],
+        spelling: &Spelling,
+    ) -> Self {
+        let Some(old) = old else {
+            let none = ServiceSpec::default();
+            let all = [route_changes(&none, new), opened_ports(&none, new)].concat();
+            return Self {
+                brief: all.clone(),
+                all,
+            };
+        };
 
-    let mut lines = [changes(old, new, spelling), rest].concat();
-    if lines.is_empty() && has_other_uses {
-        lines.push("records where it uses variables, which restarts nothing".to_owned());
+        let has_other_uses = old.labels.get(USES_LABEL) != new.labels.get(USES_LABEL);
+        let (mut old, mut new) = (old.clone(), new.clone());
+        let stored = variables::take_changes(&mut old, &mut new);
+        let rest = [stored, opened_ports(&old, &new), changed_files(&old, &new)].concat();
+        let [mut old, mut new] =
+            [old, new].map(|spec| normalized(with_network_names(spec, networks)));
+
+        let all = [changes(old.clone(), new.clone(), spelling), rest.clone()].concat();
+        internals::remove(&mut old, &mut new);
+        let mut lines = Self {
+            all,
+            brief: [changes(old, new, spelling), rest].concat(),
+        };
+
+        if lines.all.is_empty() && has_other_uses {
+            lines.push("records where it uses variables, which restarts nothing");
+        } else if lines.brief.is_empty() && !lines.all.is_empty() {
+            lines.brief.push("details that --verbose shows".to_owned());
+        }
+        lines
     }
-    lines
+
+    pub(super) fn push(&mut self, line: &str) {
+        self.all.push(line.to_owned());
+        self.brief.push(line.to_owned());
+    }
 }
 
 /// Returns whether an update changes only the image, variables, replicas or the content of files.

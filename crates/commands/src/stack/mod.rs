@@ -14,6 +14,7 @@ pub(crate) mod desired;
 pub(crate) mod expiry;
 mod file_keys;
 pub(crate) mod held;
+pub(crate) mod internals;
 pub(crate) mod migrated;
 pub(crate) mod objects;
 mod order;

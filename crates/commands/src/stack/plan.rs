@@ -352,7 +352,7 @@ impl<'a> Planner<'a> {
         submission.spec = self.existing.bind(&submission);
 
         let old = old.map(|old| &old.spec);
-        let mut lines = changes::describe_as(
+        let mut lines = changes::Description::of(
             old,
             &submission.spec,
             &self.existing.networks,
@@ -360,13 +360,15 @@ impl<'a> Planner<'a> {
         );
         let forced = service.spec.task_template.force_update;
         if old.is_some_and(|old| old.task_template.force_update < forced) {
-            lines.push("the image was rebuilt".to_owned());
+            lines.push("the image was rebuilt");
         }
-        let is_same = old.is_some() && lines.is_empty();
+        let is_same = old.is_some() && lines.all.is_empty();
         if is_same && (is_forced || submission.spec.runs_when_updated()) {
             submission.reason = Reason::Rerun;
         } else if !is_same || self.mode == Mode::Project {
-            lines.extend(is_forced.then(|| "runs again".to_owned()));
+            if is_forced {
+                lines.push("runs again");
+            }
             submission.reason = Reason::Changed(lines);
         }
         submission

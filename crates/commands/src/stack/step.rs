@@ -11,7 +11,7 @@ use shoal_api_types::{
     wire::{Mount, NetworkCreate, SecretSpec, Service, ServiceSpec},
 };
 
-use super::{changes, pre_start, variables};
+use super::{changes, file_keys::Spelling, pre_start, variables};
 use crate::{
     error::{CliError, Result},
     object, output,
@@ -96,18 +96,29 @@ pub(crate) struct Submission {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The service is new or differs. The lines describe how.
-    Changed(Vec<String>),
+    Changed(changes::Description),
     /// The service runs with every deployment.
     Rerun,
     /// `stack deploy` also updates unchanged services, as Docker does.
     Unchanged,
 }
 
+impl Reason {
+    pub(crate) fn between(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Self {
+        Self::Changed(changes::Description::of(
+            old,
+            new,
+            &[],
+            &Spelling::default(),
+        ))
+    }
+}
+
 impl Submission {
     /// Returns the creation or update of a service without `pre_start` steps.
     pub(crate) fn new(old: Option<&Service>, spec: ServiceSpec) -> Self {
         Self {
-            reason: Reason::Changed(changes::describe(old.map(|old| &old.spec), &spec, &[])),
+            reason: Reason::between(old.map(|old| &old.spec), &spec),
             old: old.cloned(),
             spec,
             pre_start: Vec::new(),
@@ -152,7 +163,7 @@ impl Submission {
         spec
     }
 
-    fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self, is_verbose: bool) -> Vec<String> {
         let name = &self.spec.name;
         match &self.reason {
             Reason::Changed(changes) => {
@@ -160,6 +171,11 @@ impl Submission {
                     "Update"
                 } else {
                     "Create"
+                };
+                let changes = if is_verbose {
+                    &changes.all
+                } else {
+                    &changes.brief
                 };
                 let changes = changes.iter().map(|change| format!("  {change}"));
                 [format!("{verb} service {name}")]
@@ -206,7 +222,7 @@ impl Step {
             Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),
             Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),
             Self::Variables(update) => return update.lines(),
-            Self::Submit(submission) => return submission.lines(),
+            Self::Submit(submission) => return submission.lines(true),
             Self::Store(.., Content::Same(_))
             | Self::AwaitStop(_)
             | Self::RemoveJobs { .. }

@@ -48,6 +48,8 @@ pub(crate) struct DesiredService {
     pub(crate) depends_on: Vec<Dependency>,
     pub(crate) pre_start: Vec<Step>,
     pub(crate) spelling: Spelling,
+    /// Replaces the running spec in the plan's description of the changes.
+    pub(crate) baseline: Option<ServiceSpec>,
     /// The project builds its image.
     pub(crate) is_built: bool,
 }
@@ -140,6 +142,7 @@ impl Desired {
                         depends_on,
                         pre_start: service.pre_start.iter().map(Step::from).collect(),
                         spelling: Spelling::of(service),
+                        baseline: None,
                         is_built: false,
                     });
                 }

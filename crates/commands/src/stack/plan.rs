@@ -353,7 +353,7 @@ impl<'a> Planner<'a> {
 
         let old = old.map(|old| &old.spec);
         let mut lines = changes::Description::of(
-            old,
+            old.map(|old| service.baseline.as_ref().unwrap_or(old)),
             &submission.spec,
             &self.existing.networks,
             &service.spelling,

@@ -22,7 +22,7 @@ use crate::{
         changes,
         convert::Stack,
         pre_start,
-        step::{Plan, Step, Submission, Until},
+        step::{Plan, Reason, Step, Submission, Until},
         submit::Submitter,
         variables::{Layout, Update, Uses, differs_otherwise, find, values},
     },
@@ -243,8 +243,11 @@ impl Current {
             } else if is_changed {
                 // The services that follow may need the database in order to start.
                 let has_data = changes::mounts(&spec).iter().any(changes::holds_data);
-                plan.steps
-                    .push(Step::Submit(Box::new(Submission::new(Some(old), spec))));
+                let mut new = Submission::new(Some(old), spec);
+                if let Some(baseline) = layout.baseline(&old.spec, &new.spec, after) {
+                    new.reason = Reason::between(Some(&baseline), &new.spec);
+                }
+                plan.steps.push(Step::Submit(Box::new(new)));
                 if has_data {
                     plan.steps.push(wait);
                 } else {

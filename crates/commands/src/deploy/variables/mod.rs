@@ -272,6 +272,7 @@ fn bind(
     let names = stored.iter().map(|variable| variable.spec.name.as_str());
     let names = names.filter(|name| find(stored, &service, name).is_some());
     layout.update(&mut spec, old, stored, &names.collect())?;
+    new.baseline = old.and_then(|old| layout.baseline(old, &spec, stored));
 
     let container = spec.container_mut();
     container.configs.clear();

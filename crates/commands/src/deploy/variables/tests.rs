@@ -399,3 +399,17 @@ fn storing_the_running_value_replaces_no_task() {
         }
     }
 }
+
+#[test]
+fn a_plan_lists_only_the_imported_variables_that_change() {
+    let set = |name| VariableChange {
+        spec: variable(name).spec,
+        value: Some(Sensitive(String::new())),
+        ..VariableChange::default()
+    };
+    let mut update = crate::stack::variables::Update::default();
+    update.apply.changes = vec![set("SAME"), set("NEW")];
+    update.undo.changes = vec![set("NEW")];
+
+    assert_eq!(update.lines(), ["Set variable NEW"]);
+}

@@ -203,6 +203,34 @@ impl Layout {
         Ok(())
     }
 
+    /// Returns the spec that a plan compares `new` with: `running`, but with the secrets that only
+    /// take the place of equal text.
+    pub(crate) fn baseline(
+        &self,
+        running: &ServiceSpec,
+        new: &ServiceSpec,
+        stored: &[Variable],
+    ) -> Option<ServiceSpec> {
+        let is_unchanged = |name: &&str| {
+            let variable = find(stored, self.short_name(running), name);
+            variable
+                .and_then(|variable| as_text(variable, running))
+                .is_some_and(|text| {
+                    let mut spec = running.clone();
+                    self.bind(&mut spec, &[text], &[*name].into()).is_ok()
+                        && environment(&spec) == environment(running)
+                })
+        };
+        let files = object::files(new, DataKind::Secret).iter();
+        let names =
+            files.filter_map(|file| file.target().strip_prefix(shoal_types::variable::TARGET));
+        let names: BTreeSet<_> = names.filter(is_unchanged).collect();
+
+        let mut baseline = (!names.is_empty()).then(|| running.clone())?;
+        self.bind(&mut baseline, stored, &names).ok()?;
+        Some(baseline)
+    }
+
     /// Gives `spec` the values that `stored` has for `names`. A name without one is unset.
     pub(crate) fn bind(
         &self,

@@ -25,8 +25,13 @@ pub(crate) struct Update {
 }
 
 impl Update {
+    /// Describes the changes that have an effect, which are those with something to undo.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let lines = self.apply.changes.iter().map(|change| {
+        let effective = self.apply.changes.iter().filter(|change| {
+            let mut undone = self.undo.changes.iter().map(|other| &other.spec);
+            undone.any(|old| old.name == change.spec.name && old.service == change.spec.service)
+        });
+        let lines = effective.map(|change| {
             let verb = if change.value.is_some() {
                 "Set"
             } else {
@@ -94,6 +99,11 @@ pub(crate) fn take_changes(old: &mut ServiceSpec, new: &mut ServiceSpec) -> Vec<
     let (before, after) = (values(old), values(new));
     let mut names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     names.retain(|name| before.get(*name) != after.get(*name));
+    // Other lines show whether a newly stored value changes an image, a port or a route.
+    let files = object::files(new, DataKind::Secret);
+    names.retain(|name| {
+        before.contains_key(*name) || files.iter().any(|file| file.id() == after[*name])
+    });
 
     let mut targets = BTreeSet::new();
     for spec in [&*old, &*new] {

@@ -154,6 +154,7 @@ impl Application {
                     format!("key{}", project.key),
                 ],
                 "db" => vec![format!("PASSWORD=word{password}")],
+                "stats" => vec!["PASSWORD=of-stats".to_owned()],
                 _ => Vec::new(),
             };
             assert!(

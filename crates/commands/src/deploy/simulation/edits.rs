@@ -151,6 +151,7 @@ impl Project {
         match role {
             "db" => format!("ledger:15.{}", self.db_version),
             "cache" => format!("memo:7.{}", self.cache_version),
+            "stats" => "stats:1".to_owned(),
             _ => format!("shop:{}", self.web_version),
         }
     }
@@ -171,6 +172,7 @@ impl Project {
                 "ports": ["127.0.0.1:5432:5432"],
             },
             "cache": {},
+            "stats": {"env_file": "stats.env"},
         });
         if self.has_worker {
             services["worker"] = json!({"command": "work"});
@@ -208,16 +210,23 @@ impl Project {
             services.extend(service.map(|service| (format!("{role}{number}"), service)));
         }
         let volumes = json!({format!("rows{}", self.volume): {}, format!("keys{}", self.cache_volume): {}, "logs": {}, "spare": {}});
-        let compose =
-            json!({"services": services, "volumes": volumes, "secrets": {"key": {"file": "key"}}});
+        let compose = json!({
+            "name": "shop",
+            "x-environments": {"staging": {"stack": "shop-staging"}},
+            "services": services,
+            "volumes": volumes,
+            "secrets": {"key": {"file": "key"}},
+        });
 
         let directory = root.join(if self.is_moved { "deploy" } else { "" });
         fs::create_dir_all(&directory).unwrap();
-        for name in ["compose.yaml", "key", ".env"] {
+        for name in ["compose.yaml", "key", ".env", ".env.staging", "stats.env"] {
             drop(fs::remove_file(directory.join(name)));
         }
         fs::write(directory.join("compose.yaml"), compose.to_string()).unwrap();
         fs::write(directory.join("key"), format!("key{}", files.key)).unwrap();
+        fs::write(directory.join("stats.env"), "PASSWORD=of-stats").unwrap();
+        fs::write(directory.join(".env.staging"), "PASSWORD=of-staging").unwrap();
         if let Some(password) = files.password {
             fs::write(directory.join(".env"), format!("PASSWORD=word{password}")).unwrap();
         }

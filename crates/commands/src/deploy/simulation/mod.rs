@@ -8,20 +8,18 @@ pub(super) mod cluster;
 mod edits;
 #[cfg(unix)]
 mod projects;
+mod variables;
 
-use std::{mem::take, path::Path};
+use std::path::Path;
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
-use shoal_api_types::{
-    client::DataKind,
-    wire::{SecretSpec, Variable, VariableChange},
-};
 
 use self::{
     application::Application,
     cluster::{Cluster, Planned},
     edits::{EDITS, MISTAKES, Project},
+    variables::given,
 };
 use super::{
     hazards::{self, Kind, View},
@@ -29,7 +27,7 @@ use super::{
     safety::Safety,
     translate::Options,
     undo::undo,
-    variables::{change::Current, kept},
+    variables::kept,
 };
 use crate::{
     error::Result,
@@ -37,6 +35,7 @@ use crate::{
         convert::Stack,
         pre_start,
         step::{Plan, Step, Submission},
+        variables::find,
     },
 };
 
@@ -70,7 +69,7 @@ impl World<'_> {
     /// Returns whether all services have started.
     fn execute(&mut self, plan: &Plan) -> bool {
         self.application.stopping.clear();
-        plan.steps.iter().all(|step| {
+        let have_started = plan.steps.iter().all(|step| {
             match step {
                 Step::Remove(old) => self.application.stopping.push((**old).clone()),
                 Step::AwaitStop(old) => {
@@ -81,7 +80,10 @@ impl World<'_> {
             self.cluster
                 .perform(step)
                 .is_none_or(|service| self.application.start(&mut self.cluster, &service))
-        })
+        });
+
+        self.cluster.locate_variables();
+        have_started
     }
 
     fn commit(&mut self, names: &[String], project: Project) {
@@ -111,7 +113,7 @@ impl World<'_> {
         }
         let mut files = project.files();
         // A stored password takes precedence over the one in `.env`.
-        if self.cluster.variables.len() > 1 {
+        if find(&self.cluster.variables, "", "PASSWORD").is_some() {
             project.password = self.live.password;
         }
 
@@ -154,6 +156,12 @@ impl World<'_> {
             }
             _ => {}
         }
+
+        let lines = planned.plan.lines().join("\n");
+        assert!(
+            !lines.contains("variable PASSWORD"),
+            "an edit changes no stored value:\n{lines}"
+        );
 
         let before = self.cluster.stack.clone();
         if self.execute(&planned.plan) {
@@ -223,32 +231,9 @@ impl World<'_> {
         self.commit(&planned.names, project);
     }
 
-    fn store(&mut self, name: &str, value: &str) -> VariableChange {
-        let secret = SecretSpec {
-            name: format!("env.{name}.{value}"),
-            data: value.into(),
-            ..SecretSpec::default()
-        };
-        let mut variable = Variable {
-            id: self.cluster.store(DataKind::Secret, &secret),
-            secret_name: secret.name,
-            ..Variable::default()
-        };
-        (variable.spec.name, variable.spec.overrides) = (name.to_owned(), true);
-
-        self.cluster
-            .variables
-            .retain(|other| other.spec.name != name);
-        self.cluster.variables.push(variable.clone());
-        VariableChange {
-            spec: variable.spec,
-            ..VariableChange::default()
-        }
-    }
-
     fn step(&mut self, number: u32) {
         let mut project = self.live.clone();
-        match self.rng.random_range(0..14) {
+        match self.rng.random_range(0..17) {
             0 | 1 => {
                 let (index, keeps) = (
                     self.rng.random_range(0..self.recorded.len()),
@@ -258,19 +243,8 @@ impl World<'_> {
             }
             2 => {
                 self.log.push("env set".to_owned());
-                let change = self.store("PASSWORD", &format!("word{number}"));
-                let current = Current {
-                    now: self.cluster.stack.clone(),
-                    history: take(&mut self.cluster.history),
-                };
-                let (plan, names) = current
-                    .plan(&STACK, &[change], &self.cluster.variables)
-                    .unwrap();
-                self.cluster.history = current.history;
-
-                assert!(self.execute(&plan));
                 project.password = number;
-                self.commit(&names, project);
+                self.set(&[given("PASSWORD", &format!("word{number}"), "")], project);
             }
             3 => {
                 self.log.push("restart".to_owned());
@@ -304,6 +278,9 @@ impl World<'_> {
                 self.force(renamed, &Options::default());
                 self.roll_back(good, false, false);
             }
+            5 => self.import(".env"),
+            6 => self.import("stats.env"),
+            7 => self.import(".env.staging"),
             _ => self.edit(number),
         }
     }
@@ -325,7 +302,9 @@ fn no_edit_or_mistake_damages_the_application() {
             recorded: Vec::new(),
             log: vec![format!("seed {seed}")],
         };
-        world.store("ROOT", "root-secret");
+        world
+            .cluster
+            .change_variable(&given("ROOT", "root-secret", ""));
         world.force(Project::default(), &Options::default());
 
         for number in 1..=STEPS {

@@ -108,6 +108,8 @@ extensions! {
         140 => api_port: u16, level WORKFLOWS;
         /// The data that users have included in backups, or excluded from them.
         190 => backup_rules: Vec<crate::coverage::BackupRule>, level CHANGES;
+        /// The [salt](crate::object::Cluster::files_salt) of the cluster that wrote a backup.
+        200 => files_salt: Option<crate::object::Sensitive>, level EXTENSIONS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

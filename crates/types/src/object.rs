@@ -119,6 +119,17 @@ pub struct SnapshotSettings {
 }
 
 impl Cluster {
+    /// Returns the secret digest that the IDs of project files depend on. A recovered cluster
+    /// keeps that of its predecessor, so that unchanged files keep their IDs.
+    pub fn files_salt(&self) -> Sensitive {
+        use sha2::{Digest as _, Sha256};
+
+        self.extensions.files_salt.clone().unwrap_or_else(|| {
+            let digest = hex::encode(Sha256::digest(&self.trust.root_key));
+            Sensitive(format!("sha256:{digest}"))
+        })
+    }
+
     /// Docker's default heartbeat period. All liveness timeouts scale with the configured period.
     pub const HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 

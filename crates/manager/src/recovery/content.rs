@@ -229,6 +229,7 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
 fn without_node_keys(mut object: StoredObject) -> StoredObject {
     if let StoredObject::Cluster((_, Some(cluster))) = &mut object {
         let cluster = Arc::make_mut(cluster);
+        cluster.extensions.files_salt = Some(cluster.files_salt());
         cluster.trust = Trust {
             certificate_life: cluster.trust.certificate_life,
             ..Trust::default()

@@ -301,6 +301,7 @@ fn a_backup_cannot_join_or_unlock_its_cluster() {
     let content = content::decode(&content::encode(&state).unwrap()).unwrap();
     let saved = content.state.cluster().unwrap();
     assert_eq!(saved.trust, Trust::default());
+    assert_eq!(saved.files_salt(), state.cluster().unwrap().files_salt());
     assert_eq!(saved.unlock_key, Some(UnlockKey([0; 32])));
 }
 

@@ -106,9 +106,13 @@ fn identity(
         let message = "this manager has not received the cluster's state yet";
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
+    let salt = cluster.files_salt().0.parse::<Digest>().map_err(|_| {
+        let message = "the cluster's salt for project files is invalid";
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })?;
     Ok(ProjectFiles {
         stack: stack.to_owned(),
         digest,
-        salt: Digest::of(&cluster.trust.root_key),
+        salt,
     })
 }

@@ -13,6 +13,8 @@ object! {
         recovery_file: Sensitive = "RecoveryFile";
         /// Backups after this time are ignored.
         at: Option<Time> = "At" omitempty;
+        /// The successors of lost nodes. Each node is a hostname, an address or an ID.
+        nodes: Map = "Nodes" omitempty;
         /// Only tests the swarm, the target and the key. The lists of the plan stay empty.
         check_only: bool = "CheckOnly" omitempty;
         /// Disables backups, alerts, schedules, certificate orders and the tasks' outbound traffic.

@@ -10,7 +10,7 @@ use futures_util::FutureExt as _;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{RecoveryPlan, RecoveryRequest, Time},
+    wire::{Map, RecoveryPlan, RecoveryRequest, Time},
 };
 use shoal_types::object::{RecoveryFile, Sensitive};
 
@@ -37,6 +37,9 @@ pub(crate) struct RecoverArgs {
     /// Save the new swarm as this context (default: the first server's name)
     #[arg(long, value_name = "string")]
     name: Option<String>,
+    /// Successor of a lost node, by host name or address (format: "<old>=<new>")
+    #[arg(long, value_name = "list", value_parser = parse_node)]
+    node: Vec<(String, String)>,
     /// Seconds to wait for the services after the volumes are restored
     #[arg(long, value_name = "int", default_value_t = 300)]
     timeout: u32,
@@ -58,6 +61,13 @@ fn parse_time(text: &str) -> Result<TypedTime, TimeError> {
     Ok(time)
 }
 
+fn parse_node(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=')
+        .filter(|(old, new)| !old.is_empty() && !new.is_empty())
+        .map(|(old, new)| (old.to_owned(), new.to_owned()))
+        .ok_or("expected OLD=NEW, such as db1=db2")
+}
+
 pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
     let text = input_files::read_file(&args.file)?;
     RecoveryFile::parse(text.as_bytes())
@@ -70,9 +80,17 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
         ));
     }
 
+    let nodes: Map = args.node.iter().cloned().collect();
+    if let Some((old, _)) = args.node.iter().find(|(old, new)| nodes[old] != *new) {
+        return Err(CliError::message(format!(
+            "invalid --node: {old} has two successors. Name it once"
+        )));
+    }
+
     let request = &RecoveryRequest {
         recovery_file: Sensitive(text),
         at: args.at.as_ref().and_then(|time| time.to_wire().ok()),
+        nodes,
         check_only: false,
         drill: args.drill,
     };

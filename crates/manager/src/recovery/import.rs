@@ -3,18 +3,17 @@
 //! The new cluster keeps its ID, certificate authority and join tokens, so the old servers cannot
 //! connect to it. Objects keep their IDs, which lets a repeated import skip those that it finds.
 
-use std::collections::BTreeMap;
-
 use shoal_raft_store::{Change, State, StoredObject};
 use shoal_types::{
     NetworkId, NodeId, Timestamp, Version,
     object::{
-        AnyNamed, Cluster, Named, NamedKind, Network, Node, NodeState, Recovery, RecoveryFile,
-        RunOutcome, Service, Task, Trust, kind,
+        AnyNamed, Cluster, Named, NamedKind, Network, Node, Recovery, RecoveryFile, RunOutcome,
+        Service, Task, Trust, kind,
     },
-    spec::ServiceSpec,
+    spec::{Constraint, MountKind, ServiceSpec},
 };
 
+use super::nodes;
 use crate::{
     control::{ControlError, network::new_network},
     draft::Draft,
@@ -32,43 +31,6 @@ pub(super) fn is_empty(state: &State) -> bool {
         StoredObject::Network((_, Some(network))) => network.predefined || network.spec.ingress,
         _other => false,
     })
-}
-
-/// Gives each lost node a successor: the node with its hostname, or else the least used one,
-/// preferably with its role.
-pub(super) fn map_nodes(lost: &State, state: &State) -> BTreeMap<NodeId, NodeId> {
-    let is_namesake = |a: &Node, b: &Node| a.description.hostname == b.description.hostname;
-    // An interrupted join leaves a node that never connects, because the server gets another ID.
-    let is_absent = |node: &Node| {
-        let is_replaced = state
-            .nodes()
-            .any(|other| is_namesake(node, other) && other.meta.created_at > node.meta.created_at);
-        node.status.state == NodeState::Down
-            || (node.status.state != NodeState::Ready && is_replaced)
-    };
-    let mut old_nodes: Vec<_> = lost.nodes().collect();
-    old_nodes.sort_by_cached_key(|old| {
-        let has_namesake = state.nodes().any(|new| is_namesake(old, new));
-        (!has_namesake, old.description.hostname.clone())
-    });
-
-    let (mut mapping, mut uses) = (BTreeMap::new(), BTreeMap::<NodeId, usize>::new());
-    for old in old_nodes {
-        let best = state.nodes().min_by_key(|new| {
-            (
-                is_absent(new),
-                !is_namesake(old, new),
-                uses.get(&new.id).copied(),
-                new.spec.role != old.spec.role,
-                new.description.hostname.clone(),
-            )
-        });
-        if let Some(new) = best {
-            *uses.entry(new.id).or_default() += 1;
-            mapping.insert(old.id, new.id);
-        }
-    }
-    mapping
 }
 
 /// Returns the change that lets the leader act on the imported objects.
@@ -155,9 +117,8 @@ impl Import<'_> {
                 .lost
                 .nodes()
                 .filter(|old| self.successor(old.id) == Some(node.id));
-            for (key, value) in predecessors.flat_map(|old| old.spec.labels.clone()) {
-                spec.labels.entry(key).or_insert(value);
-            }
+            let replaced: Vec<&Node> = predecessors.map(|old| &**old).collect();
+            spec.labels = nodes::labels(&draft.state, node, &replaced);
 
             if spec != node.spec {
                 let (id, version) = (node.id, node.meta.version);
@@ -267,6 +228,7 @@ impl Import<'_> {
         if spec.task.extensions.image_origin.is_some() {
             spec.task.extensions.image_origin = Some(self.image_holder);
         }
+        self.require_host_paths(state, spec);
         for attachment in &mut spec.task.networks {
             attachment.network = self.network_id(state, attachment.network);
         }
@@ -275,6 +237,25 @@ impl Import<'_> {
             spec.task
                 .log_driver
                 .take_if(|driver| matches!(driver.destination(), Ok(Some(_))));
+        }
+    }
+
+    /// A task that a constraint ties to a lost node's files must not start on an empty directory.
+    fn require_host_paths(&self, state: &State, spec: &mut ServiceSpec) {
+        let constraints =
+            Constraint::parse_all(&spec.task.placement.constraints).unwrap_or_default();
+        let is_inherited = |constraint: &Constraint| {
+            self.lost.nodes().any(|old| constraint.matches(old))
+                && !state.nodes().any(|new| constraint.matches_itself(new))
+        };
+        if !constraints.iter().any(is_inherited) {
+            return;
+        }
+
+        for mount in &mut spec.task.container.mounts {
+            if let MountKind::Bind(bind) = &mut mount.kind {
+                bind.create_mountpoint = false;
+            }
         }
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod archive;
 mod content;
 mod hold;
 mod import;
+mod nodes;
 mod run;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use super::{
     content::Content,
     hold::should_start,
     import::{self, Import},
+    nodes,
     volumes::{self, Listings, RecoveredVolume},
     warnings,
 };
@@ -38,6 +39,8 @@ pub struct RecoveryRequest {
     pub file: RecoveryFile,
     /// Backups after this time are ignored.
     pub at: Option<Timestamp>,
+    /// The user's successors of lost nodes. Each node is a hostname, an address or an ID.
+    pub nodes: BTreeMap<String, String>,
     pub is_drill: bool,
     /// Only the backup of the cluster is read.
     pub is_check: bool,
@@ -264,16 +267,25 @@ impl Run<'_> {
         // The cluster may have changed while the backup was read.
         self.request.check(state, clock::now())?;
         let (lost, now) = (&content.state, clock::now());
+        let chosen = nodes::resolve(lost, state, &self.request.nodes)?;
         let recovery = state.recovery().cloned().unwrap_or_else(|| Recovery {
             backup: backup.id.clone(),
             at: self.request.at,
-            nodes: import::map_nodes(lost, state),
+            nodes: nodes::map(lost, state, &chosen),
             is_drill: self.request.is_drill,
             is_importing: true,
         });
         if recovery.backup != backup.id {
             return Err(ControlError::precondition(
                 "another recovery has just started on these servers",
+            ));
+        }
+        if chosen
+            .iter()
+            .any(|(old, new)| recovery.nodes.get(old) != Some(new))
+        {
+            return Err(ControlError::precondition(
+                "the servers were recovered with another value of --node: use empty servers",
             ));
         }
 

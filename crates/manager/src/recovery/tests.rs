@@ -1,3 +1,5 @@
+mod successors;
+
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     ClusterId, Desired, Id, Slot, TaskState, Timestamp, Version,
@@ -13,6 +15,7 @@ use shoal_types::{
 use super::{
     RecoveryRequest, content, fingerprint,
     import::{self, Import},
+    nodes,
     volumes::{self, Listings},
 };
 use crate::{
@@ -116,6 +119,7 @@ fn request(is_drill: bool) -> RecoveryRequest {
     RecoveryRequest {
         file,
         at: None,
+        nodes: [].into(),
         is_drill,
         is_check: false,
         is_dry_run: false,
@@ -127,7 +131,7 @@ fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
     let content = &content::decode(&content::encode(&lost_cluster()).unwrap()).unwrap();
     let lost = &content.state;
     let recovery = &Recovery {
-        nodes: import::map_nodes(lost, state),
+        nodes: nodes::map(lost, state, &[].into()),
         is_drill,
         is_importing: true,
         ..Recovery::default()
@@ -183,6 +187,7 @@ fn a_recovered_cluster_keeps_its_own_identity() {
     let labels: Vec<&String> = state
         .nodes()
         .flat_map(|node| node.spec.labels.keys())
+        .filter(|key| key.starts_with("label"))
         .collect();
     assert_eq!(labels, ["label-1", "label-2", "label-5"]);
     assert_eq!(
@@ -359,7 +364,7 @@ fn equally_named_nodes_get_distinct_and_connected_successors() {
         (6, NodeState::Ready),
     ]);
 
-    let successors: Vec<_> = import::map_nodes(&lost, &new).into_values().collect();
+    let successors: Vec<_> = nodes::map(&lost, &new, &[].into()).into_values().collect();
     assert_eq!(successors, [node_id(5), node_id(6)]);
 }
 

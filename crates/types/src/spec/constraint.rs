@@ -1,6 +1,6 @@
 //! Placement constraints: `key == value` or `key != value` (SwarmKit `manager/constraint`).
 
-use std::net::IpAddr;
+use std::{net::IpAddr, ops::Bound};
 
 use crate::object::Node;
 
@@ -49,6 +49,10 @@ pub enum ConstraintError {
 }
 
 impl Constraint {
+    /// Followed by a constraint's key, a node label with the values of the nodes that this node
+    /// replaces. Commas separate those nodes, and `=` separates the successive values of one.
+    pub const REPLACES: &str = "shoal.replaces.";
+
     pub fn parse_all(texts: &[String]) -> Result<Vec<Self>, ConstraintError> {
         texts.iter().map(|text| Self::parse(text)).collect()
     }
@@ -102,7 +106,31 @@ impl Constraint {
         self.equal && matches!(self.key, Key::Id | Key::Hostname)
     }
 
+    /// If the value describes a node that `node` [replaces](Self::REPLACES), the constraint holds
+    /// if it held for any of the replaced nodes.
     pub fn matches(&self, node: &Node) -> bool {
+        let labels = &node.spec.labels;
+        let replaced = labels
+            .range::<str, _>((Bound::Included(Self::REPLACES), Bound::Unbounded))
+            .map_while(|(label, values)| Some((label.strip_prefix(Self::REPLACES)?, values)))
+            .find(|(key, _)| self.key != Key::Unknown && Key::parse(key) == self.key);
+        let is_meant = |values: &str| {
+            values.split('=').any(|value| match self.key {
+                Key::Ip => self.matches_ip(value) == self.equal,
+                _ => value.eq_ignore_ascii_case(&self.value),
+            })
+        };
+
+        match replaced {
+            Some((_, nodes)) if nodes.split(',').any(is_meant) => {
+                self.equal || !nodes.split(',').all(is_meant)
+            }
+            _ => self.matches_itself(node),
+        }
+    }
+
+    /// Like [`Self::matches`], but ignores the nodes that `node` replaces.
+    pub fn matches_itself(&self, node: &Node) -> bool {
         let text = match &self.key {
             Key::Unknown => return false,
             Key::Ip => return self.matches_ip(&node.status.addr),

@@ -44,6 +44,7 @@ pub(crate) async fn recover(
     let request = RecoveryRequest {
         file: file.map_err(|error| ApiError::bad_request(error).with_field("RecoveryFile"))?,
         at: request.at.and_then(|at| at.0),
+        nodes: request.nodes,
         is_drill: request.drill,
         is_check: request.check_only,
         is_dry_run: query.flag("dryRun"),

@@ -232,14 +232,14 @@ pub(crate) fn has_started(task: &Task) -> bool {
 /// Returns the node that the member's constraints name by its ID or host name.
 fn named_node(state: &State, member: &Member<'_>) -> Option<NodeId> {
     let texts = member.user.service.spec.task.placement.constraints.iter();
-    let mut constraints = texts.filter_map(|text| Constraint::parse(text).ok());
-    let naming = constraints.find(Constraint::names_node)?;
-    only(
-        state
-            .nodes()
-            .filter(|node| naming.matches(node))
-            .map(|node| node.id),
-    )
+    let constraints = texts.filter_map(|text| Constraint::parse(text).ok());
+    // The successor of a lost node does not have its files.
+    constraints
+        .filter(Constraint::names_node)
+        .find_map(|naming| {
+            let nodes = state.nodes().filter(|node| naming.matches_itself(node));
+            only(nodes.map(|node| node.id))
+        })
 }
 
 /// Returns the node if there is at least one, and all are the same.

@@ -13,6 +13,8 @@ object! {
         recovery_file: Sensitive = "RecoveryFile";
         /// Backups after this time are ignored.
         at: Option<Time> = "At" omitempty;
+        /// The start of the ID of the swarm to recover, if several have used the target.
+        cluster_id: String = "ClusterID" omitempty;
         /// The successors of lost nodes. Each node is a hostname, an address or an ID.
         nodes: Map = "Nodes" omitempty;
         /// Only tests the swarm, the target and the key. The lists of the plan stay empty.
@@ -22,6 +24,8 @@ object! {
     }
 
     RecoveryPlan {
+        /// The ID of the lost swarm. Release 0.4.0 omits it.
+        cluster_id: String = "ClusterID" omitempty;
         /// The ID of the cluster backup.
         backup_id: String = "BackupID";
         backup_time: Time = "BackupTime";

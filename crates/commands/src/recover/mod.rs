@@ -31,6 +31,9 @@ pub(crate) struct RecoverArgs {
     /// Ignore backups after this time (e.g. "2026-01-02T13:23" or "2h")
     #[arg(long, value_name = "string", value_parser = parse_time)]
     at: Option<TypedTime>,
+    /// ID of the swarm to recover, if several have used the target (default: the last successor)
+    #[arg(long, value_name = "string", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cluster: Option<String>,
     /// Rehearse without backups, alerts, schedules, certificate orders or outbound traffic
     #[arg(long)]
     drill: bool,
@@ -90,6 +93,7 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
     let request = &RecoveryRequest {
         recovery_file: Sensitive(text),
         at: args.at.as_ref().and_then(|time| time.to_wire().ok()),
+        cluster_id: args.cluster.clone().unwrap_or_default(),
         nodes,
         check_only: false,
         drill: args.drill,

@@ -7,7 +7,9 @@ pub(crate) mod archive;
 mod content;
 mod hold;
 mod import;
+mod lineage;
 mod nodes;
+mod read;
 mod run;
 #[cfg(test)]
 mod tests;

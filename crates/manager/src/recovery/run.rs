@@ -3,22 +3,22 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
     format::FeatureLevel,
     object::{Recovery, RecoveryFile},
-    wire::backup::{Backup, FailureKind, Repository},
+    wire::backup::{Backup, Repository},
 };
 
 use super::{
     archive,
-    content::Content,
     hold::should_start,
     import::{self, Import},
-    nodes,
+    lineage, nodes,
+    read::{Origin, unreadable},
     volumes::{self, Listings, RecoveredVolume},
     warnings,
 };
@@ -29,8 +29,6 @@ use crate::{
     propose,
 };
 
-/// The number of repositories that a node lists at once.
-const CONCURRENT_LISTS: usize = 2;
 /// How long after its last restore a drill can be continued.
 const DRILL_LIFETIME: Duration = Duration::from_hours(12);
 
@@ -39,6 +37,8 @@ pub struct RecoveryRequest {
     pub file: RecoveryFile,
     /// Backups after this time are ignored.
     pub at: Option<Timestamp>,
+    /// The start of the ID of the cluster to recover. If it is empty, the last successor is chosen.
+    pub cluster: String,
     /// The user's successors of lost nodes. Each node is a hostname, an address or an ID.
     pub nodes: BTreeMap<String, String>,
     pub is_drill: bool,
@@ -85,7 +85,40 @@ impl RecoveryRequest {
         )))
     }
 
-    fn repository(&self, path: String) -> Repository {
+    /// Returns one backup of each cluster that this request may recover, newest first.
+    pub(super) fn candidates<'a>(
+        &self,
+        state: &State,
+        all: &'a [Backup],
+    ) -> Result<Vec<&'a Backup>, String> {
+        let heads = lineage::heads(all, self.at);
+        let problem = match state.recovery() {
+            Some(known) => match all.iter().find(|backup| backup.id == known.backup) {
+                Some(own) if own.cluster.as_str().starts_with(&self.cluster) => {
+                    return Ok(vec![own]);
+                }
+                Some(_) => {
+                    "the servers were recovered with another value of --cluster: use empty servers"
+                }
+                None => {
+                    "the servers were recovered from a backup that this target does not have: use empty servers"
+                }
+            },
+            None if all.is_empty() => "the target has no backup of the cluster",
+            None if heads.is_empty() => {
+                "all backups of the cluster are newer than the time of --at"
+            }
+            None if self.cluster.is_empty() => return Ok(heads),
+            None => return Ok(vec![lineage::named(&heads, &self.cluster)?]),
+        };
+        Err(problem.to_owned())
+    }
+
+    pub(super) fn cluster_repository(&self) -> Repository {
+        self.repository("cluster".to_owned())
+    }
+
+    pub(super) fn repository(&self, path: String) -> Repository {
         backups::repository_at(&self.file.target, &self.file.key, path)
     }
 }
@@ -125,10 +158,10 @@ impl Control {
     }
 }
 
-struct Run<'a> {
-    control: &'a Control,
-    node: NodeId,
-    request: RecoveryRequest,
+pub(super) struct Run<'a> {
+    pub(super) control: &'a Control,
+    pub(super) node: NodeId,
+    pub(super) request: RecoveryRequest,
 }
 
 impl Run<'_> {
@@ -137,20 +170,11 @@ impl Run<'_> {
         let state = self.control.state().await?;
         self.request.check(&state, clock::now())?;
 
-        let repository = self.request.repository("cluster".to_owned());
-        let (backup, all) = self.find_backup(&state, repository.clone()).await?;
-        let unreadable = |error: String| {
-            ControlError::precondition(format!(
-                "failed to read the cluster backup {:.8}: {error}",
-                backup.id
-            ))
-        };
-        let content = archive::read(hub, self.node, repository.clone(), backup.id.clone()).await;
-        let content = content.map_err(unreadable)?;
+        let origin = self.find_origin(&state).await?;
         if self.request.is_check {
             return Ok(RecoveryPlan {
-                backup,
-                release: content.release,
+                backup: origin.backup,
+                release: origin.content.release,
                 services: Vec::new(),
                 nodes: BTreeMap::new(),
                 volumes: Vec::new(),
@@ -158,21 +182,21 @@ impl Run<'_> {
             });
         }
 
-        let listings = self.list_volumes(&content).await?;
+        let listings = self.list_volumes(&origin.content).await?;
         if !self.request.is_dry_run && (state.recovery().is_none() || state.is_importing()) {
+            let (repository, id) = (self.request.cluster_repository(), &origin.backup.id);
             let loaded = archive::load_images(
                 hub,
                 self.node,
                 repository,
-                backup.id.clone(),
-                &content.state,
+                id.clone(),
+                &origin.content.state,
             );
-            loaded.await.map_err(unreadable)?;
+            loaded.await.map_err(|error| unreadable(id, &error))?;
         }
 
-        let (mut plan, changes) = self.plan(&store.state(), backup, &content, &listings)?;
-        plan.warnings
-            .extend(warnings::of_rival(&content.state, &plan.backup, &all));
+        let (mut plan, changes) = self.plan(&store.state(), &origin, &listings)?;
+        plan.warnings.extend(origin.warnings);
         if state.recovery().is_some() {
             let text = "this continues an earlier run. To restore newer backups, use empty servers";
             plan.warnings.push(text.to_owned());
@@ -205,71 +229,21 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Returns the cluster backup to use, and all that exist.
-    async fn find_backup(
-        &self,
-        state: &State,
-        repository: Repository,
-    ) -> Result<(Backup, Vec<Backup>), ControlError> {
-        let listed = backups::list(&self.control.hub, self.node, repository).await;
-        let all = listed.map_err(|error| {
-            ControlError::precondition(format!("failed to list the cluster's backups: {error}"))
-        })?;
-
-        let found = match state.recovery() {
-            Some(known) => all.iter().find(|backup| backup.id == known.backup).ok_or(
-                "the servers were recovered from a backup that this target does not have: use empty servers",
-            ),
-            None if all.is_empty() => Err("the target has no backup of the cluster"),
-            None => volumes::choose(&all, None, self.request.at).ok_or("all backups of the cluster are newer than the time of --at"),
-        };
-        let found = found.cloned().map_err(ControlError::precondition)?;
-        Ok((found, all))
-    }
-
-    /// One damaged repository does not prevent the recovery of everything else.
-    async fn list_volumes(&self, content: &Content) -> Result<Listings, ControlError> {
-        let mut listings = Listings::new();
-        for names in Vec::from_iter(volumes::names(content)).chunks(CONCURRENT_LISTS) {
-            let mut calls = Vec::new();
-            for name in names {
-                let repository = self.request.repository(format!("volumes/{name}"));
-                calls.push(backups::list(&self.control.hub, self.node, repository));
-            }
-
-            let results = join_all(calls).await;
-            for (name, listed) in names.iter().zip(results) {
-                let listing = match listed {
-                    Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
-                    Err(error) if error.kind == FailureKind::Unreachable => {
-                        return Err(ControlError::precondition(format!(
-                            "failed to list the backups of volume {name}: {error}"
-                        )));
-                    }
-                    listed => {
-                        listed.map_err(|error| format!("failed to list its backups: {error}"))
-                    }
-                };
-                listings.insert(name.clone(), listing);
-            }
-        }
-        Ok(listings)
-    }
-
     /// Returns the plan, and the changes that remain to be imported.
     fn plan(
         &self,
         state: &State,
-        backup: Backup,
-        content: &Content,
+        origin: &Origin,
         listings: &Listings,
     ) -> Result<(RecoveryPlan, Vec<Change>), ControlError> {
         // The cluster may have changed while the backup was read.
         self.request.check(state, clock::now())?;
+        let (backup, content) = (origin.backup.clone(), &origin.content);
         let (lost, now) = (&content.state, clock::now());
         let chosen = nodes::resolve(lost, state, &self.request.nodes)?;
         let recovery = state.recovery().cloned().unwrap_or_else(|| Recovery {
             backup: backup.id.clone(),
+            predecessors: origin.lineage.clone(),
             at: self.request.at,
             nodes: nodes::map(lost, state, &chosen),
             is_drill: self.request.is_drill,

@@ -1,3 +1,4 @@
+mod clusters;
 mod successors;
 
 use shoal_raft_store::{Change, Command, State};
@@ -119,6 +120,7 @@ fn request(is_drill: bool) -> RecoveryRequest {
     RecoveryRequest {
         file,
         at: None,
+        cluster: String::new(),
         nodes: [].into(),
         is_drill,
         is_check: false,
@@ -134,6 +136,7 @@ fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
         nodes: nodes::map(lost, state, &[].into()),
         is_drill,
         is_importing: true,
+        backup: "10".to_owned(),
         ..Recovery::default()
     };
     let import = Import {
@@ -326,19 +329,6 @@ fn starting_tasks_does_not_change_the_fingerprint() {
         vec![Change::RemoveService { id: service_id(1) }],
     );
     assert_ne!(fingerprint(&state), before);
-}
-
-#[test]
-fn backups_of_an_unrelated_cluster_cause_a_warning() {
-    let all = [
-        backup(1, 0, 10),
-        backup(2, 0, 20),
-        backup(1, 0, 30),
-        backup(2, 0, 40),
-    ];
-    let warns = |lost: &State, at: usize| super::warnings::of_rival(lost, &all[at], &all).is_some();
-    assert!(!warns(&lost_cluster(), 0) && warns(&lost_cluster(), 1));
-    assert!(!warns(&recovered(false), 1) && warns(&recovered(false), 3));
 }
 
 #[test]

@@ -6,7 +6,6 @@ use shoal_raft_store::State;
 use shoal_types::{
     object::{Service, UpdateState, kind},
     spec::stack_of,
-    wire::backup::Backup,
 };
 
 use super::{
@@ -150,21 +149,4 @@ pub(super) fn of_mismatches(lost: &State, volumes: &[RecoveredVolume]) -> BTreeS
         }
     }
     warnings
-}
-
-/// Returns a warning if another cluster has used the target, unless `lost` has replaced it.
-pub(super) fn of_rival(lost: &State, chosen: &Backup, all: &[Backup]) -> Option<String> {
-    let (own, others): (Vec<&Backup>, Vec<&Backup>) = all
-        .iter()
-        .filter(|backup| backup.time <= chosen.time)
-        .partition(|backup| backup.cluster == chosen.cluster);
-    let last = others.iter().map(|backup| backup.time).max()?;
-    if lost.recovery().is_some() && own.iter().all(|backup| backup.time >= last) {
-        return None;
-    }
-
-    let time = jiff::Timestamp::from_nanosecond(last.0.into()).ok()?;
-    Some(format!(
-        "another swarm has also used this target. To recover that swarm instead, add --at {time}"
-    ))
 }

@@ -1,10 +1,10 @@
 //! The origin of a cluster that `shoal recover` has filled from a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Timestamp};
+use crate::{ClusterId, NodeId, Timestamp};
 
 /// The choices of a recovery. A repeated run continues with them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,8 @@ use crate::{NodeId, Timestamp};
 pub struct Recovery {
     /// The ID of the cluster backup.
     pub backup: String,
+    /// The cluster that wrote the backup, and those that it was recovered from.
+    pub predecessors: BTreeSet<ClusterId>,
     /// Backups after this time are ignored.
     pub at: Option<Timestamp>,
     /// The new node for each node of the lost cluster.

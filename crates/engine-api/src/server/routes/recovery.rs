@@ -44,6 +44,7 @@ pub(crate) async fn recover(
     let request = RecoveryRequest {
         file: file.map_err(|error| ApiError::bad_request(error).with_field("RecoveryFile"))?,
         at: request.at.and_then(|at| at.0),
+        cluster: request.cluster_id,
         nodes: request.nodes,
         is_drill: request.drill,
         is_check: request.check_only,
@@ -77,6 +78,7 @@ fn show(state: &State, plan: RecoveryPlan) -> wire::RecoveryPlan {
     });
 
     wire::RecoveryPlan {
+        cluster_id: plan.backup.cluster.to_string(),
         backup_id: plan.backup.id,
         backup_time: plan.backup.time.into(),
         release: plan.release,

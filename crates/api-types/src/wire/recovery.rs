@@ -46,6 +46,10 @@ object! {
         error: String = "Error" omitempty;
         /// The hostname of the new home.
         node: String = "Node" omitempty;
+        /// The node already has data that is newer than the backups, so no backup is restored.
+        survived: bool = "Survived" omitempty;
+        /// The time of that data if it is a replica. A former home has every write.
+        replica_time: Option<Time> = "ReplicaTime" omitempty;
         backup_id: String = "BackupID" omitempty;
         backup_time: Option<Time> = "BackupTime" omitempty;
         /// The total length of the files, in bytes.

@@ -169,14 +169,23 @@ fn describe(plan: &RecoveryPlan, now: Timestamp) -> Vec<String> {
     }
     for volume in &plan.volumes {
         let name = &volume.name;
-        lines.push(match volume.backup_time {
-            Some(time) => format!(
+        lines.push(match (volume.backup_time, volume.replica_time) {
+            (_, Some(time)) => format!(
+                "Keep volume {name} on {}, whose replica ({}) is newer than any backup",
+                volume.node,
+                human::ago(time.to_jiff(), now).to_lowercase()
+            ),
+            _ if volume.survived => format!(
+                "Keep volume {name} on {}, whose copy is newer than any backup",
+                volume.node
+            ),
+            (Some(time), _) => format!(
                 "Restore volume {name} ({}) on {} from {}",
                 human::binary_size(volume.size),
                 volume.node,
                 backup(&volume.backup_id, time)
             ),
-            None => format!(
+            (None, _) => format!(
                 "WARNING: volume {name} cannot be restored: {}",
                 volume.error
             ),

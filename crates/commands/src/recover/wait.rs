@@ -72,7 +72,7 @@ pub(super) async fn until_settled(
 /// A restore has its own deadline for progress, so this function has no timeout.
 async fn volumes(api: &Client, plan: &RecoveryPlan, board: &mut Board) -> Result<Vec<String>> {
     let mut problems = Vec::new();
-    for planned in &plan.volumes {
+    for planned in plan.volumes.iter().filter(|own| !own.survived) {
         let (name, mut error) = (&planned.name, planned.error.clone());
         while error.is_empty() {
             let status = retry(async |_| Ok(api.restore_status(name).await?)).await?;

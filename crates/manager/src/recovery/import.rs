@@ -145,6 +145,11 @@ impl Import<'_> {
         });
         networks.sort_by_key(|old| (old.spec.ipam.subnet.is_none(), old.vni));
         for old in networks {
+            // A restore point may have an earlier network of the same name.
+            if draft.state.network_named(&old.spec.name).is_some() {
+                continue;
+            }
+
             let mut network = new_network(&draft.state, &[], old.id, old.spec.clone())?;
             // A later network may request the identifier that was just allocated.
             if draft.state.networks().all(|other| other.vni != old.vni) {
@@ -162,8 +167,16 @@ impl Import<'_> {
         self.copy::<kind::Deployment>(draft, |_| {})?;
         self.copy::<kind::Lease>(draft, |lease| lease.renewed_at = None)?;
         self.copy::<kind::StackRecord>(draft, |stack| stack.epoch = None)?;
-        // Host paths keep their lost nodes, so their tasks wait until a user has copied the files.
-        self.copy::<kind::Homes>(draft, |homes| homes.members.clear())?;
+        // Other host paths keep their lost nodes, so their tasks wait until the files are there.
+        let state = draft.state.clone();
+        self.copy::<kind::Homes>(draft, |homes| {
+            homes.members.clear();
+            for (path, holders) in &mut homes.paths {
+                let holder =
+                    |old: &NodeId| nodes::with_path(self.lost, &state, *old, path).unwrap_or(*old);
+                *holders = holders.iter().map(holder).collect();
+            }
+        })?;
         self.copy::<kind::Certificate>(draft, |certificate| {
             (certificate.order, certificate.failure) = (None, None);
             certificate.obstacle.clear();

@@ -1,7 +1,9 @@
 //! The backup of the cluster itself, and the recovery from it into a new, empty cluster.
 //!
 //! `content` defines the backup's files, and `archive` exchanges them with this node's agent.
-//! `import`, `volumes` and `warnings` are the decisions of a recovery, which `run` executes.
+//! `read` collects the facts of a recovery, and `run` executes it. The other modules decide:
+//! `lineage` the cluster, `nodes` the successors, `projects` the deployments, and `sources` with
+//! `survivors` the data. `import` and `volumes` turn those choices into changes.
 
 pub(crate) mod archive;
 mod content;
@@ -9,8 +11,11 @@ mod hold;
 mod import;
 mod lineage;
 mod nodes;
+mod projects;
 mod read;
 mod run;
+mod sources;
+mod survivors;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -19,5 +24,7 @@ mod warnings;
 pub(crate) use self::{archive::back_up, content::fingerprint, hold::held_task};
 pub use self::{
     run::{RecoveryPlan, RecoveryRequest},
+    sources::RecoverySource,
+    survivors::Survivor,
     volumes::RecoveredVolume,
 };

@@ -2,7 +2,10 @@
 //!
 //! Specs keep their constraints, because Compose files and recorded deployments have them too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -22,6 +25,16 @@ const ROLE: &str = "node.role";
 /// A server gets another node ID in each cluster. It may also have been reinstalled.
 pub(super) fn is_same_server(old: &Node, new: &Node) -> bool {
     old.description.hostname == new.description.hostname && old.status.addr == new.status.addr
+}
+
+/// Returns the new ID of the lost node `old`, if its server still has the tasks' files in `path`.
+pub(super) fn with_path(lost: &State, state: &State, old: NodeId, path: &Path) -> Option<NodeId> {
+    let name = &lost.node(&old)?.description.hostname;
+    let holder = state.nodes().find(|new| {
+        let mut paths = new.description.extensions.host_paths.iter();
+        new.description.hostname == *name && paths.any(|(_, own)| own.starts_with(path))
+    });
+    Some(holder?.id)
 }
 
 /// Resolves the pairs of `--node`.

@@ -6,17 +6,30 @@ use futures_util::future::join_all;
 use shoal_raft_store::State;
 use shoal_types::{
     ClusterId,
-    wire::backup::{Backup, FailureKind},
+    object::SnapshotId,
+    spec::stack_of,
+    wire::{
+        Open, ReplicaRequest,
+        backup::{Backup, Failure, FailureKind},
+    },
 };
 
 use super::{
     archive,
     content::Content,
     lineage,
+    projects::Project,
     run::Run,
-    volumes::{self, Listings},
+    sources::{self, Listings},
+    survivors::Rounds,
+    volumes,
 };
-use crate::{backups, control::ControlError};
+use crate::{
+    backups::{self, points},
+    control::ControlError,
+    transfer::relay,
+    volumes::sets,
+};
 
 /// The number of repositories that a node lists at once.
 const CONCURRENT_LISTS: usize = 2;
@@ -27,6 +40,7 @@ pub(super) struct Origin {
     pub(super) content: Content,
     /// The cluster itself, and those that it was recovered from.
     pub(super) lineage: BTreeSet<ClusterId>,
+    pub(super) projects: Vec<Project>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -75,6 +89,7 @@ impl Run<'_> {
             backup: backup.clone(),
             content,
             lineage,
+            projects: Vec::new(),
             warnings: Vec::from_iter(warning),
         })
     }
@@ -98,10 +113,125 @@ impl Run<'_> {
         })
     }
 
+    /// Adds the restore point of each project that has one.
+    pub(super) async fn read_projects(
+        &self,
+        state: &State,
+        origin: &mut Origin,
+    ) -> Result<(), ControlError> {
+        let lost = &origin.content.state;
+        let users = lost.services().filter_map(|own| stack_of(&own.spec.labels));
+        let mut stacks: BTreeSet<String> = users.map(str::to_owned).collect();
+        stacks.retain(|stack| {
+            !sets::of_project(lost, stack).is_empty()
+                || lost
+                    .services_in_stack(stack)
+                    .any(|own| !own.spec.task.container.mounts.is_empty())
+        });
+
+        for stack in stacks {
+            match self
+                .read_project(state, &stack, origin.backup.cluster)
+                .await
+            {
+                Ok(project) => origin.projects.extend(project),
+                Err(error) => {
+                    let text =
+                        format!("failed to read the restore point of project {stack}: {error}");
+                    // A repeated run must not mix the point with other data.
+                    if error.kind == FailureKind::Unreachable || state.recovery().is_some() {
+                        return Err(ControlError::precondition(text));
+                    }
+                    origin.warnings.push(text);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_project(
+        &self,
+        state: &State,
+        stack: &str,
+        cluster: ClusterId,
+    ) -> Result<Option<Project>, Failure> {
+        let known = state.recovery().map(|own| own.points.get(stack));
+        if known == Some(None) {
+            return Ok(None);
+        }
+
+        let (hub, repository) = (&self.control.hub, self.request.project_repository(stack));
+        let mut all = points::list(hub, self.node, repository.clone()).await?;
+        // A removed project of the same name has a lower epoch, and its points must not be used.
+        let backups: Vec<Backup> = all.iter().map(|own| own.backup.clone()).collect();
+        let last = sources::newest(&backups, Some(cluster), self.request.at);
+        all.retain(|own| match (known.flatten(), last) {
+            (Some(id), _) => own.backup.id == *id,
+            (None, Some(last)) => {
+                own.is_complete
+                    && own.backup.time <= last.time
+                    && (own.backup.cluster, own.backup.epoch) == (last.cluster, last.epoch)
+            }
+            (None, None) => false,
+        });
+        let Some(backup) = all.pop().map(|own| own.backup) else {
+            return Ok(None);
+        };
+
+        let read = points::read(hub, self.node, repository, &backup.id).await;
+        let (point, saved) = read.map_err(Failure::other)?;
+        Ok(Some(Project {
+            stack: stack.to_owned(),
+            backup,
+            point,
+            saved,
+        }))
+    }
+
+    /// Asks the servers for the snapshots of their replicas, unless the import has ended.
+    pub(super) async fn list_rounds(
+        &self,
+        state: &State,
+        listings: &Listings,
+    ) -> Result<Rounds, ControlError> {
+        let mut replicas = Vec::new();
+        for node in state.nodes() {
+            let names = node.description.extensions.replicas.keys();
+            let open = names.filter(|name| {
+                listings.contains_key(*name) && (state.is_importing() || state.recovery().is_none())
+            });
+            replicas.extend(open.map(|name| (node.id, name.clone())));
+        }
+
+        let mut rounds = Rounds::new();
+        for (node, name) in replicas {
+            let request = Open::Replica(ReplicaRequest::List { name: name.clone() });
+            let store = |list: Vec<SnapshotId>| drop(rounds.insert((node, name.clone()), list));
+            if let Err(failure) = relay::events(&self.control.hub, node, &request, store).await
+                && self.request.uses_survivors()
+            {
+                return Err(ControlError::precondition(format!(
+                    "failed to read a replica of volume {name}, which may be newer than its backups: {}. \
+                     To use only backups, add --at with the current time",
+                    failure.describe(state)
+                )));
+            }
+        }
+        Ok(rounds)
+    }
+
     /// One damaged repository does not prevent the recovery of everything else.
-    pub(super) async fn list_volumes(&self, content: &Content) -> Result<Listings, ControlError> {
+    pub(super) async fn list_volumes(&self, origin: &Origin) -> Result<Listings, ControlError> {
+        let mut all = volumes::names(&origin.content);
+        for project in &origin.projects {
+            // An earlier point may have volumes that were removed since.
+            if project.point.at > origin.backup.time {
+                all.extend(project.point.volumes.keys().cloned());
+            }
+        }
+
         let mut listings = Listings::new();
-        for names in Vec::from_iter(volumes::names(content)).chunks(CONCURRENT_LISTS) {
+        for names in Vec::from_iter(all).chunks(CONCURRENT_LISTS) {
             let mut calls = Vec::new();
             for name in names {
                 let repository = self.request.repository(format!("volumes/{name}"));

@@ -9,9 +9,13 @@ use shoal_transport::clock;
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
     format::FeatureLevel,
-    object::{Recovery, RecoveryFile},
-    wire::backup::{Backup, Repository},
+    object::{Activity, Recovery, RecoveryFile},
+    wire::{
+        Open, ReplicaRequest,
+        backup::{Backup, Repository},
+    },
 };
+use tracing::warn;
 
 use super::{
     archive,
@@ -19,14 +23,17 @@ use super::{
     import::{self, Import},
     lineage, nodes,
     read::{Origin, unreadable},
-    volumes::{self, Listings, RecoveredVolume},
+    sources::{Choice, Listings},
+    survivors::{Rounds, Search},
+    volumes::{self, RecoveredVolume},
     warnings,
 };
 use crate::{
-    backups,
+    backups::{self, points},
     control::{Control, ControlError},
     draft::Draft,
     propose,
+    transfer::relay,
 };
 
 /// How long after its last restore a drill can be continued.
@@ -114,6 +121,15 @@ impl RecoveryRequest {
         Err(problem.to_owned())
     }
 
+    /// A drill tests the backups, and a time asks for earlier data.
+    pub(super) fn uses_survivors(&self) -> bool {
+        !self.is_drill && self.at.is_none()
+    }
+
+    pub(super) fn project_repository(&self, stack: &str) -> Repository {
+        points::project_repository(&self.file.target, &self.file.key, stack)
+    }
+
     pub(super) fn cluster_repository(&self) -> Repository {
         self.repository("cluster".to_owned())
     }
@@ -170,7 +186,7 @@ impl Run<'_> {
         let state = self.control.state().await?;
         self.request.check(&state, clock::now())?;
 
-        let origin = self.find_origin(&state).await?;
+        let mut origin = self.find_origin(&state).await?;
         if self.request.is_check {
             return Ok(RecoveryPlan {
                 backup: origin.backup,
@@ -182,8 +198,9 @@ impl Run<'_> {
             });
         }
 
-        let listings = self.list_volumes(&origin.content).await?;
-        if !self.request.is_dry_run && (state.recovery().is_none() || state.is_importing()) {
+        let loads_images =
+            !self.request.is_dry_run && (state.recovery().is_none() || state.is_importing());
+        if loads_images {
             let (repository, id) = (self.request.cluster_repository(), &origin.backup.id);
             let loaded = archive::load_images(
                 hub,
@@ -194,8 +211,12 @@ impl Run<'_> {
             );
             loaded.await.map_err(|error| unreadable(id, &error))?;
         }
+        self.read_projects(&state, &mut origin).await?;
+        self.use_deployments(&mut origin, loads_images).await?;
+        let listings = self.list_volumes(&origin).await?;
+        let rounds = self.list_rounds(&store.state(), &listings).await?;
 
-        let (mut plan, changes) = self.plan(&store.state(), &origin, &listings)?;
+        let (mut plan, changes) = self.plan(&store.state(), &origin, &listings, &rounds)?;
         plan.warnings.extend(origin.warnings);
         if state.recovery().is_some() {
             let text = "this continues an earlier run. To restore newer backups, use empty servers";
@@ -209,7 +230,9 @@ impl Run<'_> {
             store.propose(propose::command(vec![change])).await?;
         }
         for volume in &plan.volumes {
-            if let Ok((backup, _)) = &volume.source {
+            if let Some((backup, node)) = volume.backup() {
+                self.uncover_replica(&origin.content.state, &rounds, &volume.name, node)
+                    .await;
                 let change = volumes::start(&store.state(), &volume.name, backup, clock::now());
                 self.commit(change.map_err(ControlError::precondition)?)
                     .await?;
@@ -217,6 +240,76 @@ impl Run<'_> {
         }
         self.commit(import::finish(&store.state())).await?;
         Ok(plan)
+    }
+
+    /// Replaces the deployments that do not belong to their project's restore point.
+    async fn use_deployments(
+        &self,
+        origin: &mut Origin,
+        loads_images: bool,
+    ) -> Result<(), ControlError> {
+        for project in &origin.projects {
+            let (lost, stack) = (&mut origin.content.state, &project.stack);
+            if !project.prevails(lost, &origin.backup, self.request.at.is_some()) {
+                continue;
+            }
+
+            *lost = project.applied_to(lost);
+            origin.warnings.push(format!(
+                "project {stack} gets the deployment of its restore point from {}, which differs from that in the cluster's backup",
+                lineage::moment(project.point.at)
+            ));
+            if loads_images {
+                let (hub, repository) = (&self.control.hub, self.request.project_repository(stack));
+                let loaded = points::load_images(
+                    hub,
+                    self.node,
+                    repository,
+                    &project.backup.id,
+                    &project.saved,
+                );
+                loaded.await.map_err(|error| {
+                    ControlError::precondition(format!(
+                        "failed to load the images of project {stack}: {error}"
+                    ))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns an unused replica on the new home into the volume, so that the restore keeps its
+    /// data as a snapshot. No command could read or remove it otherwise.
+    async fn uncover_replica(&self, lost: &State, rounds: &Rounds, name: &str, node: NodeId) {
+        let state = &self.control.store.state();
+        let search = Search {
+            lost,
+            state,
+            rounds,
+        };
+        let round = state
+            .node(&node)
+            .and_then(|node| search.replica(node, name)?.round);
+        let volume = state
+            .volume(name)
+            .filter(|own| own.activity() == Activity::Missing);
+        let (Some(snapshot), Some(volume)) = (round, volume) else {
+            return;
+        };
+
+        let request = Open::Replica(ReplicaRequest::Promote {
+            name: name.to_owned(),
+            epoch: volume.body.epoch,
+            first_epoch: volume.body.first_epoch,
+            snapshot,
+        });
+        if let Err(failure) = relay::execute(&self.control.hub, node, &request).await {
+            let error = failure.describe(state);
+            warn!(
+                volume.name = name,
+                error, "failed to keep a replica as a snapshot"
+            );
+        }
     }
 
     async fn commit(&self, change: Option<Change>) -> Result<(), ControlError> {
@@ -235,6 +328,7 @@ impl Run<'_> {
         state: &State,
         origin: &Origin,
         listings: &Listings,
+        rounds: &Rounds,
     ) -> Result<(RecoveryPlan, Vec<Change>), ControlError> {
         // The cluster may have changed while the backup was read.
         self.request.check(state, clock::now())?;
@@ -247,6 +341,11 @@ impl Run<'_> {
             at: self.request.at,
             nodes: nodes::map(lost, state, &chosen),
             is_drill: self.request.is_drill,
+            points: origin
+                .projects
+                .iter()
+                .map(|own| (own.stack.clone(), own.backup.id.clone()))
+                .collect(),
             is_importing: true,
         });
         if recovery.backup != backup.id {
@@ -263,6 +362,23 @@ impl Run<'_> {
             ));
         }
 
+        let choice = Choice {
+            lost,
+            listings,
+            at: self.request.at,
+            search: self.request.uses_survivors().then_some(Search {
+                lost,
+                state,
+                rounds,
+            }),
+        };
+        let points: Vec<_> = origin
+            .projects
+            .iter()
+            .map(|own| (own.stack.as_str(), &own.point))
+            .collect();
+        let sources = choice.sources(&points);
+
         let mut draft = Draft::new(state.clone(), now);
         if recovery.is_importing {
             let import = Import {
@@ -272,10 +388,20 @@ impl Run<'_> {
                 image_holder: self.node,
             };
             import.add_to(&mut draft)?;
-            volumes::add_records(&mut draft, content, &recovery, listings, &mut rand::rng())?;
+            volumes::add_records(
+                &mut draft,
+                content,
+                &recovery,
+                listings,
+                &sources,
+                &mut rand::rng(),
+            )?;
         }
 
-        let volumes = volumes::plan(&draft.state, lost, listings, now);
+        let volumes = volumes::plan(state, &draft.state, &sources, now);
+        let mut warnings = warnings::list(lost, &draft.state, &volumes, &self.control.usage());
+        warnings.extend(warnings::of_unused_data(&choice, state, &volumes));
+
         let started = lost
             .services()
             .filter(|old| should_start(lost, old, recovery.is_drill));
@@ -290,7 +416,7 @@ impl Run<'_> {
             release: content.release.clone(),
             services: started.map(|old| old.id).collect(),
             nodes: nodes.collect(),
-            warnings: warnings::list(lost, &draft.state, &volumes, &self.control.usage()),
+            warnings,
             volumes,
         };
         Ok((plan, draft.into_changes()))

@@ -1,4 +1,5 @@
 mod clusters;
+mod data;
 mod successors;
 
 use shoal_raft_store::{Change, Command, State};
@@ -17,7 +18,8 @@ use super::{
     RecoveryRequest, content, fingerprint,
     import::{self, Import},
     nodes,
-    volumes::{self, Listings},
+    sources::{self, Listings, RecoverySource},
+    volumes,
 };
 use crate::{
     draft::Draft,
@@ -149,7 +151,15 @@ fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
 
     let mut draft = Draft::new(state.clone(), NOW);
     import.add_to(&mut draft).unwrap();
-    volumes::add_records(&mut draft, content, recovery, &listings, &mut rand::rng()).unwrap();
+    volumes::add_records(
+        &mut draft,
+        content,
+        recovery,
+        &listings,
+        &[].into(),
+        &mut rand::rng(),
+    )
+    .unwrap();
     draft.into_changes()
 }
 
@@ -276,7 +286,7 @@ fn the_highest_epoch_outranks_a_newer_backup() {
         (Some(9), Some("5")),
         (Some(4), None),
     ] {
-        let chosen = volumes::choose(&backups, Some(backups[1].cluster), at.map(Timestamp));
+        let chosen = sources::newest(&backups, Some(backups[1].cluster), at.map(Timestamp));
         assert_eq!(chosen.map(|backup| backup.id.as_str()), expected);
     }
 }
@@ -389,7 +399,7 @@ fn backups_that_do_not_fit_together_cause_a_warning() {
         let planned = [("data", backup(5, 7, 10)), ("wal", wal)].map(|(name, backup)| {
             volumes::RecoveredVolume {
                 name: name.to_owned(),
-                source: Ok((backup, node_id(5))),
+                source: Ok((RecoverySource::Backup(backup), node_id(5))),
             }
         });
         super::warnings::of_mismatches(&lost, &planned).pop_first()

@@ -1,30 +1,40 @@
-//! Chooses the backup of each volume, and creates the records that make its tasks wait for it.
+//! Creates the records of the recovered volumes, and starts their restores.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, Rejection, State};
 use shoal_types::{
-    ClusterId, Id, NodeId, Timestamp,
-    object::{OperationSource, Recovery, Volume, VolumeState},
+    Id, NodeId, Timestamp,
+    object::{OperationSource, Recovery, Replication, Volume, VolumeState},
     wire::backup::Backup,
 };
 
-use super::content::Content;
+use super::{
+    content::Content,
+    sources::{Listings, RecoverySource, Sources},
+    survivors::Survivor,
+};
 use crate::{
     draft::Draft,
-    volumes::{Restore, future_volumes, start_restore},
+    volumes::{Restore, future_volumes, lifecycle::claim_epoch, sets, start_restore},
 };
-
-/// The backups of each volume, or why they could not be listed.
-pub(super) type Listings = BTreeMap<String, Result<Vec<Backup>, String>>;
 
 /// A volume that has not got its data yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveredVolume {
     pub name: String,
-    /// The backup and the node that restores it, or why the volume stays missing.
-    pub source: Result<(Backup, NodeId), String>,
+    /// The data and the new home, or why the volume stays missing.
+    pub source: Result<(RecoverySource, NodeId), String>,
+}
+
+impl RecoveredVolume {
+    pub(super) fn backup(&self) -> Option<(&Backup, NodeId)> {
+        match &self.source {
+            Ok((RecoverySource::Backup(backup), node)) => Some((backup, *node)),
+            _ => None,
+        }
+    }
 }
 
 /// Returns the names of the volumes that may have had data.
@@ -41,32 +51,26 @@ pub(super) fn names(content: &Content) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the newest backup of the highest epoch. Other clusters' backups count only if `cluster`
-/// has none, as when it was lost again soon after its own recovery.
-pub(super) fn choose(
-    backups: &[Backup],
-    cluster: Option<ClusterId>,
-    at: Option<Timestamp>,
-) -> Option<&Backup> {
-    let eligible = backups
-        .iter()
-        .filter(|backup| at.is_none_or(|at| backup.time <= at));
-    eligible.max_by_key(|backup| (Some(backup.cluster) == cluster, backup.epoch, backup.time))
-}
-
-/// Adds a record that awaits a restore for each volume that has had data.
+/// Adds a record for each volume that has had data. Without a surviving copy, it awaits a restore.
 pub(super) fn add_records(
     draft: &mut Draft,
     content: &Content,
     recovery: &Recovery,
     listings: &Listings,
+    sources: &Sources,
     rng: &mut impl Rng,
 ) -> Result<(), Rejection> {
+    let survivor = |name: &str| match sources.get(name) {
+        Some(Ok(RecoverySource::Survivor(copy))) => Some(*copy),
+        _ => None,
+    };
+
     for (name, listing) in listings {
         let old = content.state.volume(name);
         let is_unused = old.is_none_or(|old| !old.body.must_exist())
             && !content.volumes_without_home.contains(name)
-            && listing.as_ref().is_ok_and(Vec::is_empty);
+            && listing.as_ref().is_ok_and(Vec::is_empty)
+            && survivor(name).is_none();
         if is_unused || draft.state.volume(name).is_some() {
             continue;
         }
@@ -74,10 +78,15 @@ pub(super) fn add_records(
         // The new cluster's backups must outrank all earlier ones.
         let epochs = listing.iter().flatten().map(|backup| backup.epoch);
         let highest = epochs.chain(old.map(|old| old.body.last_epoch)).max();
-        let epoch = highest.unwrap_or(0).saturating_add(1);
-        let home = old
-            .and_then(|old| recovery.nodes.get(&old.body.home?))
-            .copied();
+        let epoch =
+            claim_epoch(&draft.state, name, draft.now).max(highest.unwrap_or(0).saturating_add(1));
+        let home = old.and_then(|old| {
+            let companions = sets::companions(&content.state, old);
+            let beside = companions.iter().find_map(|other| survivor(other));
+            beside
+                .map(|copy| copy.node)
+                .or(recovery.nodes.get(&old.body.home?).copied())
+        });
         let users = old.map(|old| old.body.users.clone()).unwrap_or_default();
         let body = VolumeState {
             has_data: true,
@@ -87,9 +96,36 @@ pub(super) fn add_records(
         let mut volume = Volume::new(Id::from_random(rng.random()), name.as_str(), body);
         volume.extensions.protect = old.and_then(|old| old.extensions.protect.clone());
         volume.extensions.awaits_restore = true;
+        if let Some(copy) = survivor(name) {
+            continue_on(draft, &mut volume, copy);
+        }
         draft.push(Change::create_named(volume))?;
     }
     Ok(())
+}
+
+/// Makes a surviving copy the current data. The leader promotes a replica as after a failover.
+fn continue_on(draft: &Draft, volume: &mut Volume, copy: Survivor) {
+    let (epoch, now) = (volume.body.epoch, draft.now);
+    let has_epoch = draft
+        .state
+        .volume_copies(&volume.name)
+        .any(|(node, own)| node.id == copy.node && own.epoch == copy.epoch);
+
+    if copy.round.is_some() {
+        volume.fail_over(copy.node, epoch, now);
+        volume.extensions.replication = Some(Box::new(Replication {
+            epoch,
+            origin: copy.epoch,
+            promotion: copy.round,
+            verified_at: now,
+            ..Replication::default()
+        }));
+    } else if copy.epoch > 0 && has_epoch {
+        volume.fail_over(copy.node, copy.epoch, now);
+    } else {
+        volume.claim(copy.node, epoch, true, now);
+    }
 }
 
 /// Returns the change that starts the restore of a waiting volume, unless it has started.
@@ -118,49 +154,35 @@ pub(super) fn start(
     change.map(Some).map_err(|error| error.to_string())
 }
 
-/// Tries the restores of the waiting volumes on a copy of `state`.
+/// Lists the volumes that lack their data in `before`. Tries their restores on a copy of `state`.
 pub(super) fn plan(
+    before: &State,
     state: &State,
-    lost: &State,
-    listings: &Listings,
+    sources: &Sources,
     now: Timestamp,
 ) -> Vec<RecoveredVolume> {
-    let cluster = lost.cluster().map(|cluster| cluster.id);
-    let at = state.recovery().and_then(|recovery| recovery.at);
     let mut draft = Draft::new(state.clone(), now);
-    let mut source = |name: &str, backups: &[Backup]| -> Result<(Backup, NodeId), String> {
-        let had_backup = lost
-            .backup_record(name)
-            .is_some_and(|own| own.body.last.is_some());
-        let backup = choose(backups, cluster, at).ok_or(match backups {
-            [] if had_backup => "it has no backup any more, because its repository was removed",
-            [] => "it has no backup",
-            _ => "all of its backups are newer than the time of --at",
-        })?;
-        if let Some(change) = start(&draft.state, name, backup, now)? {
+    let mut home = |name: &str, source: &RecoverySource| -> Result<NodeId, String> {
+        if let RecoverySource::Backup(backup) = source
+            && let Some(change) = start(&draft.state, name, backup, now)?
+        {
             draft.push(change).map_err(|error| error.to_string())?;
         }
-        let operation = draft
-            .state
-            .volume(name)
-            .and_then(|own| own.extensions.operation.as_ref());
-        Ok((
-            backup.clone(),
-            operation.ok_or("no node can restore it")?.node,
-        ))
+        let node = draft.state.volume(name).and_then(|own| own.destination());
+        node.ok_or_else(|| "no node can restore it".to_owned())
     };
 
-    let mut volumes = Vec::new();
-    for (name, listing) in listings {
-        if state
+    let is_open = |name: &str| {
+        state
             .volume(name)
-            .is_some_and(|own| own.extensions.awaits_restore)
-        {
-            volumes.push(RecoveredVolume {
-                name: name.clone(),
-                source: listing.clone().and_then(|backups| source(name, &backups)),
-            });
-        }
-    }
-    volumes
+            .is_some_and(|own| own.extensions.awaits_restore || before.volume(name).is_none())
+    };
+    let open = sources.iter().filter(|(name, _)| is_open(name));
+    open.map(|(name, source)| RecoveredVolume {
+        name: name.clone(),
+        source: source
+            .clone()
+            .and_then(|source| home(name, &source).map(|node| (source, node))),
+    })
+    .collect()
 }

@@ -11,9 +11,14 @@ use shoal_types::{
 use super::{
     content::host_paths,
     hold::{has_node, outside_access},
+    lineage::moment,
+    sources::Choice,
     volumes::RecoveredVolume,
 };
-use crate::{usage::ClusterUsage, volumes::restore_points::origin};
+use crate::{
+    usage::ClusterUsage,
+    volumes::{restore_points::origin, sets},
+};
 
 /// `state` includes the imported objects.
 pub(super) fn list(
@@ -51,9 +56,7 @@ pub(super) fn list(
     warnings.extend(volumes.iter().filter_map(|volume| of_volume(lost, volume)));
     warnings.extend(of_mismatches(lost, volumes));
     for node in state.nodes() {
-        let sources = volumes
-            .iter()
-            .filter_map(|volume| volume.source.as_ref().ok());
+        let sources = volumes.iter().filter_map(RecoveredVolume::backup);
         let own = sources.filter(|(_, target)| *target == node.id);
         let needed = own.fold(0, |sum: u64, (backup, _)| sum.saturating_add(backup.bytes));
         if let Some(machine) = usage.node(node.id).map(|report| &report.usage.machine)
@@ -109,7 +112,7 @@ fn of_service(lost: &State, state: &State, service: &Service) -> Vec<String> {
 
 /// Returns a warning if the volume's data may have an older schema than its services expect.
 fn of_volume(lost: &State, volume: &RecoveredVolume) -> Option<String> {
-    let (backup, _) = volume.source.as_ref().ok()?;
+    let (backup, _) = volume.backup()?;
     let mut users = lost.volume(&volume.name)?.body.users.keys();
     let stack = users.find_map(|name| stack_of(&lost.service_named(name)?.spec.labels));
 
@@ -127,25 +130,96 @@ fn of_volume(lost: &State, volume: &RecoveredVolume) -> Option<String> {
     })
 }
 
-/// Lists the backups that may not fit their volume, or the other volumes of their task.
+/// Lists the data that may not fit its volume, or the other volumes of its project or task.
 pub(super) fn of_mismatches(lost: &State, volumes: &[RecoveredVolume]) -> BTreeSet<String> {
-    let (mut warnings, mut times) = (BTreeSet::new(), BTreeMap::new());
-    for RecoveredVolume { name, source } in volumes {
-        let (Ok((backup, _)), Some(old)) = (source, lost.volume(name)) else {
+    let (mut warnings, mut owners) = (BTreeSet::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    for volume in volumes {
+        let name = &volume.name;
+        let (Ok((source, _)), Some(old)) = (&volume.source, lost.volume(name)) else {
             continue;
         };
 
         let outcome = old.extensions.outcome.as_deref();
         let restore = outcome.filter(|own| own.error.is_none() && !own.is_conversion);
-        if backup.epoch < origin(old) || restore.is_some_and(|own| backup.epoch < own.epoch) {
+        if let Some((backup, _)) = volume.backup()
+            && (backup.epoch < origin(old) || restore.is_some_and(|own| backup.epoch < own.epoch))
+        {
             warnings.insert(format!(
                 "volume {name} was replaced after its backup, as by a restore. The recovery undoes that"
             ));
         }
-        for (service, slot) in &old.body.users {
-            if *times.entry((service, slot)).or_insert(backup.time) != backup.time {
-                warnings.insert(format!("the volumes of service {service} have backups from different times. If their data must match, use --at"));
-            }
+
+        let users = old.body.users.iter();
+        let keys = match sets::project_of(lost, name) {
+            Some(stack) => vec![(format!("project {stack}"), None)],
+            None => users
+                .map(|(service, slot)| (format!("service {service}"), Some(slot)))
+                .collect(),
+        };
+        for key in keys {
+            owners.entry(key).or_default().insert(source.time(), name);
+        }
+    }
+
+    for ((owner, _), moments) in owners.iter().filter(|(_, moments)| moments.len() > 1) {
+        let parts = moments.iter().map(|(time, name)| match time {
+            Some(time) => format!("{name} from {}", moment(*time)),
+            None => format!("{name} with all writes"),
+        });
+        warnings.insert(format!(
+            "the volumes of {owner} have data from different times ({}). If their data must match, use --at",
+            parts.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    warnings
+}
+
+/// Lists the newer backups, and the copies on the servers, that the plan passes over.
+pub(super) fn of_unused_data(
+    choice: &Choice<'_>,
+    state: &State,
+    volumes: &[RecoveredVolume],
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for volume in volumes {
+        let name = &volume.name;
+        if let (Some((used, _)), Some(newest)) = (volume.backup(), choice.newest_backup(name))
+            && used.id != newest.id
+        {
+            warnings.push(format!(
+                "volume {name} has a newer backup from {}, without the rest of its project. To use it afterwards: shoal volume restore {name} --from {:.8}",
+                moment(newest.time),
+                newest.id
+            ));
+        }
+    }
+
+    for name in choice.listings.keys() {
+        let planned = volumes.iter().find(|own| own.name == *name);
+        let target = planned
+            .and_then(RecoveredVolume::backup)
+            .map(|(_, node)| node);
+        if target.is_none() && planned.is_some_and(|own| own.source.is_ok()) {
+            continue;
+        }
+
+        // In a repeated run, the copies of this cluster's own claim are no leftovers.
+        let claim = state.volume(name).map_or(u64::MAX, |own| origin(own));
+        for node in state.nodes() {
+            let reported = &node.description.extensions;
+            let has_copy = reported
+                .volumes
+                .get(name)
+                .is_some_and(|own| !own.is_empty && own.epoch < claim);
+            let fate = match (has_copy, reported.replicas.get(name)) {
+                (false, replica) if replica.is_none_or(|own| own.epoch >= claim) => continue,
+                _ if target == Some(node.id) => "The restore keeps it as a snapshot",
+                _ => "It stays on that node",
+            };
+            let host = &node.description.hostname;
+            warnings.push(format!(
+                "node {host} has a copy of volume {name} that is not used. {fate}"
+            ));
         }
     }
     warnings

@@ -18,6 +18,8 @@ pub struct Recovery {
     pub at: Option<Timestamp>,
     /// The new node for each node of the lost cluster.
     pub nodes: BTreeMap<NodeId, NodeId>,
+    /// The backup ID of each project's restore point.
+    pub points: BTreeMap<String, String>,
     /// The cluster is a rehearsal, and must not affect anything outside itself.
     pub is_drill: bool,
     /// Some objects have not been stored yet, so the leader must not act on the others.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{Extension, response::Response};
-use shoal_manager::{RecoveryPlan, RecoveryRequest, State};
+use shoal_manager::{RecoveryPlan, RecoveryRequest, RecoverySource, State};
 use shoal_types::{NodeId, format::FeatureLevel, object::RecoveryFile};
 
 use super::feature_gate;
@@ -62,13 +62,20 @@ fn show(state: &State, plan: RecoveryPlan) -> wire::RecoveryPlan {
             .map_or_else(|| id.to_string(), |node| node.description.hostname.clone())
     };
     let volumes = plan.volumes.into_iter().map(|volume| match volume.source {
-        Ok((backup, node)) => wire::RecoveredVolume {
+        Ok((RecoverySource::Backup(backup), node)) => wire::RecoveredVolume {
             name: volume.name,
-            error: String::new(),
             node: hostname(node),
             backup_id: backup.id,
             backup_time: Some(backup.time.into()),
             size: backup.bytes,
+            ..wire::RecoveredVolume::default()
+        },
+        Ok((RecoverySource::Survivor(copy), node)) => wire::RecoveredVolume {
+            name: volume.name,
+            node: hostname(node),
+            survived: true,
+            replica_time: copy.time().map(Into::into),
+            ..wire::RecoveredVolume::default()
         },
         Err(error) => wire::RecoveredVolume {
             name: volume.name,

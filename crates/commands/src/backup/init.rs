@@ -221,32 +221,15 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
         target.host_keys = lines.map(ssh_keys::host_key).collect();
     }
 
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let set = |field: &mut String, name: &str| {
-        if let Some(value) = variable(name) {
-            *field = value;
-        }
-    };
+    super::credentials::from_environment(target);
     match location {
-        Location::S3 if variable("AWS_SESSION_TOKEN").is_some() => {
+        Location::S3 if super::credentials::variable("AWS_SESSION_TOKEN").is_some() => {
             return fail(
                 "AWS_SESSION_TOKEN is set, but backups need an access key that does not expire",
             );
         }
-        Location::S3 => {
-            set(&mut target.user, "AWS_ACCESS_KEY_ID");
-            set(&mut target.secret.0, "AWS_SECRET_ACCESS_KEY");
-            set(&mut target.region, "AWS_REGION");
-            set(&mut target.region, "AWS_DEFAULT_REGION");
-            if target.user.is_empty() || target.secret.0.is_empty() {
-                return fail(
-                    "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                );
-            }
-        }
-        Location::Rest => {
-            set(&mut target.user, "RESTIC_REST_USERNAME");
-            set(&mut target.secret.0, "RESTIC_REST_PASSWORD");
+        Location::S3 if target.user.is_empty() || target.secret.0.is_empty() => {
+            return fail("S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
         }
         Location::Sftp { .. } if target.secret.0.is_empty() => {
             return fail("SFTP needs a private key without a passphrase: use --ssh-key FILE");
@@ -254,7 +237,7 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
         Location::Directory(_) if target.marker.is_empty() => {
             target.marker = hex::encode(rand::random::<[u8; 8]>());
         }
-        Location::Sftp { .. } | Location::Directory(_) => {}
+        _ => {}
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `shoal backup`: scheduled backups of the volumes and of the cluster.
 
+pub(crate) mod credentials;
 mod init;
 mod list;
 mod rules;

@@ -2,6 +2,7 @@
 //!
 //! The leader derives each step from its state, so a repeated run continues an interrupted one.
 
+mod attempt;
 mod wait;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
@@ -12,8 +13,9 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{Map, RecoveryPlan, RecoveryRequest, Time},
 };
-use shoal_types::object::{RecoveryFile, Sensitive};
+use shoal_types::object::RecoveryFile;
 
+pub(crate) use self::attempt::Attempt;
 use crate::{
     deploy::urls,
     error::{CliError, Result},
@@ -73,7 +75,7 @@ fn parse_node(text: &str) -> Result<(String, String), &'static str> {
 
 pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
     let text = input_files::read_file(&args.file)?;
-    RecoveryFile::parse(text.as_bytes())
+    let file = RecoveryFile::parse(text.as_bytes())
         .map_err(|error| CliError::message(format!("{}: {error}", args.file.display())))?;
 
     if let Some(time) = &args.at {
@@ -90,19 +92,25 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
         )));
     }
 
-    let request = &RecoveryRequest {
-        recovery_file: Sensitive(text),
+    let options = RecoveryRequest {
         at: args.at.as_ref().and_then(|time| time.to_wire().ok()),
         cluster_id: args.cluster.clone().unwrap_or_default(),
         nodes,
-        check_only: false,
         drill: args.drill,
+        ..RecoveryRequest::default()
     };
-    let then = |api| recover(api, args, request).boxed_local();
-    add::for_recovery(session, &args.servers, args.name.as_deref(), request, &then).await
+    let attempt = &Attempt {
+        file: file.into(),
+        options,
+        confirmation: args.confirmation,
+        needs_upgrade: (args.cluster.is_some() || !args.node.is_empty()).into(),
+    };
+    let then = |api| recover(api, args, attempt).boxed_local();
+    add::for_recovery(session, &args.servers, args.name.as_deref(), attempt, &then).await
 }
 
-async fn recover(api: Client, args: &RecoverArgs, request: &RecoveryRequest) -> Result {
+async fn recover(api: Client, args: &RecoverArgs, attempt: &Attempt) -> Result {
+    let request = &attempt.request();
     if !args.confirmation.yes {
         output::note("Reading the backups");
         print_plan(&api.recover(request, true).await?, args.drill)?;

@@ -60,7 +60,10 @@ impl Run<'_> {
         .await;
         let all = listed.map_err(|error| {
             let message = format!("failed to list the cluster's backups: {error}");
-            ControlError::precondition(message)
+            match error.kind {
+                FailureKind::Denied => ControlError::invalid("RecoveryFile", message),
+                _ => ControlError::precondition(message),
+            }
         })?;
         let heads = self
             .request

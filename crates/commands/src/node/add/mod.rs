@@ -23,7 +23,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::join_all};
-use shoal_api_types::wire::{Node, NodeRole, RecoveryRequest, SwarmInfo};
+use shoal_api_types::wire::{Node, NodeRole, SwarmInfo};
 
 use self::{
     context::Selection,
@@ -37,6 +37,7 @@ use self::{
 use crate::{
     error::{CliError, Result},
     output,
+    recover::Attempt,
     remote::address::SshAddress,
     session::Session,
     stack::retry::retry,
@@ -94,10 +95,10 @@ pub(crate) async fn for_recovery<'a>(
     session: &Session,
     args: &ServerArgs,
     name: Option<&str>,
-    request: &'a RecoveryRequest,
+    attempt: &'a Attempt,
     then: Continuation<'a>,
 ) -> Result {
-    install(session, args, name, Purpose::Recover(request, then)).await
+    install(session, args, name, Purpose::Recover(attempt, then)).await
 }
 
 async fn install(
@@ -114,8 +115,8 @@ async fn install(
     let public = nat::assign(&args.public_addr, &names)?;
     let selection = match purpose {
         Purpose::Add { .. } => Selection::of(session, name, &addresses).await?,
-        Purpose::Recover(request, _) => {
-            Selection::for_recovery(session, name, &addresses, request.drill)?
+        Purpose::Recover(attempt, _) => {
+            Selection::for_recovery(session, name, &addresses, attempt.options.drill)?
         }
     };
     let servers = connect(addresses, !args.no_packages).await?;

@@ -1,10 +1,10 @@
 //! The steps in which `shoal recover` differs from `shoal node add`.
 
 use futures_util::future::LocalBoxFuture;
-use shoal_api_types::{client::Client, wire::RecoveryRequest};
+use shoal_api_types::client::Client;
 
 use super::{finish, server::Server};
-use crate::{error::Result, output, stack::retry::retry};
+use crate::{error::Result, recover::Attempt};
 
 /// The rest of a recovery. Its client works only until the future completes.
 pub(super) type Continuation<'a> = &'a (dyn Fn(Client) -> LocalBoxFuture<'a, Result> + 'a);
@@ -13,24 +13,16 @@ pub(super) type Continuation<'a> = &'a (dyn Fn(Client) -> LocalBoxFuture<'a, Res
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
     Add { with_containers: bool },
-    Recover(&'a RecoveryRequest, Continuation<'a>),
+    Recover(&'a Attempt, Continuation<'a>),
 }
 
 impl Purpose<'_> {
     /// Refuses a recovery if the swarm is in use, or cannot read the backup.
     pub(super) async fn check(self, api: &Client) -> Result {
-        let Self::Recover(request, _) = self else {
-            return Ok(());
-        };
-
-        output::note("Testing the recovery file");
-        let request = RecoveryRequest {
-            check_only: true,
-            ..request.clone()
-        };
-        retry(async |_| Ok(api.recover(&request, true).await?))
-            .await
-            .map(drop)
+        match self {
+            Self::Add { .. } => Ok(()),
+            Self::Recover(attempt, _) => attempt.check(api).await,
+        }
     }
 
     /// Runs the steps that follow the last join.

@@ -31,6 +31,9 @@ pub(crate) fn run() -> Result<()> {
         addresses: shoal_daemon::host_addresses(),
         ports_in_use,
         open_paths,
+        repository_failure: request
+            .repository
+            .and_then(|own| shoal_daemon::test_repository(&own).err()),
     };
     serde_json::to_writer(io::stdout(), &response).context("failed to write the response")
 }

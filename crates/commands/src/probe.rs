@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use shoal_types::wire::backup::{Failure, Repository};
 
 /// The hidden command. It reads a [`Request`] from standard input and writes a [`Response`] to standard output.
 pub const COMMAND: &str = "node-probe";
@@ -22,6 +23,8 @@ pub struct Request {
     pub paths: Vec<Path>,
     /// A random number that identifies the datagrams of this test.
     pub nonce: u64,
+    /// A repository that must be readable and have a backup.
+    pub repository: Option<Repository>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,6 +34,7 @@ pub struct Response {
     pub ports_in_use: Vec<Port>,
     /// Indexes into [`Request::paths`]. The sender confirms a TCP path, and the receiver confirms a UDP path.
     pub open_paths: Vec<usize>,
+    pub repository_failure: Option<Failure>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! `shoal recover`: creates a swarm on empty servers, and fills it from the backup of a lost one.
+//! `shoal recover`: creates a swarm on empty or surviving servers, and fills it from a backup.
 //!
 //! The leader derives each step from its state, so a repeated run continues an interrupted one.
 

@@ -97,6 +97,21 @@ pub(crate) async fn open(engine: &Engine, repository: &Repository) -> Result<Res
     Ok(restic)
 }
 
+/// Fails unless the repository is readable and has a backup. It needs no daemon, and blocks.
+pub fn test_repository(repository: &Repository) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.map_err(failed)?.block_on(async {
+        // Only root can create the scratch directory there.
+        let restic = Restic::open(repository, "/run".as_ref()).await?;
+        if restic.list().await?.is_empty() {
+            return Err(Failure::other("the repository has no backup"));
+        }
+        Ok(())
+    })
+}
+
 async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, Failure>
 where
     T: Send + 'static,

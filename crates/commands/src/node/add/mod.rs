@@ -15,6 +15,7 @@ mod purpose;
 mod release;
 mod server;
 mod survey;
+mod survivors;
 mod swarm;
 
 use std::{
@@ -289,6 +290,9 @@ async fn add(
     let existing = find_swarm(session, &selection, servers, &states).await?;
     if let Some(swarm) = &existing {
         purpose.check(&swarm.api).await?;
+    }
+    if let Purpose::Recover(attempt, _) = purpose {
+        survivors::release(session, attempt, existing.as_ref(), servers, &mut states).await?;
     }
     let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
     let nodes = nodes.unwrap_or_default();

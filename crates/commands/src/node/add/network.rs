@@ -169,10 +169,10 @@ impl Network {
         let nonce = rand::random();
         let probes = hosts.iter().map(|host| {
             let request = Request {
-                ports: Vec::new(),
                 local: Some(host.address),
                 paths: paths.clone(),
                 nonce,
+                ..Request::default()
             };
             async move { host.server.probe(&request).await }.boxed_local()
         });

@@ -1,0 +1,164 @@
+//! Takes the workers of a lost swarm out of it, so that a recovery can continue with their data.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use shoal_api_types::wire::SwarmInfo;
+use shoal_types::wire::backup::FailureKind;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    plan::{self, Standing},
+    server::{Server, all},
+    swarm::Swarm,
+};
+use crate::{
+    error::Result,
+    output,
+    probe::{Path, Port, Request},
+    recover::Attempt,
+    session::Session,
+};
+
+/// How long a worker may take to notice that its manager is gone.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+const CONTEXT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(500);
+
+const ALIVE: &str = "it is in another swarm, which still has a manager. Repair that swarm as \
+    docs/recover.md describes, or run \"shoal swarm leave\" on the server";
+
+/// Has those servers leave their swarm that are workers without a manager. `new` is the swarm
+/// that an earlier run has created.
+pub(super) async fn release(
+    session: &Session,
+    attempt: &Attempt,
+    new: Option<&Swarm>,
+    servers: &[Server],
+    states: &mut [SwarmInfo],
+) -> Result {
+    let nodes = new.map_or(&[][..], |swarm| &swarm.nodes);
+    let mut workers = Vec::new();
+    for (server, state) in servers.iter().zip(states) {
+        match plan::standing(state, nodes) {
+            Standing::OtherSwarm if !state.control_available && !attempt.options.drill => {
+                workers.push((server, state))
+            }
+            // The caller refuses this server, so no other may be changed.
+            Standing::OtherSwarm | Standing::Locked => return Ok(()),
+            Standing::New | Standing::Member(_) => {}
+        }
+    }
+    let Some((first, _)) = workers.first() else {
+        return Ok(());
+    };
+
+    let reused = new
+        .map(|swarm| swarm.network().managers)
+        .unwrap_or_default();
+    let checks = workers
+        .iter()
+        .map(|(server, state)| check_stranded(session, server, state, &reused).boxed_local());
+    all(checks.collect()).await?;
+    check_file(attempt, first).await?;
+
+    for (server, _) in &workers {
+        output::line(format!(
+            "{} is a worker of a swarm whose managers do not answer. It leaves that swarm, which stops its tasks and keeps its volumes.",
+            server.name()
+        ))?;
+    }
+    attempt
+        .confirmation
+        .ask("Are those managers off for good?", "No server was changed")?;
+
+    attempt.needs_upgrade.set(true);
+    for (server, state) in workers {
+        let left = server.api.leave_swarm(false).await;
+        left.map_err(server.failed("leave the lost swarm"))?;
+        *state = SwarmInfo::default();
+    }
+    Ok(())
+}
+
+/// Fails if the worker or this client reaches one of its managers. The new swarm may have
+/// `reused` their addresses.
+async fn check_stranded(
+    session: &Session,
+    server: &Server,
+    state: &SwarmInfo,
+    reused: &[SocketAddr],
+) -> Result {
+    server.progress("looking for the managers of its swarm");
+    let from = state
+        .node_addr
+        .parse()
+        .unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let managers = state.remote_managers.iter().flatten();
+    let paths = managers
+        .filter_map(|peer| peer.addr.parse::<SocketAddr>().ok())
+        .filter(|address| !reused.contains(address) && address.ip() != from)
+        .map(|address| Path {
+            from,
+            to: address.ip(),
+            port: Port::tcp(address.port()),
+        });
+    let request = Request {
+        local: Some(from),
+        paths: paths.collect(),
+        ..Request::default()
+    };
+
+    // A manager without a quorum gives no session, but its port is open.
+    let known = timeout(
+        CONTEXT_TIMEOUT,
+        session.api.node(&state.node_id).into_future(),
+    );
+    let (response, known) = tokio::join!(server.probe(&request), known);
+    if !response?.open_paths.is_empty() || matches!(known, Ok(Ok(_))) {
+        return Err(server.error(ALIVE));
+    }
+
+    let deadline = Instant::now() + SESSION_TIMEOUT;
+    while Instant::now() < deadline {
+        let info = server.api.info().await;
+        if !info
+            .map_err(server.failed("reach the daemon"))?
+            .swarm
+            .error
+            .is_empty()
+        {
+            return Ok(());
+        }
+        sleep(POLL).await;
+    }
+    Err(server.error(ALIVE))
+}
+
+/// Tasks that still serve users must not be stopped for a recovery that cannot start.
+async fn check_file(attempt: &Attempt, server: &Server) -> Result {
+    loop {
+        let request = Request {
+            repository: Some(attempt.repository()),
+            ..Request::default()
+        };
+        // The installer adds a missing restic later.
+        let failure = server.probe(&request).await?.repository_failure;
+        let Some(failure) = failure.filter(|own| own.kind != FailureKind::Program) else {
+            return Ok(());
+        };
+
+        let error = server.error(&format!("failed to list the cluster's backups: {failure}"));
+        match failure.kind {
+            FailureKind::Denied => attempt.change_credentials(error)?,
+            FailureKind::Unreachable => {
+                let fix = "\nIf only the daemon's proxy reaches the target, first run \"shoal swarm leave\" on the server";
+                return Err(error.wrap("", fix));
+            }
+            _ => return Err(error),
+        }
+    }
+}

@@ -13,11 +13,13 @@ fn every_manual_page_is_listed_in_the_index_and_the_sidebar() {
 }
 
 #[test]
-fn readme_has_at_most_900_words() {
+fn the_readme_and_the_upgrade_guide_stay_short() {
     let manual = Manual::read().unwrap();
 
-    let words = manual.page("README.md").split_whitespace().count();
-    assert!(words <= 900, "README.md has {words} words");
+    for (page, limit) in [("README.md", 900), ("docs/upgrade.md", 2000)] {
+        let words = manual.page(page).split_whitespace().count();
+        assert!(words <= limit, "{page} has {words} words");
+    }
 }
 
 #[test]

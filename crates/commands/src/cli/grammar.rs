@@ -178,7 +178,7 @@ pub(crate) enum TopCommand {
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },
-    /// Rebuild a lost swarm from its backups, on empty servers
+    /// Rebuild a lost swarm from its backups, on empty or surviving servers
     Recover(crate::recover::RecoverArgs),
     /// Remove one or more containers
     Rm(container::RemoveArgs),

@@ -210,11 +210,16 @@ fn a_rolling_upgrade_does_not_restart_tasks_or_lose_requests() {
     cluster.wait_running(1, "hello", 8);
 }
 
-/// This module runs the blocks of these pages, together with `access` and `storage::backups_slow`.
+/// This module runs the blocks of these pages, together with `access`, `storage` and `volumes`.
 /// Add a new block to one of those tests before you count it here.
 #[test]
 fn every_block_of_the_operations_guides_has_a_test() {
-    for (name, blocks) in [("operations", 14), ("keys", 4), ("backup", 7)] {
+    for (name, blocks) in [
+        ("operations", 11),
+        ("keys", 4),
+        ("backup", 9),
+        ("recover", 5),
+    ] {
         let page = Runbook::read(&format!("docs/{name}.md")).unwrap();
         assert_eq!(
             page.len(),

@@ -3,6 +3,7 @@
 mod comparison;
 mod contents;
 mod deploy_guides;
+mod emergencies;
 mod examples_slow;
 mod guides;
 mod operations;

@@ -6,6 +6,8 @@ mod capture;
 mod capture_slow;
 mod crash_site;
 mod crashes_slow;
+mod emergencies;
+mod emergencies_slow;
 mod failover;
 mod fencing_slow;
 mod group_failover;

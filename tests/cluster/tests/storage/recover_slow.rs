@@ -281,7 +281,7 @@ fn a_recovery_drill_has_no_external_side_effects() {
         .servers
         .try_sh("shoal recover --drill -y --timeout 10 rec root@node2");
     refused(&drill, "a drill orders none");
-    refused(&drill, "service agent matches no node");
+    site.sh("shoal --context node2 service ps agent | grep Running");
     assert_eq!(effects(), before);
     assert_eq!(site.sh("shoal --context node2 service ps -q tick"), "");
     site.servers.server(1).wipe();

@@ -1,7 +1,7 @@
 //! The backups of release 0.4.0 after an upgrade.
 
 use cluster_tests::{
-    Host, binary,
+    Host, S3, Servers, binary, busybox_tar,
     line::{load_busybox, shoal},
 };
 
@@ -38,4 +38,36 @@ fn a_backup_of_release_0_4_0_is_restored_after_an_upgrade() {
         shoal(&host, "run --rm -v copy:/v busybox:1 ls /v"),
         "saved\n"
     );
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn a_cluster_of_release_0_4_0_is_recovered_onto_its_worker() {
+    let servers = Servers::new(2);
+    let s3 = S3::start(servers.laptop(), Servers::laptop_address());
+    let sh = |script: &str| servers.try_sh(script).success(script);
+    let (old, busybox) = (
+        release("0.4.0", servers.home()),
+        busybox_tar(servers.home()).unwrap(),
+    );
+    let (old, busybox, target) = (old.display(), busybox.display(), s3.target());
+    let credentials = S3::CREDENTIALS
+        .map(|(key, value)| format!("{key}={value}"))
+        .join(" ");
+
+    sh(&format!(
+        "set -e; {old} node add --no-check root@node1 root@node2; {old} import {busybox} busybox:1
+        for n in 1 2; do
+            {old} service create --name db$n --constraint node.hostname==node$n --update-monitor 100ms \\
+                --stop-signal KILL --mount src=data$n,dst=/v busybox:1 sleep 1d
+            {old} exec db$n touch /v/saved
+        done
+        {credentials} {old} backup init {target} --recovery-file rec; {old} backup run
+        {old} exec db2 touch /v/newer"
+    ));
+    servers.server(0).wipe();
+
+    sh("shoal recover -y rec root@node2");
+    assert_eq!(sh("shoal exec db1 ls /v"), "saved\n");
+    assert_eq!(sh("shoal exec db2 ls /v"), "newer\nsaved\n");
 }

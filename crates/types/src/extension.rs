@@ -294,6 +294,8 @@ extensions! {
         190 => host_path: Option<std::path::PathBuf>, level CHANGES;
         /// The backups of this record have shrunk, and no user has accepted that.
         197 => shrinkage: Option<Box<crate::object::Shrinkage>>, level CHANGES;
+        /// In the record of the cluster's backups, a recent backup of another cluster.
+        200 => rival: Option<Box<crate::wire::backup::Backup>>, level CHANGES;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

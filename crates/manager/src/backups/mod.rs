@@ -15,6 +15,7 @@ mod records;
 mod repository;
 mod requests;
 mod retention;
+mod rival;
 mod run;
 mod run_id;
 mod setup;

@@ -59,7 +59,10 @@ async fn lead(control: &Control, leader: NodeId) {
                 leader,
                 config,
             };
-            run_jobs(worker).await;
+            tokio::select! {
+                () = run_jobs(worker) => {}
+                () = super::rival::watch(worker) => {}
+            }
         }
 
         if states.changed().await.is_err() {

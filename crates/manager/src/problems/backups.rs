@@ -10,6 +10,7 @@ use super::{
 use crate::{BackupHealth, BackupStatus, backup_statuses};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
+    check_rival(findings);
     check_programs(findings);
     if findings.state.is_importing() {
         let message = "has not been recovered completely, so no task or backup starts";
@@ -70,6 +71,35 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
             name,
             &message,
             command("ls"),
+        );
+    }
+}
+
+fn check_rival(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    if state.backup_config().is_some_and(|own| own.body.is_enabled)
+        && let Some(record) = state.backup_record(CLUSTER_BACKUP)
+        && let Some(rival) = &record.extensions.rival
+    {
+        let is_replaced = state
+            .recovery()
+            .is_some_and(|own| own.predecessors.contains(&rival.cluster));
+        let advice = if is_replaced {
+            "This swarm has replaced it, so turn off its servers"
+        } else {
+            "If it has replaced this swarm, turn off this swarm's servers"
+        };
+        let message = format!(
+            "shares its target with another swarm ({}), which wrote to it {} ago. {advice}",
+            rival.cluster,
+            rounded(findings.now.since(rival.time))
+        );
+        let command = format!("shoal backup ls {CLUSTER_BACKUP}");
+        findings.add_volume(
+            ProblemKind::BackupTargetShared,
+            CLUSTER_BACKUP,
+            &message,
+            command,
         );
     }
 }

@@ -61,6 +61,7 @@ kinds! {
     ClusterTimeAhead: "cluster_time_ahead", "swarm", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
     SubnetOverlap: "subnet_overlap", "network", critical false;
+    BackupTargetShared: "backup_target_shared", "backup", critical false;
     ProgramMissing: "program_missing", "node", critical false;
     BackupOverdue: "backup_overdue", "backup", critical false;
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;

@@ -21,6 +21,7 @@ mod order;
 pub(crate) mod plan;
 pub(crate) mod pre_start;
 pub(crate) mod purge;
+pub(crate) mod ready;
 pub(crate) mod retry;
 pub(crate) mod rollout;
 pub(crate) mod route_order;

@@ -37,7 +37,7 @@ mod manager;
 mod one_off;
 mod orchestrate;
 mod planner;
-mod points;
+pub mod points;
 mod private_images;
 mod problems;
 mod propose;

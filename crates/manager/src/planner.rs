@@ -29,7 +29,7 @@ use rand::Rng;
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
-    object::{EndpointAtBirth, Service, Task, UpdateState, UpdateStatus},
+    object::{EndpointAtBirth, Kind, Service, Task, UpdateState, UpdateStatus},
     spec::TaskRoute,
 };
 
@@ -63,6 +63,8 @@ pub struct Planner {
     groups: IdMap<ServiceId, Arc<Decision>>,
     /// Services to process in the next pass.
     services: BTreeSet<ServiceId>,
+    /// Stacks whose services must stop or start for a restore.
+    stacks: BTreeSet<String>,
     /// Nodes with a change that may affect their tasks.
     nodes: BTreeSet<NodeId>,
     /// Tasks that should run and have no node.
@@ -160,7 +162,14 @@ impl Planner {
                 }
             }
             ObjectChange::Network { .. } | ObjectChange::Cluster { .. } => self.retry = true,
-            ObjectChange::Named { .. } => {}
+            ObjectChange::Named { before, after } => {
+                let restores = before
+                    .iter()
+                    .chain(after)
+                    .filter(|object| object.kind() == Kind::ProjectRestore);
+                self.stacks
+                    .extend(restores.map(|restore| restore.name().to_owned()));
+            }
         }
     }
 
@@ -291,6 +300,14 @@ impl Planner {
             self.plan_routers(&mut draft);
         }
         self.take_due_alarms(now);
+        for stack in std::mem::take(&mut self.stacks) {
+            self.services.extend(
+                draft
+                    .state
+                    .services_in_stack(&stack)
+                    .map(|service| service.id),
+            );
+        }
         if self.retry {
             self.services.append(&mut self.unallocated);
         }

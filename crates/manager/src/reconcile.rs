@@ -38,6 +38,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
                 () = autoscale::run(&store, &hub) => {}
                 () = crate::check_cleanup::run(&store) => {}
                 () = Box::pin(crate::stacks::run(&store, &hub)) => {}
+                () = Box::pin(crate::points::run(&store, &hub)) => {}
             }
             hub.end_term();
             if *leadership.borrow() == now {

@@ -56,7 +56,10 @@ pub use homes::{HomesState, Membership};
 pub use lifecycle::Activity;
 pub use maintenance::MaintenanceState;
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
-pub use point::{Point, PointSource};
+pub use point::{
+    Point, PointCause, PointSource, PointState, RestorePhase, RestoreProgress, RestoreState,
+    RestoredVolume, SavedProject,
+};
 pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
 pub use root_rotation::RootRotation;

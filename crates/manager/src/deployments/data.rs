@@ -165,7 +165,7 @@ pub(crate) fn check_aliases(state: &State, spec: &ServiceSpec) -> Result<(), Con
 }
 
 /// Returns the changes that store `added`, and drop the entries that no longer apply.
-pub(super) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Vec<Change> {
+pub(crate) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Vec<Change> {
     let mut all = entries(state, stack);
     all.retain(|old| !added.iter().any(|new| new.replaces(old)));
     all.extend_from_slice(added);

@@ -129,17 +129,38 @@ fn marks(state: &State, stack: &str, restore: Option<&str>) -> Result<LeaseState
     })
 }
 
+/// Returns whether a deployment holds the lease of `stack`.
+pub(crate) fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
+    let lease = state.get_by_name::<kind::Lease>(stack);
+    let renewals = [
+        lease.and_then(|lease| lease.body.renewed_at),
+        configs::lease(state, stack).map(|config| config.meta.updated_at),
+    ];
+
+    // A clock that was set back must not block deployments. An early takeover is safe, because the
+    // former holder can no longer write.
+    let is_recent = |at: Timestamp| now.since(at).max(at.since(now)) < LeaseState::EXPIRY;
+    renewals.into_iter().flatten().any(is_recent)
+}
+
+fn check_not_restoring(state: &State, stack: &str) -> Result<(), ControlError> {
+    let problem = match state.restore_of(stack) {
+        Some(restore) if restore.is_active() => "is being restored: try again when that has ended",
+        Some(restore) if restore.is_mixed => {
+            "is partly restored: finish or undo that first with shoal project restore"
+        }
+        _ => return Ok(()),
+    };
+    Err(ControlError::precondition(format!(
+        "project {stack} {problem}"
+    )))
+}
+
 fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change>, ControlError> {
+    check_not_restoring(state, &lease.name)?;
     let old = state.get_by_name::<kind::Lease>(&lease.name);
     let config = configs::lease(state, &lease.name);
-    let renewals = [
-        old.and_then(|old| old.body.renewed_at),
-        config.map(|config| config.meta.updated_at),
-    ];
-    // A clock that was set back must not block deployments. An early takeover is safe, because
-    // the former holder can no longer write.
-    let is_recent = |at: Timestamp| now.since(at).max(at.since(now)) < LeaseState::EXPIRY;
-    if renewals.into_iter().flatten().any(is_recent) {
+    if is_running(state, &lease.name, now) {
         let (kind, name) = (Kind::Lease, lease.name);
         return Err(ControlError::NameConflict { kind, name });
     }
@@ -201,6 +222,47 @@ fn release(
         remove(lease)
     };
     changes.extend(record);
+    changes
+}
+
+/// Returns the changes that enter a restore into the history, as a deployment of `record`. That
+/// also ends an unfinished deployment.
+pub(crate) fn record_restore(
+    state: &State,
+    stack: &str,
+    id: LeaseId,
+    record: &DeploymentState,
+    entry: HistoryEntry,
+) -> Vec<Change> {
+    let lease = state.get_by_name::<kind::Lease>(stack);
+    let newest = records(state, stack).pop();
+    let number = newest
+        .map_or(0, |newest| newest.body.number)
+        .max(record.number)
+        .saturating_add(1);
+
+    let body = DeploymentState {
+        number,
+        deployed_at: entry.started_at,
+        deployer: entry.deployer.clone(),
+        ..record.clone()
+    };
+    let mut created = Deployment::new(id.erase().into(), configs::record_name(stack, number), body);
+    created
+        .labels
+        .insert(STACK_LABEL.to_owned(), stack.to_owned());
+
+    let mut entries = history::recorded(state, stack);
+    entries.extend(
+        lease
+            .into_iter()
+            .flat_map(|lease| history::abandoned(lease)),
+    );
+    entries.push(HistoryEntry { number, ..entry });
+    created.extensions.history = history::trimmed(entries, RECORD_BUDGET);
+
+    let mut changes = lease.map(|lease| remove(lease)).unwrap_or_default();
+    changes.push(Change::create_named(created));
     changes
 }
 

@@ -63,12 +63,13 @@ pub(super) fn union<'a>(marks: impl Iterator<Item = &'a Confined>) -> Option<Con
     })
 }
 
-/// Returns the images of all recorded deployments.
+/// Returns the images of all recorded deployments and restore points.
 pub(crate) fn images(state: &State) -> impl Iterator<Item = &str> {
     let stored = state
         .list::<kind::Deployment>()
         .flat_map(|record| &record.body.images);
     stored
+        .chain(state.saved_projects().flat_map(|project| &project.images))
         .map(String::as_str)
         .chain(state.images_kept_by_configs())
 }

@@ -23,7 +23,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     Desired,
-    object::{Task, TaskSlot},
+    object::{RestoreProgress, Task, TaskSlot},
+    spec::stack_of,
 };
 
 use self::slot::{SlotTasks, sort_by_slot};
@@ -37,6 +38,11 @@ pub(crate) use self::{
 
 /// Returns the actions that the service in `view` needs.
 pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
+    let restore =
+        stack_of(&view.service.spec.labels).and_then(|stack| view.state.restore_of(stack));
+    if restore.is_some_and(RestoreProgress::stops_project) {
+        return decide_stopped(view);
+    }
     if let Some(schedule) = &view.service.spec.extensions.schedule {
         return cron::decide(view, schedule);
     }
@@ -100,6 +106,23 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
         plan.create(slot, desired);
     }
     reap::decide(view, &selection.kept, &mut plan);
+    plan
+}
+
+/// Empties the slots that have a task. Finished slots stay, so that no migration runs again if the
+/// restore is cancelled.
+fn decide_stopped(view: &ServiceView<'_>) -> ServicePlan {
+    let mut plan = ServicePlan::default();
+    let is_open =
+        |task: &&Arc<Task>| !task.status.state.is_terminal() || task.desired == Desired::Remove;
+
+    for slot in SlotTasks::all(&sort_by_slot(&view.tasks)) {
+        if slot.tasks.iter().any(is_open) {
+            for task in slot.tasks {
+                plan.retire(task, Desired::Remove);
+            }
+        }
+    }
     plan
 }
 

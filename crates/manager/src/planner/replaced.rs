@@ -14,7 +14,8 @@ use shoal_types::{
 pub(super) fn may_release(change: &ObjectChange) -> bool {
     match change {
         ObjectChange::Named {
-            before: Some(AnyNamed::Deployment(_)),
+            before:
+                Some(AnyNamed::Deployment(_) | AnyNamed::LocalPoint(_) | AnyNamed::ProjectRestore(_)),
             ..
         } => true,
         ObjectChange::Named { after, .. } => after.as_ref().is_some_and(AnyNamed::is_replaced),
@@ -48,6 +49,9 @@ pub(super) fn removals(state: &State) -> Vec<Change> {
     }
     for record in state.list::<kind::Deployment>() {
         unused.retain(|(_, id)| !record.body.files.contains(id));
+    }
+    for project in state.saved_projects() {
+        unused.retain(|(_, id)| project.files().all(|saved| saved != *id));
     }
     for secret in state.list::<kind::Secret>() {
         if secret.extensions.replaced && crate::variables::is_restorable(state, secret) {

@@ -1,4 +1,4 @@
-//! Deployments that stopped after they had changed a part of their stack, or have detached data.
+//! Deployments and restores that stopped halfway, and deployments that have detached data.
 
 use shoal_types::object::{LeaseState, kind};
 
@@ -11,6 +11,32 @@ use crate::deployments::data;
 pub(super) fn check(findings: &mut Findings<'_>) {
     check_leases(findings);
     check_data(findings);
+    check_restores(findings);
+}
+
+fn check_restores(findings: &mut Findings<'_>) {
+    for record in findings.state.list::<kind::ProjectRestore>() {
+        let restore = &record.body.progress;
+        let Some(error) = restore.error.as_ref().filter(|_| restore.is_mixed) else {
+            continue;
+        };
+
+        let message = format!(
+            "it stays stopped, because it is only partly restored: {error}. Restore it again, or go back with --undo"
+        );
+        let command = format!(
+            "shoal project -p {} restore --point {}",
+            quoted(&record.name),
+            restore.point
+        );
+        let finding = findings.add(
+            ProblemKind::RestoreUnfinished,
+            &record.name,
+            &message,
+            command,
+        );
+        finding.problem.stack.clone_from(&record.name);
+    }
 }
 
 fn check_data(findings: &mut Findings<'_>) {

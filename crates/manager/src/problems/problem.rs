@@ -40,6 +40,7 @@ kinds! {
     HostBlocked: "host_blocked", "node", critical true;
     RouterFailed: "router_failed", "node", critical true;
     PortTaken: "port_taken", "service", critical true;
+    RestoreUnfinished: "restore_unfinished", "stack", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
     VolumeOutdated: "volume_outdated", "volume", critical true;
     VolumeUnconfirmed: "volume_unconfirmed", "volume", critical true;

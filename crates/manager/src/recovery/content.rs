@@ -96,7 +96,7 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
 }
 
 /// Returns the tasks that keep a one-time command, such as a migration, from running again.
-fn finished_tasks<'a>(state: &'a State, service: &Service) -> Vec<&'a Task> {
+pub(crate) fn finished_tasks<'a>(state: &'a State, service: &Service) -> Vec<&'a Task> {
     let (spec, condition) = (&service.spec, service.spec.task.restart.condition);
     let is_job = spec.mode.is_job();
     if spec.extensions.schedule.is_some() || (!is_job && condition == RestartCondition::Any) {

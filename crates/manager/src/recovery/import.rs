@@ -284,7 +284,7 @@ impl Import<'_> {
     }
 }
 
-fn finished_task(service: &Service, old: &Task) -> Task {
+pub(crate) fn finished_task(service: &Service, old: &Task) -> Task {
     let mut task = Task {
         spec: service.spec.task.clone(),
         spec_version: service.spec_version,

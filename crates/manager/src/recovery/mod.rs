@@ -21,7 +21,10 @@ mod tests;
 mod volumes;
 mod warnings;
 
-pub(crate) use self::{archive::back_up, content::fingerprint, hold::held_task};
+pub(crate) use self::{
+    archive::back_up, content::fingerprint, content::finished_tasks, hold::held_task,
+    import::finished_task,
+};
 pub use self::{
     run::{RecoveryPlan, RecoveryRequest},
     sources::RecoverySource,

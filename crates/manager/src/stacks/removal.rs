@@ -6,8 +6,8 @@ use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     Id, NodeId,
     object::{
-        Homes, Kind, NamedKind, PurgeReport, PurgeRequest, StackRecord, StackRemoval, StackState,
-        Volume, kind,
+        Homes, Kind, NamedKind, PurgeReport, PurgeRequest, RestoreProgress, StackRecord,
+        StackRemoval, StackState, Volume, kind,
     },
     spec::stack_of,
 };
@@ -33,6 +33,15 @@ pub enum Remover {
 
 /// Fails unless `remover` may delete the data of `stack`.
 pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(), ControlError> {
+    if state
+        .restore_of(stack)
+        .is_some_and(RestoreProgress::is_active)
+    {
+        return Err(ControlError::precondition(format!(
+            "stack {stack} is being restored: wait for that, or run shoal project -p {stack} restore --cancel"
+        )));
+    }
+
     // The stack may have become permanent after the backup from which its record was restored.
     if remover == Remover::Admin || expires(state, stack) || in_progress(state, stack).is_some() {
         return Ok(());
@@ -130,6 +139,8 @@ pub(super) fn start(state: &State, stack: &str, id: Id<kind::StackRecord>) -> Ve
     step.remove_all::<kind::Lease>(state, stack);
     step.remove_all::<kind::Deployment>(state, stack);
     step.remove_all::<kind::Maintenance>(state, stack);
+    step.remove_all::<kind::LocalPoint>(state, stack);
+    step.remove_all::<kind::ProjectRestore>(state, stack);
     step.remove_all::<kind::Secret>(state, stack);
     step.remove_all::<kind::Config>(state, stack);
     if let Some(config) = crate::deployments::data::config(state, stack) {

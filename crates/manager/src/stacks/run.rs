@@ -7,7 +7,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_transport::{clock, session};
 use shoal_types::{
     Id, NodeId, Version,
-    object::{PurgeReport, PurgeRequest, StackRecord, kind},
+    object::{PurgeReport, PurgeRequest, RestoreProgress, StackRecord, kind},
     wire::Open,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -141,6 +141,13 @@ pub(super) fn plan(state: &State, record: &StackRecord, idle: Duration) -> Vec<C
         (Some(removal), _) => removal::advance(state, record, removal, idle),
         (None, None) => forget(record),
         (None, Some(_)) if !is_current(state, record) => Vec::new(),
+        (None, Some(_))
+            if state
+                .restore_of(&record.name)
+                .is_some_and(RestoreProgress::is_active) =>
+        {
+            Vec::new()
+        }
         (None, Some(left)) if expiry::is_due(state, &record.name, left, idle) => {
             tracing::info!(
                 stack = record.name,

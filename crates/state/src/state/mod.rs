@@ -4,6 +4,7 @@ mod apply;
 mod feature_level;
 mod images;
 mod index;
+mod points;
 mod preconditions;
 mod recovery;
 mod routes;

@@ -15,6 +15,7 @@ use super::{
     homes::HomesState,
     maintenance::MaintenanceState,
     meta::Meta,
+    point::{PointState, RestoreState},
     stack::StackState,
     token::TokenState,
     volume::VolumeState,
@@ -218,6 +219,10 @@ named_kinds! {
     Maintenance(MaintenanceState): "maintenance", level WORKFLOWS, check check_stack_object;
     /// The expiry or the removal of the stack with this name.
     StackRecord(StackState): "stack", level WORKFLOWS, check check_stack_object;
+    /// A restore point whose data is in snapshots on the nodes. Its name is `STACK/ID`.
+    LocalPoint(PointState): "restore point", level CHANGES, check check_stack_object;
+    /// The current or last restore of the stack with this name.
+    ProjectRestore(RestoreState): "restore", level CHANGES, check check_stack_object;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -236,6 +241,8 @@ impl Kind {
             | Self::Lease
             | Self::BackupRecord
             | Self::StackRecord
+            | Self::LocalPoint
+            | Self::ProjectRestore
             | Self::Maintenance => name.to_owned(),
             _ => name.to_lowercase(),
         }

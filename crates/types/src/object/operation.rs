@@ -39,6 +39,8 @@ pub enum OperationSource {
 pub enum OperationPhase {
     /// The node prepares the copy while the tasks run.
     Staging,
+    /// The copy is ready, and waits for the rest of its project.
+    Staged,
     /// The tasks are stopped.
     Stopping,
     /// The node replaces the volume. Only the node knows whether that has happened yet.
@@ -48,7 +50,7 @@ pub enum OperationPhase {
 impl OperationPhase {
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Staging => "staging",
+            Self::Staging | Self::Staged => "staging",
             Self::Stopping => "stopping",
             Self::Installing => "installing",
         }

@@ -4,6 +4,7 @@
 //! Staging ──► Stopping ──► Installing ──► the volume has the new epoch
 //!        node         here           node
 //! ```
+//! The volumes of a project's restore wait in `Staged` before `Stopping`; see `points::restore`.
 //! A failure leaves the volume's home and data unchanged.
 
 use shoal_raft_store::{Change, State};
@@ -33,8 +34,10 @@ impl Job {
     pub(crate) fn all(state: &State) -> Vec<Self> {
         let jobs = state.volumes().filter_map(|volume| {
             let operation = current(volume)?;
-            let is_due =
-                operation.phase != OperationPhase::Stopping && is_ready(state, operation.node);
+            let is_due = matches!(
+                operation.phase,
+                OperationPhase::Staging | OperationPhase::Installing
+            ) && is_ready(state, operation.node);
             is_due.then(|| Self {
                 name: volume.name.clone(),
                 operation: operation.clone(),
@@ -56,6 +59,9 @@ impl Job {
         Some(match (result, operation.phase) {
             (Err(error), _) => failed(volume, error, now),
             (Ok(()), OperationPhase::Installing) => edited(volume, |v| v.finish_operation(now)),
+            (Ok(()), _) if state.is_restored_with_project(&self.name, operation.epoch) => {
+                entered(volume, OperationPhase::Staged)
+            }
             (Ok(()), _) => entered(volume, OperationPhase::Stopping),
         })
     }
@@ -65,6 +71,11 @@ impl Job {
 fn current(volume: &Volume) -> Option<&VolumeOperation> {
     let operation = volume.extensions.operation.as_deref();
     operation.filter(|operation| operation.previous_epoch == volume.body.epoch)
+}
+
+/// Returns the change that lets a staged restore replace its volume.
+pub(crate) fn continue_restore(state: &State, name: &str) -> Option<Change> {
+    Some(entered(state.volume(name)?, OperationPhase::Stopping))
 }
 
 fn entered(volume: &Volume, phase: OperationPhase) -> Change {

@@ -12,7 +12,10 @@ pub(super) fn create(tx: &mut Transaction<'_>, mut object: AnyNamed) -> Result<(
     if tx.named.contains_key(&(object.kind(), object.id())) {
         return Err(Rejection::exists(object.kind(), object.id()));
     }
-    check_name(tx, &object)?;
+    // A restore adds the earlier content of a secret beside the current one.
+    if !object.is_replaced() {
+        check_name(tx, &object)?;
+    }
     *object.meta_mut() = tx.created();
     tx.set(ObjectChange::named(None, Some(object)));
     Ok(())

@@ -1,0 +1,196 @@
+//! The restore points whose data stays on the nodes: what they cover, and when they expire.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Id, Timestamp,
+    object::{LocalPoint, Point, PointCause, PointSource, PointState, VolumeCopy, kind},
+    spec::{STACK_LABEL, stack_of},
+};
+
+use crate::volumes::sets;
+
+/// The number of a stack's newest points from before deployments that are kept.
+const DEPLOYMENTS_KEPT: usize = 3;
+const DEPLOYMENT_LIFETIME: Duration = Duration::from_hours(7 * 24);
+/// Replaced states expire only by age. Trying several points must not delete the original state.
+const RESTORE_LIFETIME: Duration = Duration::from_hours(30 * 24);
+
+/// Returns whether a restore of `stack` may replace the volume, which another project may own.
+pub(super) fn may_replace(state: &State, stack: &str, volume: &str) -> bool {
+    sets::project_of(state, volume).is_none_or(|owner| owner == stack)
+}
+
+fn home_copy<'a>(state: &'a State, volume: &str) -> Option<&'a VolumeCopy> {
+    let home = state.node(&state.volume(volume)?.body.home?)?;
+    home.description.extensions.volumes.get(volume)
+}
+
+/// The volumes of the point that a deployment takes.
+#[derive(Debug, Default)]
+pub struct Coverage {
+    pub captured: BTreeSet<String>,
+    /// The volumes with data that are left out, each with the reason.
+    pub omitted: BTreeMap<String, String>,
+}
+
+impl Coverage {
+    /// Unprotected volumes are copied, which takes time and space, so they need `copies_all`.
+    pub fn of(state: &State, stack: &str, copies_all: bool) -> Self {
+        let (mut coverage, mut empty) = (Self::default(), Vec::new());
+        for name in sets::of_project(state, stack) {
+            let copy = home_copy(state, &name);
+            if !may_replace(state, stack, &name) {
+                continue;
+            }
+
+            // A node reports a new volume late.
+            let protect = state
+                .volume(&name)
+                .and_then(|volume| volume.extensions.protect.as_ref());
+            let is_image = copy.map_or_else(
+                || protect.is_some_and(|own| own.is_image()),
+                |copy| copy.is_image,
+            );
+            if copies_all || is_image {
+                coverage.captured.insert(name);
+            } else if copy.is_some_and(|copy| copy.is_empty) {
+                empty.push(name);
+            } else if !copy.is_some_and(|copy| copy.allows_overlap) {
+                let reason = "it is not protected, and x-restore-points was not set to all";
+                coverage.omitted.insert(name, reason.to_owned());
+            }
+        }
+
+        // Empty volumes cost nothing to copy, and would otherwise make the point incomplete.
+        if !coverage.captured.is_empty() {
+            coverage.captured.extend(empty);
+        }
+        coverage
+    }
+}
+
+/// Returns an ID with `prefix` and the time in UTC.
+pub(super) fn new_id(prefix: &str, now: Timestamp) -> String {
+    let time = jiff::Timestamp::from_nanosecond(now.0.into()).unwrap_or_default();
+    format!("{prefix}{}", time.strftime("%Y%m%d-%H%M%S%.3f"))
+}
+
+pub(crate) fn create(stack: &str, id: Id<kind::LocalPoint>, body: PointState) -> Change {
+    let mut record = LocalPoint::new(id, format!("{stack}/{}", body.point.id), body);
+    record
+        .labels
+        .insert(STACK_LABEL.to_owned(), stack.to_owned());
+    Change::create_named(record)
+}
+
+pub(crate) fn find<'a>(state: &'a State, stack: &str, id: &str) -> Option<&'a LocalPoint> {
+    state
+        .get_by_name(&format!("{stack}/{id}"))
+        .map(AsRef::as_ref)
+}
+
+/// Returns what can be restored of `point`. Snapshots stay behind when their volume gets a new home.
+pub(crate) fn usable(state: &State, point: &Point) -> Point {
+    let mut usable = point.clone();
+    for (volume, source) in &point.volumes {
+        let home = state.volume(volume).and_then(|record| record.body.home);
+        if let PointSource::Snapshot { node, .. } = source
+            && home.is_some_and(|home| home != *node)
+        {
+            let former = state
+                .node(node)
+                .map_or("a removed node", |node| &node.description.hostname);
+            usable.volumes.remove(volume);
+            usable.missing.insert(
+                volume.clone(),
+                format!("its snapshot is on its former home, {former}"),
+            );
+        }
+    }
+    usable
+}
+
+/// Returns the points to delete with their snapshots.
+pub(super) fn expired(state: &State, now: Timestamp) -> Vec<&LocalPoint> {
+    let mut points: Vec<&LocalPoint> = state.list().map(AsRef::as_ref).collect();
+    points.sort_by_key(|record| Reverse(record.meta.version));
+
+    let mut newer = BTreeMap::<&str, Vec<PointCause>>::new();
+    points.retain(|&record| {
+        let (stack, cause) = (
+            stack_of(&record.labels).unwrap_or_default(),
+            record.body.cause,
+        );
+        let age = now.since(record.meta.created_at);
+        if state
+            .restore_of(stack)
+            .is_some_and(|restore| restore.is_active() || restore.is_mixed)
+        {
+            return false;
+        }
+        if cause == PointCause::Restore {
+            return age > RESTORE_LIFETIME;
+        }
+
+        // Retries of a failed deployment must not displace the state from before its first attempt.
+        let newer = newer.entry(stack).or_default();
+        let is_last_sound = cause == PointCause::Deployment && !newer.contains(&cause);
+        newer.push(cause);
+        age > DEPLOYMENT_LIFETIME || (newer.len() > DEPLOYMENTS_KEPT && !is_last_sound)
+    });
+    points
+}
+
+#[cfg(test)]
+mod tests {
+    use PointCause::{Deployment, Restore, Retry};
+    use shoal_types::object::SavedProject;
+
+    use super::*;
+    use crate::draft::Draft;
+
+    #[test]
+    fn retries_and_further_restores_do_not_displace_the_original_state() {
+        let mut state = State::default();
+        for (number, cause) in (0..).zip([
+            Restore, Deployment, Deployment, Retry, Retry, Retry, Retry, Restore, Restore, Restore,
+        ]) {
+            let point = Point {
+                id: format!("{number}"),
+                ..Point::default()
+            };
+            let body = PointState {
+                point,
+                cause,
+                project: SavedProject::default(),
+            };
+            let mut draft = Draft::new(state, Timestamp::EPOCH);
+            draft
+                .push(create("shop", Id::from_random([number; 17]), body))
+                .unwrap();
+            state = draft.state;
+        }
+
+        let after = |days: u64| -> String {
+            let points = expired(
+                &state,
+                Timestamp::EPOCH.after(Duration::from_hours(24 * days)),
+            );
+            points
+                .iter()
+                .rev()
+                .map(|record| record.body.point.id.as_str())
+                .collect()
+        };
+        assert_eq!(
+            [7, 8, 30, 31].map(after),
+            ["13", "123456", "123456", "0123456789"]
+        );
+    }
+}

@@ -1,0 +1,359 @@
+//! The requests that take, list and restore the points of a project.
+
+use std::time::Duration;
+
+use shoal_raft_store::{Change, ProposeError, Rejection, State};
+use shoal_transport::clock;
+use shoal_types::{
+    Id, NodeId, ServiceId,
+    format::FeatureLevel,
+    object::{Deployer, Point, PointCause, PointSource, PointState, SavedProject, kind},
+    wire::{SnapshotKind, SnapshotRequest, backup::Repository},
+};
+
+use super::{
+    capture, describe,
+    local::{self, Coverage},
+    project,
+    restore::{self, Start},
+    select::{self, Listed, Selector, View},
+};
+use crate::{
+    backups::{self, commit},
+    control::{Control, ControlError, Unavailable},
+    deployments, propose,
+    stacks::is_down,
+    transfer::operations::call,
+};
+
+/// A capture fails if a writer starts or stops meanwhile, which is rare.
+const CAPTURE_ATTEMPTS: u32 = 3;
+const CAPTURE_RETRY: Duration = Duration::from_secs(1);
+/// A start is rejected if a record of one of its volumes has just changed.
+const START_ATTEMPTS: u32 = 10;
+
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub stack: String,
+    pub selector: Selector,
+    /// The point may lack some of the project's volumes.
+    pub allows_partial: bool,
+    pub requester: Deployer,
+    pub is_dry_run: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// Identifies the restore in its status. `None` if it has not started.
+    pub restore: Option<Id<kind::ProjectRestore>>,
+    pub point: Listed,
+    pub lines: Vec<String>,
+    /// The services that the project has afterwards.
+    pub services: Vec<ServiceId>,
+}
+
+/// Everything that a restore needs of its point.
+struct Loaded {
+    point: Point,
+    project: SavedProject,
+    backup: Option<State>,
+}
+
+impl Control {
+    /// Takes the point that precedes a deployment. Returns `None` if it would have no data.
+    pub async fn take_point(
+        &self,
+        stack: &str,
+        copies_all: bool,
+    ) -> Result<Option<Point>, ControlError> {
+        let mut problem = String::new();
+        for attempt in 0..CAPTURE_ATTEMPTS {
+            tokio::time::sleep(CAPTURE_RETRY * attempt).await;
+            let state = self.state().await?;
+            state.admit(FeatureLevel::CHANGES)?;
+            let Coverage { captured, omitted } = Coverage::of(&state, stack, copies_all);
+            if captured.is_empty() {
+                return Ok(None);
+            }
+
+            let id = local::new_id(SnapshotKind::Deployment.prefix(), clock::now());
+            let point = capture(&self.hub, &state, &captured, &id).await;
+            if point.is_complete() {
+                let point = Point {
+                    missing: omitted,
+                    ..point
+                };
+                return self.store_point(&state, stack, point).await.map(Some);
+            }
+
+            // Nodes keep only a few of these snapshots, so the rest of a failed point would displace good ones.
+            problem = lacks(&point);
+            super::run::delete_snapshots(&self.hub, &state, &point).await;
+        }
+        Err(ControlError::precondition(format!(
+            "failed to capture {problem}"
+        )))
+    }
+
+    async fn store_point(
+        &self,
+        state: &State,
+        stack: &str,
+        point: Point,
+    ) -> Result<Point, ControlError> {
+        let lease = state.get_by_name::<kind::Lease>(stack);
+        let is_retry = lease.is_some_and(|lease| lease.body.follows_unfinished);
+        let body = PointState {
+            cause: if is_retry {
+                PointCause::Retry
+            } else {
+                PointCause::Deployment
+            },
+            project: project::save(state, stack, point.volumes.keys()),
+            point: point.clone(),
+        };
+
+        let change = local::create(stack, Id::from_random(rand::random()), body);
+        self.store.propose(propose::command(vec![change])).await?;
+        Ok(point)
+    }
+
+    /// Returns the points of `stack`, oldest first, and the error if its backups are not among them.
+    pub async fn list_points(&self, state: &State, stack: &str) -> (Vec<Listed>, Option<String>) {
+        let saved = match self.point_repository(state, stack) {
+            Some((node, repository)) => backups::points::list(&self.hub, node, repository).await,
+            None => Ok(Vec::new()),
+        };
+
+        let error = saved
+            .as_ref()
+            .err()
+            .map(|error| format!("failed to list the backups of project {stack}: {error}"));
+        (select::list(state, stack, saved.unwrap_or_default()), error)
+    }
+
+    /// Starts a restore, or returns the one that is already restoring the selected point.
+    pub async fn restore_project(&self, request: &Request) -> Result<Plan, ControlError> {
+        let (stack, state) = (request.stack.as_str(), self.state().await?);
+        state.admit(FeatureLevel::CHANGES)?;
+        let mut listed = self.select_point(&state, request).await?;
+        let loaded = self.load_point(&state, stack, &listed).await?;
+        listed.is_complete = loaded.point.is_complete();
+        listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
+
+        let current = state.get_by_name::<kind::ProjectRestore>(stack);
+        let running = current
+            .filter(|own| own.body.progress.is_active() && own.body.progress.point == listed.id);
+        let mut plan = Plan {
+            restore: running.map(|record| record.id),
+            point: listed,
+            lines: Vec::new(),
+            services: loaded
+                .project
+                .services
+                .iter()
+                .map(|service| service.id)
+                .collect(),
+        };
+        if plan.restore.is_some() {
+            return Ok(plan);
+        }
+        if !plan.point.is_complete && !request.allows_partial {
+            return Err(ControlError::precondition(format!(
+                "restore point {} lacks {}. To restore the rest, which may not match that data, pass --partial",
+                plan.point.id,
+                lacks(&loaded.point)
+            )));
+        }
+
+        let start = Start {
+            stack,
+            point: &loaded.point,
+            project: &loaded.project,
+            backup: loaded.backup.as_ref(),
+            requester: request.requester.clone(),
+        };
+        let started = restore::start(&state, &start, clock::now(), &mut rand::rng())?;
+        plan.lines = describe::lines(&state, stack, &loaded.point, &started);
+        if request.is_dry_run {
+            return Ok(plan);
+        }
+
+        if let (Some(id), Some(saved), Some((node, repository))) = (
+            &plan.point.backup,
+            &loaded.backup,
+            self.point_repository(&state, stack),
+        ) {
+            let images = backups::points::load_images(&self.hub, node, repository, id, saved);
+            images
+                .await
+                .map_err(|error| unreadable(&plan.point, &error))?;
+        }
+        self.admit_to_stack(stack, false).await?;
+        plan.restore = Some(self.commit_start(&start).await?);
+        Ok(plan)
+    }
+
+    async fn commit_start(
+        &self,
+        start: &Start<'_>,
+    ) -> Result<Id<kind::ProjectRestore>, ControlError> {
+        for _ in 0..START_ATTEMPTS {
+            let started =
+                restore::start(&self.store.state(), start, clock::now(), &mut rand::rng())?;
+            match self.store.propose(propose::command(started.changes)).await {
+                Err(ProposeError::Rejected(
+                    Rejection::OutOfSequence { .. } | Rejection::NameTaken { .. },
+                )) => {}
+                Err(error) => return Err(error.into()),
+                Ok(_applied) => return Ok(started.id),
+            }
+        }
+        Err(Unavailable::Contention.into())
+    }
+
+    /// Ends the restore of `stack`, unless the nodes are already replacing its volumes.
+    pub async fn cancel_project_restore(&self, stack: &str) -> Result<(), ControlError> {
+        let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
+            let record = state.get_by_name::<kind::ProjectRestore>(stack);
+            let changes = record.map(|record| {
+                restore::abort(state, record, "it was cancelled".to_owned(), clock::now())
+            });
+            changes
+                .filter(|changes| !changes.is_empty())
+                .ok_or_else(|| {
+                    ControlError::precondition(format!(
+                        "project {stack} has no restore that can still be cancelled"
+                    ))
+                })
+        };
+        commit(&self.store, &decide).await
+    }
+
+    async fn select_point(&self, state: &State, request: &Request) -> Result<Listed, ControlError> {
+        let (stack, now) = (request.stack.as_str(), clock::now());
+
+        // A local point must not depend on the backup target.
+        let is_local = match &request.selector {
+            Selector::Undo | Selector::Rollback(_) => true,
+            Selector::Id(id) => local::find(state, stack, id).is_some(),
+            Selector::Newest | Selector::At(_) => false,
+        };
+        let (points, error) = if is_local {
+            (select::list(state, stack, Vec::new()), None)
+        } else {
+            self.list_points(state, stack).await
+        };
+
+        let view = View {
+            points: &points,
+            history: &deployments::history(state, stack, now),
+            allows_partial: request.allows_partial,
+            now,
+        };
+        let selected = view
+            .select(&request.selector)
+            .map_err(|problem| format!("project {stack} {problem}"));
+        error.map_or(selected, Err).cloned().map_err(|error| {
+            ControlError::precondition(format!(
+                "{error}. List its points with: shoal project -p {stack} restore --list"
+            ))
+        })
+    }
+
+    async fn load_point(
+        &self,
+        state: &State,
+        stack: &str,
+        listed: &Listed,
+    ) -> Result<Loaded, ControlError> {
+        if let Some(record) = local::find(state, stack, &listed.id) {
+            let point = self
+                .verified(state, local::usable(state, &record.body.point))
+                .await?;
+            return Ok(Loaded {
+                point,
+                project: record.body.project.clone(),
+                backup: None,
+            });
+        }
+
+        let source = listed
+            .backup
+            .as_ref()
+            .zip(self.point_repository(state, stack));
+        let (id, (node, repository)) =
+            source.ok_or_else(|| unreadable(listed, "the cluster has no backup target"))?;
+        let read = backups::points::read(&self.hub, node, repository, id).await;
+        let (point, saved) = read.map_err(|error| unreadable(listed, &error))?;
+
+        let mut project = project::save(&saved, stack, point.volumes.keys());
+        for service in &mut project.services {
+            if let Some(origin) = &mut service.spec.task.extensions.image_origin {
+                *origin = node;
+            }
+        }
+        Ok(Loaded {
+            point: Point {
+                id: listed.id.clone(),
+                ..point
+            },
+            project,
+            backup: Some(saved),
+        })
+    }
+
+    /// Marks the snapshots as missing that a user has removed, or that a full image had to give up.
+    async fn verified(&self, state: &State, mut point: Point) -> Result<Point, ControlError> {
+        for (volume, source) in point.volumes.clone() {
+            let PointSource::Snapshot { node, name } = source else {
+                continue;
+            };
+            let reason = if is_down(state, node) {
+                "the node with its snapshot is down"
+            } else {
+                let listed = call(
+                    &self.hub,
+                    node,
+                    SnapshotRequest::List {
+                        volume: volume.clone(),
+                    },
+                )
+                .await;
+                let snapshots = listed
+                    .map_err(|failure| ControlError::precondition(failure.describe(state)))?;
+                if snapshots.iter().any(|snapshot| snapshot.name == name) {
+                    continue;
+                }
+                "its snapshot was removed"
+            };
+
+            point.volumes.remove(&volume);
+            point.missing.insert(volume, reason.to_owned());
+        }
+        Ok(point)
+    }
+
+    fn point_repository(&self, state: &State, stack: &str) -> Option<(NodeId, Repository)> {
+        let settings = &state.backup_config()?.body;
+        let repository =
+            backups::points::project_repository(&settings.target, &settings.key, stack);
+        Some((self.hub.backups.node()?, repository))
+    }
+}
+
+fn lacks(point: &Point) -> String {
+    let parts: Vec<_> = point
+        .missing
+        .iter()
+        .map(|(name, reason)| format!("volume {name} ({reason})"))
+        .collect();
+    parts.join(" and ")
+}
+
+fn unreadable(point: &Listed, error: &str) -> ControlError {
+    ControlError::precondition(format!(
+        "failed to read restore point {}: {error}",
+        point.id
+    ))
+}

@@ -1,0 +1,406 @@
+//! The state machine that returns a project to a restore point.
+//!
+//! ```text
+//! Staging ──► Stopping ──► Installing ──► Ended
+//!    all are staged   no task runs   all are replaced
+//! ```
+//! The step to `Installing` is one command. It saves the current objects as a point, stores the
+//! restored ones, and lets the volumes' operations continue. Any earlier failure leaves the project
+//! as it was. After a later one, it stays stopped until another restore succeeds.
+
+use std::collections::BTreeMap;
+
+use rand::{Rng, RngExt as _};
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Id, Timestamp, anonymous,
+    object::{
+        Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
+        PointCause, PointSource, PointState, ProjectRestore, RestorePhase, RestoreProgress,
+        RestoreState, RestoredVolume, SavedProject, kind,
+    },
+    spec::{STACK_LABEL, stack_of},
+    wire::SnapshotKind,
+};
+
+use super::{local, project};
+use crate::{
+    control::ControlError,
+    deployments,
+    draft::Draft,
+    stacks::{self, is_down},
+    volumes::{self, Restore},
+};
+
+/// A request to return `stack` to a point.
+pub(crate) struct Start<'a> {
+    pub(crate) stack: &'a str,
+    pub(crate) point: &'a Point,
+    pub(crate) project: &'a SavedProject,
+    /// The objects in the point's backup, if it is one.
+    pub(crate) backup: Option<&'a State>,
+    pub(crate) requester: Deployer,
+}
+
+pub(crate) struct Started {
+    pub(crate) changes: Vec<Change>,
+    pub(crate) id: Id<kind::ProjectRestore>,
+    pub(crate) volumes: BTreeMap<String, RestoredVolume>,
+    /// The state with the restored objects.
+    pub(crate) forecast: State,
+}
+
+/// Returns the command that starts a restore. Fails if the cluster would refuse a later step.
+pub(crate) fn start(
+    state: &State,
+    request: &Start<'_>,
+    now: Timestamp,
+    rng: &mut impl Rng,
+) -> Result<Started, ControlError> {
+    let (stack, project) = (request.stack, request.project);
+    check_idle(state, stack, now)?;
+
+    let mut draft = Draft::new(state.clone(), now);
+    if let Some(backup) = request.backup {
+        project::import(&mut draft, backup, &project.secrets)?;
+        project::import(&mut draft, backup, &project.configs)?;
+    }
+
+    // The restored services decide where a volume without a home goes, and whether it is an image.
+    let mut forecast = Draft::new(draft.state.clone(), now);
+    project::install(&mut forecast, stack, project, HistoryEntry::default(), rng)?;
+    let mut volumes = BTreeMap::new();
+    for (name, source) in &request.point.volumes {
+        if !local::may_replace(&forecast.state, stack, name) {
+            continue;
+        }
+
+        let restore = volume_request(state, name, source);
+        let change = volumes::start_restore(
+            &forecast.state,
+            &restore,
+            Id::from_random(rng.random()),
+            now,
+        )?;
+        forecast.push(change.clone())?;
+        draft.push(change)?;
+        volumes.extend(
+            started_part(state, &draft.state, &restore.name).map(|part| (restore.name, part)),
+        );
+    }
+
+    // A restore that repairs a failed one keeps the project stopped, and keeps the same way back.
+    let failed = state.restore_of(stack).filter(|last| last.is_mixed);
+    let progress = RestoreProgress {
+        point: request.point.id.clone(),
+        requester: request.requester.clone(),
+        volumes: volumes.clone(),
+        is_mixed: failed.is_some(),
+        undo: failed.and_then(|last| last.undo.clone()),
+        ..RestoreProgress::default()
+    };
+    let (id, project) = (Id::from_random(rng.random()), project.clone());
+    let mut record = ProjectRestore::new(id, stack, RestoreState { progress, project });
+    record
+        .labels
+        .insert(STACK_LABEL.to_owned(), stack.to_owned());
+    if let Some(last) = state.get_by_name::<kind::ProjectRestore>(stack) {
+        draft.push(Change::remove_named(Kind::ProjectRestore, last.id.erase()))?;
+    }
+    draft.push(Change::create_named(record))?;
+
+    Ok(Started {
+        changes: draft.into_changes(),
+        id,
+        volumes,
+        forecast: forecast.state,
+    })
+}
+
+fn check_idle(state: &State, stack: &str, now: Timestamp) -> Result<(), ControlError> {
+    stacks::check_free(state, stack)?;
+    let problem = match state.restore_of(stack) {
+        Some(other) if other.is_active() => format!(
+            "restored to point {}: wait for that, or pass --cancel",
+            other.point
+        ),
+        _ if deployments::is_running(state, stack, now) => {
+            "deployed: try again when that has ended".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    Err(ControlError::precondition(format!(
+        "project {stack} is being {problem}"
+    )))
+}
+
+fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {
+    let volume = name.to_owned();
+    let (source, node) = match source.clone() {
+        PointSource::Backup { id: snapshot } => {
+            (OperationSource::Backup { volume, snapshot }, None)
+        }
+        PointSource::Snapshot {
+            node,
+            name: snapshot,
+        } => (OperationSource::Snapshot { volume, snapshot }, Some(node)),
+    };
+
+    // A task inherits the newest generation of its slot's anonymous volumes.
+    let slot = anonymous::generation(name).and_then(|_| name.get(..=name.rfind('.')?));
+    let generations = slot
+        .into_iter()
+        .flat_map(|slot| volumes::anonymous::copies(state, slot));
+    let name = generations
+        .map(|(other, ..)| other.as_str())
+        .fold(name, Ord::max)
+        .to_owned();
+    Restore { name, source, node }
+}
+
+fn started_part(before: &State, after: &State, name: &str) -> Option<RestoredVolume> {
+    let operation = after.volume(name)?.extensions.operation.as_deref()?;
+    let record = before.volume(name);
+    let is_home = record.is_some_and(|own| {
+        own.body.home == Some(operation.node)
+            && own.body.must_exist()
+            && !own.extensions.awaits_restore
+    });
+
+    Some(RestoredVolume {
+        epoch: operation.epoch,
+        node: operation.node,
+        replaces_data: is_home
+            || before
+                .volume_copies(name)
+                .any(|(node, _)| node.id == operation.node),
+        is_new: record.is_none(),
+    })
+}
+
+/// The state of one volume's operation.
+#[derive(Debug, PartialEq, Eq)]
+enum Part {
+    Running(OperationPhase),
+    Installed,
+    Failed(String),
+}
+
+fn part_of(state: &State, name: &str, part: RestoredVolume) -> Part {
+    let record = state.volume(name).map(|volume| &volume.extensions);
+    let operation = record.and_then(|own| own.operation.as_deref());
+    if let Some(operation) = operation.filter(|own| own.epoch == part.epoch) {
+        return Part::Running(operation.phase);
+    }
+
+    let outcome = record.and_then(|own| own.outcome.as_deref());
+    let error = match outcome.filter(|own| own.epoch == part.epoch) {
+        Some(outcome) => outcome.error.as_deref(),
+        // The record of a volume without services does not outlast its operation.
+        None if state
+            .volume_copies(name)
+            .any(|(_, copy)| copy.epoch == part.epoch) =>
+        {
+            None
+        }
+        None => Some("it was changed meanwhile"),
+    };
+    error.map_or(Part::Installed, |error| {
+        Part::Failed(format!("failed to restore volume {name}: {error}"))
+    })
+}
+
+/// Returns the next command of a restore, which is empty while it waits.
+pub(crate) fn advance(
+    state: &State,
+    record: &ProjectRestore,
+    now: Timestamp,
+    rng: &mut impl Rng,
+) -> Vec<Change> {
+    let progress = &record.body.progress;
+    match progress.phase {
+        RestorePhase::Ended => return Vec::new(),
+        RestorePhase::Installing => return collect(state, record),
+        RestorePhase::Staging | RestorePhase::Stopping => {}
+    }
+
+    let mut is_staged = true;
+    for (name, part) in &progress.volumes {
+        match part_of(state, name, *part) {
+            Part::Failed(error) => return abort(state, record, error, now),
+            part => is_staged &= part == Part::Running(OperationPhase::Staged),
+        }
+    }
+
+    match progress.phase {
+        RestorePhase::Staging if is_staged => vec![update(record, |body| {
+            body.progress.phase = RestorePhase::Stopping
+        })],
+        RestorePhase::Stopping if has_stopped(state, &record.name) => {
+            switch(state, record, now, rng)
+                .unwrap_or_else(|error| abort(state, record, error.to_string(), now))
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn has_stopped(state: &State, stack: &str) -> bool {
+    let mut tasks = state
+        .tasks()
+        .filter(|task| stack_of(&task.service_labels) == Some(stack));
+    tasks.all(|task| {
+        task.status.state.is_terminal()
+            || (!task.desired.wants_run() && task.node.is_some_and(|node| is_down(state, node)))
+    })
+}
+
+fn switch(
+    state: &State,
+    record: &ProjectRestore,
+    now: Timestamp,
+    rng: &mut impl Rng,
+) -> Result<Vec<Change>, ControlError> {
+    let (stack, RestoreState { progress, project }) = (record.name.as_str(), &record.body);
+    let mut draft = Draft::new(state.clone(), now);
+
+    let mut undo = progress.undo.clone();
+    let replaced = project::save(state, stack, progress.volumes.keys());
+    let has_state = !replaced.services.is_empty()
+        || !replaced.secrets.is_empty()
+        || progress.volumes.values().any(|part| part.replaces_data);
+    if has_state && !progress.is_mixed {
+        let id = undo
+            .insert(local::new_id(SnapshotKind::Restore.prefix(), now))
+            .clone();
+        let body = PointState {
+            point: Point {
+                id,
+                at: now,
+                ..Point::default()
+            },
+            cause: PointCause::Restore,
+            project: replaced,
+        };
+        draft.push(local::create(stack, Id::from_random(rng.random()), body))?;
+    }
+
+    let lines: Vec<_> = progress
+        .volumes
+        .keys()
+        .map(|name| format!("Restore volume {name}"))
+        .collect();
+    let entry = HistoryEntry {
+        started_at: now,
+        ended_at: Some(now),
+        deployer: progress.requester.clone(),
+        commit: project.commit.clone(),
+        cause: format!("restore {}", progress.point),
+        changes: lines.join("\n"),
+        result: HistoryResult::Deployed,
+        ..HistoryEntry::default()
+    };
+    project::install(&mut draft, stack, project, entry, rng)?;
+
+    let mut changes = draft.into_changes();
+    changes.extend(
+        progress
+            .volumes
+            .keys()
+            .filter_map(|name| volumes::operations::continue_restore(state, name)),
+    );
+    changes.push(update(record, |body| {
+        body.project = SavedProject::default();
+        body.progress = RestoreProgress {
+            phase: RestorePhase::Installing,
+            is_mixed: true,
+            undo,
+            ..progress.clone()
+        };
+    }));
+    Ok(changes)
+}
+
+/// Adds the data that nodes have replaced to the point for an undo, and ends with the last volume.
+fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
+    let mut progress = record.body.progress.clone();
+    let mut undo = progress
+        .undo
+        .as_ref()
+        .and_then(|id| local::find(state, &record.name, id))
+        .cloned();
+
+    progress.volumes.retain(|volume, part| {
+        match (part_of(state, volume, *part), &mut undo) {
+            (Part::Running(_), _) => return true,
+            (Part::Failed(error), _) => progress.error = Some(error),
+            (Part::Installed, Some(undo)) if part.replaces_data => {
+                let (node, name) = (
+                    part.node,
+                    format!("{}{}", SnapshotKind::Restore.prefix(), part.epoch),
+                );
+                // After a failed restore, the first snapshot has the original data.
+                undo.body
+                    .point
+                    .volumes
+                    .entry(volume.clone())
+                    .or_insert(PointSource::Snapshot { node, name });
+            }
+            (Part::Installed, _) => {}
+        }
+        false
+    });
+    if progress.volumes.is_empty() {
+        progress.phase = RestorePhase::Ended;
+        progress.is_mixed = progress.error.is_some();
+    }
+    if progress == record.body.progress {
+        return Vec::new();
+    }
+
+    let mut changes = vec![update(record, |body| body.progress = progress)];
+    changes.extend(undo.map(|undo| Change::update_named(undo.meta.version, undo.into())));
+    changes
+}
+
+/// Returns the command that ends a restore which has not replaced anything yet.
+pub(crate) fn abort(
+    state: &State,
+    record: &ProjectRestore,
+    error: String,
+    now: Timestamp,
+) -> Vec<Change> {
+    let progress = &record.body.progress;
+    if !matches!(
+        progress.phase,
+        RestorePhase::Staging | RestorePhase::Stopping
+    ) {
+        return Vec::new();
+    }
+
+    let mut changes = Vec::new();
+    for (name, part) in &progress.volumes {
+        match state.volume(name) {
+            // Tasks would wait for the data of such a record.
+            Some(volume) if part.is_new && volume.body.home.is_none() => {
+                changes.push(Change::remove_named(Kind::Volume, volume.id.erase()));
+            }
+            _ if matches!(part_of(state, name, *part), Part::Running(_)) => {
+                changes.extend(volumes::cancel_restore(state, name, now));
+            }
+            _ => {}
+        }
+    }
+
+    changes.push(update(record, |body| {
+        body.project = SavedProject::default();
+        body.progress.volumes.clear();
+        (body.progress.phase, body.progress.error) = (RestorePhase::Ended, Some(error));
+    }));
+    changes
+}
+
+fn update(record: &ProjectRestore, edit: impl FnOnce(&mut RestoreState)) -> Change {
+    let mut updated = record.clone();
+    edit(&mut updated.body);
+    Change::update_named(record.meta.version, updated.into())
+}

@@ -11,6 +11,7 @@ mod networks;
 mod one_off;
 mod overview;
 mod plugins;
+mod points;
 mod recovery;
 mod routes;
 mod snapshots;

@@ -27,6 +27,7 @@ mod node;
 mod one_off;
 mod overview;
 mod plugin;
+mod point;
 mod recovery;
 mod route;
 pub mod schema;
@@ -66,6 +67,7 @@ pub use self::{
     one_off::*,
     overview::*,
     plugin::*,
+    point::*,
     recovery::*,
     route::*,
     secret::*,

@@ -177,6 +177,8 @@ object! {
         protection_notes: Vec<String> = "ProtectionNotes" omitempty;
         /// The existing volumes of the services that support snapshots.
         snapshot_volumes: Vec<String> = "SnapshotVolumes" omitempty;
+        /// The stack has protected data, of which a deployment can take a restore point.
+        has_protected_data: bool = "HasProtectedData" omitempty;
     }
 
     /// The body of `POST /host-paths/check`.

@@ -263,6 +263,7 @@ fn every_api_endpoint_checks_the_role_of_the_token() {
         ("GET", "/swarm/stacks/blog/responses"),
         ("GET", "/swarm/stacks/blog/removal"),
         ("POST", "/swarm/stacks/blog/removal"),
+        ("POST", "/swarm/stacks/blog/points"),
         ("DELETE", "/swarm/stacks/blog/maintenance"),
     ];
     let of_stack = of_stack.map(|(method, path)| (method, path.to_owned()));

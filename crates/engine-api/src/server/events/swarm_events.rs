@@ -127,8 +127,11 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if matches!(object, AnyNamed::Lease(_)) {
                 return None;
             }
-            // The events of a stack's objects show its removal.
-            if matches!(object, AnyNamed::StackRecord(_)) {
+            // The events of a stack's objects show its removal or its restore.
+            if matches!(
+                object,
+                AnyNamed::StackRecord(_) | AnyNamed::LocalPoint(_) | AnyNamed::ProjectRestore(_)
+            ) {
                 return None;
             }
             // The homes of groups are internal to the scheduler.

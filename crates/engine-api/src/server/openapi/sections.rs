@@ -53,6 +53,11 @@ pub(super) fn sections() -> Vec<Section> {
             operations: snapshots(),
         },
         Section {
+            title: "Restore points",
+            guides: "See [restoring a project](restore.md#restore-a-project).",
+            operations: points(),
+        },
+        Section {
             title: "Routes",
             guides: "See [domains and HTTPS](routing.md) and [certificates](certificates.md).",
             operations: routes(),
@@ -330,6 +335,31 @@ fn snapshots() -> Vec<Operation> {
             .returns(200, json::<wire::RestoreStatus>()),
         Operation::new("DELETE /swarm/volumes/{name}/restore", "cancelRestore")
             .doc("Cancels a restore, unless the node is already replacing the data."),
+    ]
+}
+
+fn points() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/stacks/{name}/points", "listRestorePoints")
+            .doc("Lists the restore points of a project, on the nodes and in the backups.")
+            .returns(200, json::<wire::RestorePointList>()),
+        Operation::new("POST /swarm/stacks/{name}/points", "createRestorePoint")
+            .doc("Takes the local restore point that precedes a deployment.")
+            .optional::<bool>("all", "Also copies the unprotected volumes.")
+            .returns(200, json::<wire::RestorePointCreated>()),
+        Operation::new("POST /swarm/stacks/{name}/restore", "restoreProject")
+            .doc("Starts to return a project to a restore point, and returns without waiting.")
+            .with(dry_run)
+            .accepts(json::<wire::ProjectRestoreRequest>())
+            .returns(200, json::<wire::ProjectRestorePlan>()),
+        Operation::new("GET /swarm/stacks/{name}/restore", "getProjectRestore")
+            .doc("Returns the progress or the result of the project's last restore.")
+            .returns(200, json::<wire::ProjectRestoreStatus>()),
+        Operation::new(
+            "DELETE /swarm/stacks/{name}/restore",
+            "cancelProjectRestore",
+        )
+        .doc("Cancels a restore, unless the nodes are already replacing the data."),
     ]
 }
 

@@ -275,7 +275,7 @@ pub(super) fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResul
     Ok(())
 }
 
-fn check_text(field: &str, text: &str) -> ApiResult<()> {
+pub(super) fn check_text(field: &str, text: &str) -> ApiResult<()> {
     if text.len() <= MAX_NAME && !text.contains(char::is_control) {
         return Ok(());
     }

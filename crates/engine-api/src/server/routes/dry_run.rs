@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use shoal_manager::{
-    DryRun, GroupForecast, State, backup_notes, check_volume_options, protection_notes,
-    snapshot_volumes,
+    DryRun, GroupForecast, State, backup_notes, check_volume_options, points::Coverage,
+    protection_notes, snapshot_volumes,
 };
 use shoal_types::{
     object::{Kind, kind},
@@ -124,6 +124,12 @@ pub(super) async fn check(
         verdict
             .protection_notes
             .extend(backup_notes(run.state(), &names));
+        let stack = run
+            .state()
+            .service_named(&names[0])
+            .and_then(|own| stack_of(&own.spec.labels));
+        verdict.has_protected_data =
+            stack.is_some_and(|stack| !Coverage::of(&state, stack, false).captured.is_empty());
         verdict.snapshot_volumes = snapshot_volumes(run.state(), &names);
         verdict.architectures = names
             .iter()

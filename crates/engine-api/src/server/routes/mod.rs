@@ -25,6 +25,7 @@ mod nodes;
 mod one_off;
 mod overview;
 mod plugins;
+mod points;
 mod port_forward;
 mod recovery;
 mod registry_auth;

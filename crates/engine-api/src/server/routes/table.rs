@@ -11,7 +11,7 @@ use super::{
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     log_search, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
-    plugins, port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router,
+    plugins, points, port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router,
     swarm_volumes, system, tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
 };
 use crate::server::{
@@ -171,6 +171,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/stacks/{name}/expiry"  Cluster,                       Deploy(Filtered) => stacks::plan_expiry;
         GET    "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::removal;
         POST   "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::remove;
+        GET    "/swarm/stacks/{name}/points"  both(points::gate),            Admin            => points::list;
+        POST   "/swarm/stacks/{name}/points"  both(points::gate),            Deploy(Filtered) => points::create;
+        GET    "/swarm/stacks/{name}/restore" both(backups::gate),           Admin            => points::status;
+        POST   "/swarm/stacks/{name}/restore" both(points::gate),            Admin            => points::restore;
+        DELETE "/swarm/stacks/{name}/restore" both(points::gate),            Admin            => points::cancel;
         GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
         POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;
         POST   "/swarm/variables/update"          Cluster,     Deploy(Filtered) => variables::update;

@@ -144,7 +144,7 @@ pub(crate) async fn cancel_restore(backend: Backend, Path(name): Path<String>) -
     Ok(storage(&backend)?.cancel_restore(&name).await?)
 }
 
-fn storage(backend: &Backend) -> ApiResult<shoal_manager::Control> {
+pub(super) fn storage(backend: &Backend) -> ApiResult<shoal_manager::Control> {
     backend
         .manager()?
         .storage()

@@ -221,10 +221,11 @@ fn volume_homes(host: &Host, api: &mut Client<'_>) {
 }
 
 fn snapshots(host: &Host, api: &mut Client<'_>) {
+    let stack = "com.docker.stack.namespace=safe";
     let mount = "src=safe,dst=/data,volume-label=shoal.protect=true";
     shoal(
         host,
-        &format!("service create --detach --name safe --mount {mount} shoal/hello"),
+        &format!("service create --detach --name safe --label {stack} --mount {mount} shoal/hello"),
     );
     host.wait_running("safe", 1);
 
@@ -241,6 +242,14 @@ fn snapshots(host: &Host, api: &mut Client<'_>) {
 
     api.attempt("cancelRestore", &[copy], &[]).unwrap_err();
     api.call("removeSnapshot", &[safe, ("snapshot", "one")]);
+
+    let point = api.call("createRestorePoint", &[safe]);
+    api.call("listRestorePoints", &[safe]);
+    api.send_json("restoreProject", &[safe], json!({"Point": point["ID"]}));
+    let status = || api.call("getProjectRestore", &[safe]);
+    wait_for("the restore", status, |status| status["Phase"].is_null());
+    api.attempt("cancelProjectRestore", &[safe], &[])
+        .unwrap_err();
 }
 
 fn access(api: &mut Client<'_>) {

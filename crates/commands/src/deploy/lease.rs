@@ -166,7 +166,7 @@ pub(crate) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack
 }
 
 /// Returns the name of the person who runs this command, or who has started its CI job.
-pub(super) fn local_user() -> String {
+pub(crate) fn local_user() -> String {
     let first = |names: &[&str]| {
         names
             .iter()

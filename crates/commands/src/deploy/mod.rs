@@ -63,7 +63,7 @@ mod watch;
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use shoal_api_types::wire::DataEntry;
+use shoal_api_types::wire::{DataEntry, ProjectRestoreRequest};
 
 use self::{
     journal::Origin, restore::Restore, safety::Safety, summary::Summary, transaction::Transaction,
@@ -74,7 +74,7 @@ use crate::{
     opts::Consent,
     output,
     session::Session,
-    stack::{compose, convert::Stack, deploy::check_new_name, expiry, submit::Submitter},
+    stack::{compose, convert::Stack, deploy::check_new_name, expiry, point, submit::Submitter},
 };
 
 #[derive(Debug, Args)]
@@ -141,6 +141,12 @@ pub(crate) struct DeployArgs {
     /// With --rollback, keep the current values of variables and secrets
     #[arg(long, requires = "rollback")]
     keep_variables: bool,
+    /// With --rollback, also return the data to the restore point of that deployment, and lose later writes
+    #[arg(long, requires = "rollback", conflicts_with_all = ["keep_variables", "safe", "accept"])]
+    with_data: bool,
+    /// With --with-data, allow a restore point that lacks some volumes
+    #[arg(long, requires = "with_data")]
+    partial: bool,
     /// Also show internal labels and defaults in the plan
     #[arg(long)]
     verbose: bool,
@@ -213,6 +219,22 @@ async fn roll_back(
     number: Option<u64>,
 ) -> Result {
     let api = &session.api;
+    if args.with_data {
+        let request = ProjectRestoreRequest {
+            rollback: true,
+            deployment: number,
+            partial: args.partial,
+            user: lease::local_user(),
+            ..ProjectRestoreRequest::default()
+        };
+        let options = point::Options {
+            consent: args.consent,
+            quiet: args.quiet,
+            timeout: point::DEFAULT_TIMEOUT,
+        };
+        return Box::pin(point::restore(api, stack, request, options)).await;
+    }
+
     let restore = Box::pin(Restore::plan(api, stack, number, args.keep_variables)).await?;
     let (record, mut safety) = (&restore.record, args.safety.clone());
 

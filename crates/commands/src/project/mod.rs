@@ -13,6 +13,7 @@ mod ps;
 mod remove;
 mod rename;
 mod restart;
+mod restore;
 mod run;
 mod scale;
 pub(crate) mod selection;
@@ -61,6 +62,8 @@ enum ProjectCommand {
     Rename(rename::RenameArgs),
     /// Replace the tasks of services with a rolling update
     Restart(restart::RestartArgs),
+    /// Return the data, services, variables and secrets to one earlier moment
+    Restore(restore::RestoreArgs),
     /// Remove the project from every node
     #[command(visible_alias = "down")]
     Rm(remove::RemoveArgs),
@@ -91,6 +94,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Ps(args) => Box::pin(ps::run(project, args)).await,
         ProjectCommand::Rename(args) => Box::pin(rename::run(project, args)).await,
         ProjectCommand::Restart(args) => Box::pin(restart::run(project, args)).await,
+        ProjectCommand::Restore(args) => Box::pin(restore::run(project, args)).await,
         ProjectCommand::Rm(args) => Box::pin(remove::run(project, args)).await,
         ProjectCommand::Scale(args) => Box::pin(scale::run(project, args)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,

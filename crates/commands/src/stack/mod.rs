@@ -19,6 +19,7 @@ pub(crate) mod migrated;
 pub(crate) mod objects;
 mod order;
 pub(crate) mod plan;
+pub(crate) mod point;
 pub(crate) mod pre_start;
 pub(crate) mod purge;
 pub(crate) mod ready;

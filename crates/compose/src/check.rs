@@ -155,8 +155,10 @@ fn visit(
             let message = "has no effect: put the routes in the service's x-routes";
             warnings.add(&entry.key, message, entry.line);
         }
-        if matches!(entry.key.as_str(), "x-auto-rollback" | "x-error-pages")
-            && (!is_project || path.contains('.'))
+        if matches!(
+            entry.key.as_str(),
+            "x-auto-rollback" | "x-error-pages" | "x-restore-points"
+        ) && (!is_project || path.contains('.'))
         {
             let message = "has no effect: only shoal deploy reads it, at the top level of the file";
             warnings.add(&entry.key, message, entry.line);

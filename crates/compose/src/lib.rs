@@ -30,6 +30,7 @@ mod pwd;
 mod references;
 mod report;
 mod resets;
+pub mod restore_points;
 pub mod service_parts;
 pub mod spelling;
 pub mod startup;

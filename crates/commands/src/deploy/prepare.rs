@@ -41,6 +41,7 @@ pub(super) struct Prepared<'a> {
     pub(super) notes: Notes,
     /// The existing volumes that support snapshots.
     pub(super) snapshot_volumes: Vec<String>,
+    pub(super) has_protected_data: bool,
 }
 
 pub(super) async fn run<'a>(
@@ -182,6 +183,7 @@ pub(super) async fn run<'a>(
         all_services: outside.services,
         notes,
         snapshot_volumes: protection.snapshot_volumes,
+        has_protected_data: protection.has_protected_data,
     })
 }
 

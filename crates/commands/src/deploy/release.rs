@@ -220,7 +220,10 @@ async fn deploy(
     // The user may continue to work during the build.
     let commit = journal::commit(&loaded.directory).await;
     let (directory, stored) = (loaded.directory.clone(), loaded.stored().to_vec());
-    let ignored = loaded.report.ignored_override.clone();
+    let (ignored, scope) = (
+        loaded.report.ignored_override.clone(),
+        loaded.project.restore_points,
+    );
     let explain_override = || ignored.iter().for_each(output::note);
     let prepared = prepare::run(
         session,
@@ -239,6 +242,7 @@ async fn deploy(
         all_services,
         mut notes,
         snapshot_volumes,
+        has_protected_data,
     } = prepared
         .boxed_local()
         .await
@@ -261,6 +265,8 @@ async fn deploy(
 
     let (mut plan, names) = plan(desired, &existing, &history, options);
     snapshots::add(&mut plan, &snapshot_volumes);
+    let can_capture = has_protected_data && notes.cluster.supports_changes;
+    snapshots::add_point(&mut plan, &existing, scope, can_capture, safety.safe);
     let has_changes = !plan.lines().is_empty();
 
     let mut view = View::new(&existing.services, &plan, &history).with_project(desired);

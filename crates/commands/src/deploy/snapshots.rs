@@ -1,10 +1,73 @@
-//! Adds snapshots of protected volumes to a plan that migrates data.
+//! Adds a restore point and snapshots to a plan that may migrate data.
+
+use shoal_api_types::wire::ServiceSpec;
+use shoal_compose::restore_points::PointScope;
 
 use super::one_shot;
 use crate::{
     service::Operation,
-    stack::step::{Plan, Step},
+    stack::{
+        plan::Existing,
+        step::{Plan, Step},
+    },
 };
+
+/// Starts the plan with a restore point if it runs new code. Any image counts, because most
+/// applications migrate when they start, and reach their database over the network.
+pub(super) fn add_point(
+    plan: &mut Plan,
+    existing: &Existing,
+    scope: PointScope,
+    has_protected_data: bool,
+    is_safe: bool,
+) {
+    let has_data = match scope {
+        PointScope::None => false,
+        PointScope::Unset | PointScope::Protected => has_protected_data,
+        PointScope::All => !existing.services.is_empty(),
+    };
+
+    if has_data
+        && plan
+            .steps
+            .iter()
+            .any(|step| may_migrate(step) || changes_code(step))
+    {
+        // Scripts for release 0.4.0 can deploy while the home of a volume is down.
+        let is_required = is_safe || scope != PointScope::Unset;
+        plan.steps.insert(
+            0,
+            Step::Point {
+                copies_all: scope == PointScope::All,
+                is_required,
+            },
+        );
+    }
+}
+
+/// Shipped files are mounts, and may be the application's source.
+fn changes_code(step: &Step) -> bool {
+    let Step::Submit(submission) = step else {
+        return false;
+    };
+    let code = |spec: &ServiceSpec| {
+        let container = spec
+            .task_template
+            .container_spec
+            .clone()
+            .unwrap_or_default();
+        (
+            container.image,
+            container.command,
+            container.args,
+            container.mounts,
+        )
+    };
+    submission
+        .old
+        .as_ref()
+        .is_none_or(|old| code(&old.spec) != code(&submission.spec))
+}
 
 /// Inserts the snapshots before the first step that may be a migration. A migration reaches its
 /// database over the network, so its own mounts do not show which `volumes` it changes.
@@ -34,7 +97,7 @@ mod tests {
     use super::*;
     use crate::{
         deploy::tests::{desired, load},
-        stack::plan::{Existing, Mode, plan},
+        stack::plan::{Mode, plan},
     };
 
     #[test]

@@ -23,6 +23,7 @@ pub(crate) struct Protection {
     pub(crate) notes: Vec<String>,
     /// The existing volumes that support snapshots.
     pub(crate) snapshot_volumes: Vec<String>,
+    pub(crate) has_protected_data: bool,
 }
 
 /// The daemon's verdicts about a deployment.
@@ -78,6 +79,7 @@ impl Answers {
             replaced.reverted.extend(verdict.reverted_secrets);
             replaced.configs.extend(verdict.replaced_configs);
             protection.notes.extend(verdict.protection_notes);
+            protection.has_protected_data |= verdict.has_protected_data;
             protection.snapshot_volumes.extend(verdict.snapshot_volumes);
             for mut problem in verdict.problems {
                 problem.message = docker_phrases::reason(&problem.message);

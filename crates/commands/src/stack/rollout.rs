@@ -99,6 +99,10 @@ impl<'a> Rollout<'a> {
                 let networks = self.api.networks(&Default::default()).into_future();
                 self.variables = Some(tokio::try_join!(stored, networks)?);
             }
+            Step::Point {
+                copies_all,
+                is_required,
+            } => self.take_point(*copies_all, *is_required).await?,
             Step::Snapshot(volume) => self.snapshot(volume).await?,
             Step::PreStart(submission) => {
                 let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
@@ -208,6 +212,37 @@ impl<'a> Rollout<'a> {
             return Err(CliError::Message(message));
         }
         Ok(())
+    }
+
+    async fn take_point(&self, copies_all: bool, is_required: bool) -> Result {
+        let created = self
+            .api
+            .create_restore_point(self.stack.0, copies_all)
+            .await;
+        let point = match created.map_err(CliError::from) {
+            Ok(point) => point,
+            Err(error) if is_required || super::retry::is_transient(&error) => {
+                let advice = "\nTo deploy without one, set x-restore-points: none";
+                return Err(error.wrap("failed to take a restore point: ", advice));
+            }
+            Err(error) => {
+                output::note(format!(
+                    "WARNING: deploying without a restore point: {error}"
+                ));
+                return Ok(());
+            }
+        };
+
+        for (volume, reason) in &point.missing {
+            output::note(format!("The restore point lacks volume {volume}: {reason}"));
+        }
+        if point.id.is_empty() {
+            return output::line("The project has no data for a restore point");
+        }
+        output::line(format!(
+            "Created restore point {}. To return to it: shoal deploy --rollback --with-data",
+            point.id
+        ))
     }
 
     /// Volumes that share tasks get their snapshots together, so an earlier step may have taken it.

@@ -36,6 +36,13 @@ pub(crate) enum Step {
     /// Creates or updates a secret or config.
     Store(DataKind, Box<SecretSpec>, Content),
     Variables(Box<variables::Update>),
+    /// Takes a restore point of the whole project.
+    Point {
+        /// It also covers unprotected volumes.
+        copies_all: bool,
+        /// The deployment fails without it.
+        is_required: bool,
+    },
     /// Takes a snapshot of this volume before a migration.
     Snapshot(String),
     /// Runs the `pre_start` steps of a service as jobs.
@@ -202,9 +209,11 @@ impl Step {
             Self::RemoveJobs { service, .. }
             | Self::Await(service, _)
             | Self::Require { service, .. } => Some(service),
-            Self::CreateNetwork(_) | Self::Store(..) | Self::Snapshot(_) | Self::Variables(_) => {
-                None
-            }
+            Self::CreateNetwork(_)
+            | Self::Store(..)
+            | Self::Snapshot(_)
+            | Self::Point { .. }
+            | Self::Variables(_) => None,
         }
     }
 
@@ -218,6 +227,10 @@ impl Step {
             Self::Store(kind, spec, Content::Replaced) => {
                 format!("Replace {} {}", kind.singular(), spec.name)
             }
+            Self::Point {
+                copies_all: true, ..
+            } => "Take a restore point of all volumes".to_owned(),
+            Self::Point { .. } => "Take a restore point of the protected volumes".to_owned(),
             Self::Snapshot(volume) => format!("Take a snapshot of volume {volume}"),
             Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),
             Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),

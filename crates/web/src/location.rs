@@ -31,6 +31,8 @@ pub(crate) struct Location {
     pub(crate) day: bool,
     /// The deployment that a rollback restores.
     pub(crate) number: Option<u64>,
+    /// The restore point whose plan is shown.
+    pub(crate) point: String,
     pub(crate) logs: LogFilter,
 }
 
@@ -43,6 +45,7 @@ pub(crate) enum View {
     Stack,
     Deployments,
     Rollback,
+    Points,
     StackLogs,
     Services,
     Service,
@@ -57,13 +60,14 @@ pub(crate) enum View {
 }
 
 impl View {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Overview,
         Self::Problems,
         Self::Stacks,
         Self::Stack,
         Self::Deployments,
         Self::Rollback,
+        Self::Points,
         Self::StackLogs,
         Self::Services,
         Self::Service,
@@ -85,6 +89,7 @@ impl View {
             Self::Stack => "stack",
             Self::Deployments => "deployments",
             Self::Rollback => "rollback",
+            Self::Points => "restore-points",
             Self::StackLogs => "stack-logs",
             Self::Services => "services",
             Self::Service => "service",
@@ -103,7 +108,7 @@ impl View {
     pub(crate) fn is_of_stack(self) -> bool {
         matches!(
             self,
-            Self::Stack | Self::Deployments | Self::Rollback | Self::StackLogs
+            Self::Stack | Self::Deployments | Self::Rollback | Self::Points | Self::StackLogs
         )
     }
 
@@ -140,6 +145,7 @@ impl Location {
                 "" => None,
                 number => Some(number.parse().ok()?),
             },
+            point: fields.get("point").to_owned(),
             logs: LogFilter::parse(fields),
         };
         let is_complete = match location.view {
@@ -182,7 +188,7 @@ impl Location {
                 Table::Routes,
                 Table::Volumes,
             ],
-            View::Deployments | View::Rollback | View::StackLogs => {
+            View::Deployments | View::Rollback | View::Points | View::StackLogs => {
                 &[Table::Services, Table::Stacks]
             }
             View::Services | View::Logs => &[Table::Services],
@@ -224,6 +230,7 @@ impl fmt::Display for Location {
             ("sort", &self.sort),
             ("page", if self.page == 0 { "" } else { &page }),
             ("number", &number),
+            ("point", &self.point),
             ("period", if self.day { "day" } else { "" }),
         ];
         query::write(f, path, &[&fields[..], &self.logs.fields()[..]].concat())

@@ -5,16 +5,16 @@ use std::{convert::Infallible, time::Duration};
 use futures_util::future::join;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{DeploymentHistory, Service},
+    wire::{DeploymentHistory, ProjectRestoreRequest, Service},
 };
 use shoal_types::{spec::STACK_LABEL, variable::PLACEHOLDER};
 use tokio::{sync::watch, time::sleep};
 
-use super::load::call;
+use super::load::{ApiError, call};
 use crate::{
     deployer::{self, PlanResult, RollbackRequest},
     location::{Location, View},
-    views::{Data, Details},
+    views::{Data, Details, Points},
 };
 
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -25,6 +25,10 @@ pub(super) async fn load(api: &Client, location: &Location) -> Details {
         deployments,
         ..Details::default()
     };
+
+    if location.view == View::Points {
+        details.restore = call(api.project_restore_status(&location.name)).await.ok();
+    }
 
     for service in &services {
         let containers = service.spec.task_template.container_spec.iter();
@@ -69,6 +73,27 @@ pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult
         is_local: false,
     };
     Some(deployer::roll_back(request).await)
+}
+
+/// Like a plan, the points are loaded once. Reading them can take many requests to the backup target.
+pub(super) async fn points(api: &Client, location: &Location) -> Option<Result<Points, String>> {
+    if location.view != View::Points {
+        return None;
+    }
+
+    let loaded = if location.point.is_empty() {
+        api.restore_points(&location.name).await.map(Points::List)
+    } else {
+        let request = ProjectRestoreRequest {
+            point: location.point.clone(),
+            partial: true,
+            ..ProjectRestoreRequest::default()
+        };
+        api.restore_project(&location.name, &request, true)
+            .await
+            .map(Points::Plan)
+    };
+    Some(loaded.map_err(|error| ApiError::from(error).to_string()))
 }
 
 async fn deployments(

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
 use futures_util::{
     TryStreamExt,
-    future::{self, join4},
+    future::{self, join5},
 };
 use http::StatusCode;
 use shoal_api_types::{
@@ -75,11 +75,12 @@ pub(super) async fn call<T>(
 
 pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiError> {
     let overview = call(api.overview(&location.overview_query()));
-    let (overview, history, details, plan) = Box::pin(join4(
+    let (overview, history, details, plan, points) = Box::pin(join5(
         overview,
         history(api, location, HISTORY_WAIT),
         details::load(api, location),
         details::plan(api, location),
+        details::points(api, location),
     ))
     .await;
     let mut data = Data {
@@ -87,6 +88,7 @@ pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiE
         history,
         details,
         plan,
+        points,
         events: VecDeque::new(),
     };
     if location.view == View::Events {

@@ -5,7 +5,7 @@ use shoal_api_types::{client::Client, wire::Availability};
 
 use super::load::{ApiError, call};
 use crate::{
-    action::{Action, InvalidAction, RESTORE},
+    action::{Action, InvalidAction, RESTORE, RESTORE_POINT},
     deployer::{self, RollbackRequest},
     query::Fields,
 };
@@ -39,6 +39,9 @@ pub(super) async fn perform(
 ) -> Result<String, ActionError> {
     if form.get("action") == RESTORE {
         return restore(api, form, is_local).await;
+    }
+    if form.get("action") == RESTORE_POINT {
+        return restore_point(api, form).await;
     }
 
     let (action, target) = (Action::parse(form)?, form.get("target"));
@@ -105,6 +108,27 @@ async fn restore(api: &Client, form: &Fields, is_local: bool) -> Result<String, 
         "Rolling back {stack} to deployment {}.",
         plan.number
     ))
+}
+
+async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionError> {
+    let (stack, point) = (form.get("target"), form.get("point"));
+    if point.is_empty() || form.get("accept").is_empty() {
+        return Err(ActionError::Rollback(
+            "Nothing was restored. Accept the loss of later writes first.".to_owned(),
+        ));
+    }
+
+    let request = shoal_api_types::wire::ProjectRestoreRequest {
+        point: point.to_owned(),
+        partial: !form.get("partial").is_empty(),
+        user: "web page".to_owned(),
+        ..Default::default()
+    };
+    // The leader first downloads the images, so the usual timeout is too short.
+    api.restore_project(stack, &request, false)
+        .await
+        .map_err(ApiError::from)?;
+    Ok(format!("Restoring {stack} to point {point}."))
 }
 
 async fn set_availability(

@@ -16,6 +16,7 @@ mod nodes;
 mod output;
 mod overview;
 mod page;
+mod points;
 mod problems;
 mod routes;
 mod runs;
@@ -33,5 +34,5 @@ pub(crate) use self::{
     events::is_listed,
     layout::{body, document, notice, sign_in},
     output::log_line,
-    page::{Data, Details, Frame, LogLine, Page, SignIn},
+    page::{Data, Details, Frame, LogLine, Page, Points, SignIn},
 };

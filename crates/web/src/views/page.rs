@@ -40,12 +40,22 @@ pub(crate) struct Data {
     pub(crate) details: Details,
     /// The plan in the rollback view.
     pub(crate) plan: Option<PlanResult>,
+    pub(crate) points: Option<Result<Points, String>>,
+}
+
+/// The content of the view of restore points.
+#[derive(Debug, Clone)]
+pub(crate) enum Points {
+    List(wire::RestorePointList),
+    Plan(wire::ProjectRestorePlan),
 }
 
 /// What the views of a stack or a service show in addition to the overview.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Details {
     pub(crate) deployments: Option<Result<wire::DeploymentHistory, String>>,
+    /// The current or last restore of the stack.
+    pub(crate) restore: Option<wire::ProjectRestoreStatus>,
     /// The names of the variables, each with whether the cluster stores its value.
     pub(crate) variables: BTreeMap<String, bool>,
     /// The changes that rolling back the service would make.

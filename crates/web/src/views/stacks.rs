@@ -111,6 +111,7 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
                 (tab(View::Deployments, "Deployments"))
                 (tab(View::StackLogs, "Logs"))
             }
+            @if context.has_role(AccessRole::Admin) { (tab(View::Points, "Restore points")) }
         }
         (banners::all(context))
     }

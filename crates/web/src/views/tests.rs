@@ -160,6 +160,12 @@ fn sample(text: &str) -> Data {
             })),
             variables: [(text(), true)].into(),
             reverted: vec![text()],
+            restore: Some(wire::ProjectRestoreStatus {
+                point: text(),
+                error: text(),
+                undo: text(),
+                ..Default::default()
+            }),
         },
         plan: Some(Ok(crate::RollbackPlan {
             hazards: vec![text()],
@@ -167,6 +173,14 @@ fn sample(text: &str) -> Data {
             lines: vec![text()],
             digest: text(),
         })),
+        points: Some(Ok(super::Points::Plan(wire::ProjectRestorePlan {
+            point: wire::RestorePoint {
+                id: text(),
+                ..Default::default()
+            },
+            changes: vec![text()],
+            ..Default::default()
+        }))),
         history: Some(history),
         events: [event].into(),
     }

@@ -21,6 +21,8 @@ mod installer_slow;
 mod journal;
 mod maintenance_slow;
 mod oracle;
+mod project_restore;
+mod project_restore_slow;
 mod protect;
 mod protect_status;
 mod recover_faults_slow;

@@ -45,6 +45,8 @@ object! {
         enabled: bool = "Enabled";
         keep: String = "Keep";
         repositories: Vec<BackupRepository> = "Repositories";
+        /// The repositories of the projects' restore points.
+        projects: Vec<BackupRepository> = "Projects" omitempty;
         /// A sentence for each writable mount that backups cannot cover.
         uncovered: Vec<String> = "Uncovered" omitempty;
         /// What users have included, each as a host path or as `KIND:NAME`.
@@ -60,9 +62,9 @@ object! {
         include: Option<bool> = "Include" omitempty;
     }
 
-    /// The state of the backups of a volume or of the cluster.
+    /// The state of the backups of a volume, a project or the cluster.
     BackupRepository {
-        /// The volume's name, or `_cluster`.
+        /// The volume's name, `_project.NAME` or `_cluster`.
         name: String = "Name";
         /// `hourly`, `daily`, `custom` or `off`.
         schedule: String = "Schedule";
@@ -97,6 +99,8 @@ object! {
     BackupRunRequest {
         /// Empty selects the cluster, and all volumes whose schedule is not `off`.
         names: Vec<String> = "Names" omitempty;
+        /// The response also has the runs of the projects that are saved.
+        projects: bool = "Projects" omitempty;
     }
 
     /// A backup at the target.
@@ -105,10 +109,12 @@ object! {
         time: Time = "Time";
         /// The ID of the cluster that took it.
         cluster: String = "Cluster";
-        /// The bytes in a volume's files; 0 for a backup of the cluster.
+        /// The bytes in a volume's files; 0 for a backup of the cluster or a project.
         size: u64 = "Size";
         /// This is the newest backup that was verified.
         verified: bool = "Verified";
+        /// This restore point lacks a volume.
+        incomplete: bool = "Incomplete" omitempty;
     }
 
     /// Exactly one of the fields must be set.

@@ -17,10 +17,13 @@ use crate::{
 pub(crate) struct ListArgs {
     #[command(flatten)]
     format: TableFormat,
+    /// List the projects instead of the volumes and the cluster
+    #[arg(long, conflicts_with = "name")]
+    projects: bool,
     /// Only display names, or the IDs of one volume's backups
     #[arg(short, long)]
     quiet: bool,
-    /// A volume, or "_cluster"
+    /// A volume, a project, or "_cluster"
     #[arg(value_name = "VOLUME")]
     name: Option<String>,
 }
@@ -47,6 +50,7 @@ const BACKUPS: Columns = Columns {
         ("Size", "SIZE"),
         ("Cluster", "CLUSTER"),
         ("Verified", "VERIFIED"),
+        ("Note", "NOTE"),
     ],
     table: "{{.ID}}\t{{.Time}}\t{{.Size}}\t{{.Cluster}}\t{{.Verified}}",
 };
@@ -59,16 +63,20 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
         _ => format,
     };
     if let Some(name) = &args.name {
-        let rows: Vec<Row> = api
-            .stored_backups(name)
-            .await?
-            .iter()
-            .map(backup_row)
-            .collect();
+        let backups = api.stored_backups(&super::resolve(overview, name)).await?;
+        let has_notes = format.is_empty() && backups.iter().any(|backup| !note(backup).is_empty());
+        let with_notes = format!("table {}\t{{{{.Note}}}}", BACKUPS.table);
+        let format = if has_notes { &with_notes } else { format };
+        let rows: Vec<Row> = backups.iter().map(backup_row).collect();
         return table::print(format, args.quiet, &BACKUPS, &rows);
     }
 
-    let rows: Vec<Row> = overview.repositories.iter().map(repository_row).collect();
+    let shown = if args.projects {
+        &overview.projects
+    } else {
+        &overview.repositories
+    };
+    let rows: Vec<Row> = shown.iter().map(repository_row).collect();
     table::print(format, args.quiet, &REPOSITORIES, &rows)?;
     if !format.is_empty() {
         return Ok(());
@@ -91,7 +99,10 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
             ))?;
         }
     }
-    for repository in &overview.repositories {
+    if !args.projects && !overview.projects.is_empty() {
+        output::line("Restore points: shoal backup ls --projects")?;
+    }
+    for repository in overview.repositories.iter().chain(&overview.projects) {
         let (name, errors) = (&repository.name, errors(repository));
         if !errors.is_empty() {
             output::line(format!("ERROR of {name}: {}", printable::one_line(&errors)))?;
@@ -159,4 +170,9 @@ fn backup_row(backup: &StoredBackup) -> Row {
         .with("Size", size.unwrap_or_default())
         .with("Cluster", human::short_id(&backup.cluster))
         .with("Verified", if backup.verified { "yes" } else { "" })
+        .with("Note", note(backup))
+}
+
+fn note(backup: &StoredBackup) -> &'static str {
+    if backup.incomplete { "incomplete" } else { "" }
 }

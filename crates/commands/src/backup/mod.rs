@@ -12,6 +12,7 @@ use shoal_api_types::{
     client::{Client, ClientError},
     wire::{BackupOverview, BackupRemoval},
 };
+use shoal_types::object::PROJECT_BACKUP;
 
 use crate::{
     error::{CliError, Result},
@@ -31,7 +32,7 @@ pub(crate) enum BackupCommand {
     Include(rules::RuleArgs),
     /// Turn on backups of all volumes and of the cluster, or change their settings
     Init(init::InitArgs),
-    /// Show the state of all backups, or list the backups of one volume
+    /// Show the state of all backups, or list the backups of one volume or project
     #[command(visible_alias = "list")]
     Ls(list::ListArgs),
     /// Stop taking backups, and keep the existing ones
@@ -95,13 +96,33 @@ pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
                 "Backups are off. The existing ones remain in {target}."
             ))
         }
-        BackupCommand::Rm(args) => remove(api, args).await,
+        BackupCommand::Rm(args) => remove(api, &overview, args).await,
         BackupCommand::Run(args) => run::run(api, &overview, args).await,
         BackupCommand::Verify(args) => verify(api, overview, args).await,
     }
 }
 
-async fn remove(api: &Client, args: RemoveArgs) -> Result {
+/// Returns the repository that `name` selects. A volume takes precedence over a project.
+fn resolve(overview: &BackupOverview, name: &str) -> String {
+    let project = format!("{PROJECT_BACKUP}{name}");
+    let mut all = overview.repositories.iter().chain(&overview.projects);
+    let found = all.find(|own| own.name == name || own.name == project);
+    found.map_or(name, |own| &own.name).to_owned()
+}
+
+/// Prints a result. Scripts expect only volumes and the cluster on the standard output, so a
+/// project appears there only if the user has named it.
+fn report(name: &str, named: &[String], line: &str) -> Result {
+    match name.strip_prefix(PROJECT_BACKUP) {
+        Some(stack) if !named.iter().any(|own| own == name || own == stack) => {
+            output::note(line);
+            Ok(())
+        }
+        _ => output::line(line),
+    }
+}
+
+async fn remove(api: &Client, overview: &BackupOverview, args: RemoveArgs) -> Result {
     let RemoveArgs {
         all,
         confirmation,
@@ -109,6 +130,7 @@ async fn remove(api: &Client, args: RemoveArgs) -> Result {
         name,
         ids,
     } = args;
+    let name = resolve(overview, &name);
     if all && !force {
         confirmation.ask(
             &format!("Remove all backups of {name}?"),
@@ -129,25 +151,38 @@ async fn remove(api: &Client, args: RemoveArgs) -> Result {
     }
 }
 
-async fn verify(api: &Client, overview: BackupOverview, mut args: VerifyArgs) -> Result {
-    if args.names.is_empty() {
+async fn verify(api: &Client, overview: BackupOverview, args: VerifyArgs) -> Result {
+    let mut names: Vec<_> = args
+        .names
+        .iter()
+        .map(|name| resolve(&overview, name))
+        .collect();
+    if names.is_empty() {
         warn_of_uncovered(&overview);
         let scheduled = overview
             .repositories
             .into_iter()
+            .chain(
+                overview
+                    .projects
+                    .into_iter()
+                    .filter(|r| r.last_at.is_some()),
+            )
             .filter(|r| r.schedule != "off");
-        args.names = scheduled.map(|repository| repository.name).collect();
+        names = scheduled.map(|repository| repository.name).collect();
     }
 
     let mut errors = Vec::new();
-    for name in &args.names {
+    for name in &names {
         let call = api
             .verify_backup(name)
             .query("id", args.id.as_deref().unwrap_or_default())
             .flag("start", args.start)
             .flag("all-data", args.all_data);
         match progress::stream(call, Board::on_stderr(false)).await {
-            Ok(serde_json::Value::String(proof)) => output::line(format!("{name}: {proof}"))?,
+            Ok(serde_json::Value::String(proof)) => {
+                report(name, &args.names, &format!("{name}: {proof}"))?
+            }
             Ok(_) => errors.push(CliError::message(format!(
                 "the verification of {name} was interrupted: run the command again"
             ))),

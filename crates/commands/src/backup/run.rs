@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{CliError, Result},
     output::{
-        self, human,
+        human,
         progress::{Board, Fraction, POLL},
     },
 };
@@ -28,25 +28,31 @@ pub(crate) struct RunArgs {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// The default is the cluster and all volumes
+    /// Volumes or projects. A volume is saved with its project. The default is everything
     #[arg(value_name = "VOLUME")]
     names: Vec<String>,
 }
 
 pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) -> Result {
-    let request = BackupRunRequest { names: args.names };
+    let request = BackupRunRequest {
+        names: args.names,
+        projects: true,
+    };
     let mut pending = api.run_backups(&request).await?;
     if request.names.is_empty() {
         super::warn_of_uncovered(overview);
     }
     if args.detach {
-        return pending.keys().try_for_each(output::line);
+        return pending
+            .keys()
+            .try_for_each(|name| super::report(name, &request.names, name));
     }
 
     let mut board = Board::on_stderr(args.quiet);
     let (mut saved, mut errors) = (Vec::new(), Vec::new());
     while !pending.is_empty() {
-        let repositories = poll(api).await?.repositories;
+        let overview = poll(api).await?;
+        let repositories = [overview.repositories, overview.projects].concat();
         for (name, number) in std::mem::take(&mut pending) {
             let found = repositories.iter().find(|r| r.name == name);
             let ended = found.filter(|repository| repository.runs >= number);
@@ -66,13 +72,15 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
 
             board.remove(&name);
             match outcome(&name, ended) {
-                Ok(line) => saved.push(line),
+                Ok(line) => saved.push((name, line)),
                 Err(error) => errors.push(error),
             }
         }
     }
 
-    saved.iter().try_for_each(output::line)?;
+    saved
+        .iter()
+        .try_for_each(|(name, line)| super::report(name, &request.names, line))?;
     CliError::all(errors)
 }
 

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::BoxFuture;
+use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
-    ClusterId, NodeId,
+    ClusterId, NodeId, Timestamp,
     object::{BackupConfig, BackupRun, BackupState, CLUSTER_BACKUP},
     wire::backup::{Action, Failure, FailureKind, Outcome, Progress, Request, Source},
 };
@@ -15,6 +16,7 @@ use super::{
     call, list, node,
     plan::{Job, Work},
     records, repository, retention,
+    run_id::{self, Scope},
     subject::{self, Subject},
 };
 use crate::{Control, ControlError, error_chain, recovery};
@@ -24,7 +26,7 @@ const COMMIT_RETRY: Duration = Duration::from_secs(10);
 /// The number of IDs in one request, which become arguments of restic.
 pub(super) const FORGET_BATCH: usize = 500;
 
-type Results = BTreeMap<String, records::RunResult>;
+pub(super) type Results = BTreeMap<String, records::RunResult>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Worker<'a> {
@@ -37,7 +39,10 @@ impl<'a> Worker<'a> {
     pub(super) fn run(self, job: Job) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let result = match job.work {
-                Work::Backup => self.start(&job.names).await,
+                Work::Backup => match &job.stack {
+                    Some(stack) => Box::pin(self.save_project(stack, &job.names)).await,
+                    None => self.start(&job.names, Scope::Single).await,
+                },
                 Work::Resume => self.complete(&job.names).await,
                 Work::Forget | Work::Check | Work::Prune => self.maintain(&job).await,
             };
@@ -69,126 +74,148 @@ impl<'a> Worker<'a> {
         records::update(&self.control.store, self.config, names, edit).await
     }
 
-    /// Commits a run. The next plan resumes it.
-    async fn start(self, names: &[String]) -> Result<(), ControlError> {
+    /// Commits a run. It replaces an unfinished one, and serves the same requests.
+    pub(super) async fn start(
+        self,
+        names: &[String],
+        scope: Scope<'_>,
+    ) -> Result<(), ControlError> {
         let state = self.control.store.state();
-        let is_requested = names.iter().any(|name| {
-            let record = state.backup_record(name);
-            record.is_some_and(|record| record.body.is_requested)
-        });
-        let suffix = if is_requested {
-            retention::REQUESTED
-        } else {
-            ""
-        };
-        let id = format!("{:016x}{suffix}", rand::random::<u64>());
-        let started_at = clock::now();
+        let mut records = names.iter().filter_map(|name| state.backup_record(name));
+        let earlier = records.clone().find_map(|record| record.body.run.as_ref());
+        let is_requested = earlier.is_some_and(|run| run_id::is_requested(&run.id))
+            || records.any(|record| record.body.is_requested);
+        let id = run_id::new(rand::random(), scope, is_requested);
+        let started_at = earlier.map_or_else(clock::now, |run| run.started_at);
 
         let start = |name: &str, record: &mut BackupState| {
-            record.is_requested = false;
+            // A request that arrived during the unfinished run waits for the next run's number.
+            record.is_requested &= record.run.is_some();
             record.run = subject::named(&state, name).map(|subject| BackupRun {
                 id: id.clone(),
                 node: subject.node(self.leader),
-                revision: subject
-                    .volume
-                    .map_or_else(|| recovery::fingerprint(&state), |v| v.body.epoch),
+                revision: revision(&state, &subject),
                 started_at,
             });
         };
         self.update(names, &start).await
     }
 
-    /// Performs a committed run.
+    /// Creates the repositories that are new. Returns the failures.
+    pub(super) async fn create(
+        self,
+        state: &State,
+        names: &[String],
+    ) -> Result<Results, ControlError> {
+        let (settings, mut failures) = (&self.config.body, Results::new());
+        for name in names {
+            let record = state.backup_record(name).map(|record| &record.body);
+            if record.is_none_or(|record| record.is_created || record.run.is_none()) {
+                continue;
+            }
+
+            let _lock = self.control.hub.backups.lock(name).await;
+            let creation = repository::creation(settings, repository::named(settings, name));
+            if let Err(failure) = self.perform(self.leader, creation).await {
+                failures.insert(name.clone(), Err(failure));
+                continue;
+            }
+            let created = |_: &str, record: &mut BackupState| record.is_created = true;
+            self.update(std::slice::from_ref(name), &created).await?;
+        }
+        Ok(failures)
+    }
+
+    /// Performs a committed run of the cluster, or of one node's volumes.
     async fn complete(self, names: &[String]) -> Result<(), ControlError> {
-        let state = self.control.store.state();
+        let (hub, state) = (&self.control.hub, self.control.store.state());
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?.id;
-        let settings = &self.config.body;
-        let mut results = Results::new();
+        let mut results = self.create(&state, names).await?;
         let (mut volumes, mut common_run) = (Vec::new(), None);
 
         for name in names {
-            let record = state.backup_record(name).map(|record| &record.body);
-            let Some((record, run)) = record.and_then(|r| Some((r, r.run.as_ref()?))) else {
+            let Some(run) = run_of(&state, name).filter(|_| !results.contains_key(name)) else {
                 continue;
             };
 
-            let repository = repository::named(settings, name);
-            let _lock = self.control.hub.backups.lock(name).await;
-            if !record.is_created {
-                let creation = repository::creation(settings, repository.clone());
-                if let Err(failure) = self.perform(self.leader, creation).await {
-                    results.insert(name.clone(), Err(failure));
-                    continue;
-                }
-                let created = |_: &str, record: &mut BackupState| record.is_created = true;
-                self.update(std::slice::from_ref(name), &created).await?;
-            }
-
             if name == CLUSTER_BACKUP {
-                let saved = recovery::back_up(
-                    &self.control.hub,
-                    &state,
-                    self.leader,
-                    repository,
-                    &run.id,
-                    None,
-                );
+                let _lock = hub.backups.lock(name).await;
+                let repository = repository::named(&self.config.body, name);
+                let saved = recovery::back_up(hub, &state, self.leader, repository, &run.id, None);
                 results.insert(name.clone(), saved.await.map_err(Failure::other));
             } else {
                 common_run = Some(run);
-                volumes.push(Source {
-                    volume: name.clone(),
-                    epoch: run.revision,
-                    is_adopted: state.volume(name).is_some_and(|v| !v.body.has_data),
-                    repository,
-                });
+                volumes.push(self.source(&state, name, run.revision));
             }
         }
         if let Some(run) = common_run {
-            results.extend(self.save_volumes(cluster, run, volumes).await);
+            let action = |volumes| Action::Backup { cluster, volumes };
+            results.extend(self.save_volumes(run.node, &run.id, volumes, action).await);
         }
+        self.finish(&results, None).await
+    }
 
-        for (name, result) in &results {
+    /// Ends a run in one command. `capture` has the state and the time of a project's capture.
+    pub(super) async fn finish(
+        self,
+        results: &Results,
+        capture: Option<(&State, Timestamp)>,
+    ) -> Result<(), ControlError> {
+        for (name, result) in results {
+            self.control.hub.backups.progress.lock().remove(name);
             match result {
                 Ok((id, _)) => info!(name, id, "completed a backup"),
                 Err(error) => warn!(name, %error, "failed to take a backup"),
             }
         }
+
         let end = |name: &str, record: &mut BackupState| {
+            if let (Some((state, at)), Some(run)) = (capture, &mut record.run)
+                && let Some(subject) = subject::named(state, name)
+            {
+                (run.revision, run.started_at) = (revision(state, &subject), at);
+            }
             if let Some(result) = results.get(name) {
                 records::end_run(record, result, clock::now());
             }
         };
-        self.update(names, &end).await
+        self.update(&results.keys().cloned().collect::<Vec<_>>(), &end)
+            .await
+    }
+
+    pub(super) fn source(self, state: &State, name: &str, epoch: u64) -> Source {
+        Source {
+            volume: name.to_owned(),
+            epoch,
+            is_adopted: state.volume(name).is_some_and(|v| !v.body.has_data),
+            repository: repository::named(&self.config.body, name),
+        }
     }
 
     /// Returns a result for each of `volumes`, whatever the node answers.
-    async fn save_volumes(
+    pub(super) async fn save_volumes(
         self,
-        cluster: ClusterId,
-        run: &BackupRun,
+        home: NodeId,
+        run: &str,
         volumes: Vec<Source>,
+        action: impl FnOnce(Vec<Source>) -> Action,
     ) -> Results {
         let names: Vec<String> = volumes.iter().map(|v| v.volume.clone()).collect();
         let request = Request {
-            run: run.id.clone(),
-            action: Action::Backup { cluster, volumes },
+            run: run.to_owned(),
+            action: action(volumes),
         };
-        let progress = &self.control.hub.backups.progress;
-        let report = |new: Progress| {
-            progress.lock().insert(run.id.clone(), new);
-        };
+        let report = |new: Progress| self.control.hub.backups.report(&names, &new);
 
         let mut states = self.control.store.watch();
         let is_lost = async {
-            let down = states.wait_for(|state| node::is_down(state, run.node));
+            let down = states.wait_for(|state| node::is_down(state, home));
             down.await.is_ok()
         };
         let outcome = tokio::select! {
-            outcome = call(&self.control.hub, run.node, request, report) => outcome,
+            outcome = call(&self.control.hub, home, request, report) => outcome,
             true = is_lost => Err(Failure::other("the volume's home is down")),
         };
-        progress.lock().remove(&run.id);
 
         let results = names.into_iter().map(|name| {
             let result = match &outcome {
@@ -197,7 +224,7 @@ impl<'a> Worker<'a> {
             };
             let result = result.unwrap_or_else(|| Err(Failure::other("no result was reported")));
             let result = result.map(|backup| (backup.id, backup.bytes));
-            (name, result.map_err(|error| self.on_node(run.node, &error)))
+            (name, result.map_err(|error| self.on_node(home, &error)))
         });
         results.collect()
     }
@@ -215,7 +242,7 @@ impl<'a> Worker<'a> {
         };
 
         let node = subject.node(self.leader);
-        let repository = repository::named(&self.config.body, subject.name);
+        let repository = repository::named(&self.config.body, &subject.name);
         let (part, parts) = records::next_check(&subject.record);
         let failure = match job.work {
             Work::Check => {
@@ -230,7 +257,7 @@ impl<'a> Worker<'a> {
             _ => self.forget(&subject, cluster).await.err(),
         };
         if let Some(error) = &failure {
-            warn!(name = subject.name, %error, "failed to maintain a backup repository");
+            warn!(name = &*subject.name, %error, "failed to maintain a backup repository");
         }
 
         let (failure, now) = (failure.as_ref(), clock::now());
@@ -243,7 +270,7 @@ impl<'a> Worker<'a> {
 
     async fn forget(self, subject: &Subject<'_>, cluster: ClusterId) -> Result<(), Failure> {
         let node = subject.node(self.leader);
-        let repository = repository::named(&self.config.body, subject.name);
+        let repository = repository::named(&self.config.body, &subject.name);
         let listed = list(&self.control.hub, node, repository.clone()).await;
         let backups = listed.map_err(|failure| self.on_node(node, &failure))?;
 
@@ -256,5 +283,17 @@ impl<'a> Worker<'a> {
                 .await?;
         }
         Ok(())
+    }
+}
+
+pub(super) fn run_of<'a>(state: &'a State, name: &str) -> Option<&'a BackupRun> {
+    state.backup_record(name)?.body.run.as_ref()
+}
+
+pub(super) fn revision(state: &State, subject: &Subject<'_>) -> u64 {
+    match (subject.volume, &subject.project) {
+        (Some(volume), _) => volume.body.epoch,
+        (None, Some(project)) => project.generation,
+        (None, None) => recovery::fingerprint(state),
     }
 }

@@ -5,12 +5,15 @@
 //! leader's loop, `jobs` performs its decisions, and the other modules serve users.
 //!
 //! The leader commits a run before it starts, and its result afterwards. A new leader repeats the
-//! request of an unfinished run, which attaches it to the node's job.
+//! request of an unfinished run, which attaches it to the node's job. A project's run
+//! (`project_run`) starts again instead, because only the former leader knew what it had captured.
 
 mod jobs;
 mod node;
 mod plan;
 pub(crate) mod points;
+mod project;
+mod project_run;
 mod records;
 mod repository;
 mod requests;
@@ -33,6 +36,7 @@ pub(crate) use self::{
 };
 pub use self::{
     requests::Backups,
+    run_id::is_complete as is_complete_point,
     status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
     verify::Verification,
 };

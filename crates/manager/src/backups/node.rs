@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    object::{CLUSTER_BACKUP, NodeState},
+    object::NodeState,
     wire::{
         Open,
         backup::{Action, Backup, Event, Failure, Outcome, Progress, Repository, Request},
@@ -29,9 +29,9 @@ const RECONNECTS: u32 = 3;
 #[derive(Default)]
 pub(crate) struct Activity {
     pub(super) node: OnceLock<NodeId>,
-    /// By the ID of the run.
+    /// By the name of the volume.
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
-    cluster_repository: tokio::sync::Mutex<()>,
+    own_repositories: tokio::sync::Mutex<()>,
 }
 
 impl Activity {
@@ -40,13 +40,18 @@ impl Activity {
         self.node.get().copied()
     }
 
-    /// Keeps a user's check or removal apart from a backup of the cluster, because restic's lock
+    pub(super) fn report<'a>(&self, names: impl IntoIterator<Item = &'a String>, new: &Progress) {
+        let entries = names.into_iter().map(|name| (name.clone(), new.clone()));
+        self.progress.lock().extend(entries);
+    }
+
+    /// Keeps a user's check or removal apart from a backup by the leader, because restic's lock
     /// would make one of them fail. For a volume, the queue of its home does that.
     pub(super) async fn lock(&self, name: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        match name {
-            CLUSTER_BACKUP => Some(self.cluster_repository.lock().await),
-            _ => None,
+        if super::repository::is_volume(name) {
+            return None;
         }
+        Some(self.own_repositories.lock().await)
     }
 }
 

@@ -8,12 +8,14 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Timestamp,
-    object::{BackupFailure, CLUSTER_BACKUP, OperationSource, kind},
+    object::{BackupFailure, OperationSource, kind},
     spec::BackupTimes,
 };
 
 use super::{
     node::is_down,
+    project, repository,
+    run_id::{self, Scope},
     subject::{self, Subject, past, retry_at},
 };
 use crate::volumes::used_volumes;
@@ -23,7 +25,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_hours(7 * 24);
 /// The number of jobs that run at once, which limits the load on the target and the leader.
 const MAX_JOBS: usize = 32;
 
-/// A sequence of jobs: those of a node's volumes, or with `None` those of the cluster's repository.
+/// A sequence of jobs: those of a node's volumes, or with `None` those of the leader.
 pub(super) type Queue = Option<NodeId>;
 
 pub(super) struct View<'a> {
@@ -31,8 +33,7 @@ pub(super) struct View<'a> {
     pub(super) now: Timestamp,
     /// The time of the oldest change that the last backup of the cluster lacks.
     pub(super) unsaved_since: Option<Timestamp>,
-    /// The queues that are running a job, each with the repositories of that job.
-    pub(super) busy: &'a BTreeMap<Queue, Vec<String>>,
+    pub(super) running: &'a [Job],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +41,26 @@ pub(super) struct Job {
     pub(super) work: Work,
     /// Only a backup has more than one.
     pub(super) names: Vec<String>,
+    /// The project that a backup saves, completely or in part.
+    pub(super) stack: Option<String>,
+    /// The backup of a project occupies all of its homes.
+    pub(super) queues: BTreeSet<Queue>,
+}
+
+impl Job {
+    fn new(work: Work, stack: Option<String>, repositories: BTreeMap<String, Queue>) -> Self {
+        let mut queues: BTreeSet<Queue> = repositories.values().copied().collect();
+        // A long upload of volumes must not delay the backups of the cluster.
+        if queues.len() > 1 {
+            queues.remove(&None);
+        }
+        Self {
+            work,
+            names: repositories.into_keys().collect(),
+            stack,
+            queues,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,26 +73,20 @@ pub(super) enum Work {
     Prune,
 }
 
-pub(super) fn next_jobs(view: &View<'_>) -> BTreeMap<Queue, Job> {
+pub(super) fn next_jobs(view: &View<'_>) -> Vec<Job> {
     let state = view.state;
     if subject::active_config(state).is_none() {
-        return BTreeMap::new();
+        return Vec::new();
     }
 
-    let mut jobs = unfinished_runs(view);
-    let mut subjects = subject::all(state);
-    // After a move, the old home may still be working on the repository.
-    subjects.retain(|subject| {
-        let mut in_use = view.busy.values().flatten();
-        subject.record.run.is_none() && !in_use.any(|name| name == subject.name)
-    });
-
+    let subjects = subject::all(state);
     let read = read_by_restores(state);
     let mut due: Vec<_> = subjects
         .iter()
+        .filter(|subject| subject.record.run.is_none())
         .filter_map(|subject| {
             Some((
-                next_work(view, subject, read.contains(subject.name))?,
+                next_work(view, subject, read.contains(&*subject.name))?,
                 subject,
             ))
         })
@@ -79,20 +94,73 @@ pub(super) fn next_jobs(view: &View<'_>) -> BTreeMap<Queue, Job> {
         .collect();
     due.sort_by_key(|(work, _)| *work);
 
-    for ((_, work), subject) in due {
-        let queue = queue_of(subject);
-        let is_taken = view.busy.contains_key(&queue) || jobs.contains_key(&queue);
-        if is_taken || view.busy.len() + jobs.len() >= MAX_JOBS {
-            continue;
+    let new = due
+        .into_iter()
+        .filter_map(|((_, work), subject)| match work {
+            Work::Backup => backup(view, subject, &subjects),
+            _ => Some(Job::new(work, None, [entry(subject)].into())),
+        });
+
+    let mut queues: BTreeSet<Queue> = view
+        .running
+        .iter()
+        .flat_map(|job| job.queues.clone())
+        .collect();
+    // After a move, the old home may still be working on the repository.
+    let mut names: BTreeSet<String> = view
+        .running
+        .iter()
+        .flat_map(|job| job.names.clone())
+        .collect();
+    let startable = unfinished_runs(view).into_iter().chain(new).filter(|job| {
+        if job.names.iter().any(|name| names.contains(name)) {
+            return false;
         }
 
-        let names = match (work, queue) {
-            (Work::Backup, Some(home)) => saved_together(view, home, subject, &subjects),
-            _ => vec![subject.name.to_owned()],
-        };
-        jobs.insert(queue, Job { work, names });
+        // A waiting job reserves its queues. Otherwise they might never be free at the same time.
+        let is_free = queues.is_disjoint(&job.queues);
+        queues.extend(&job.queues);
+        names.extend(job.names.iter().cloned());
+        is_free
+    });
+    startable
+        .take(MAX_JOBS.saturating_sub(view.running.len()))
+        .collect()
+}
+
+/// Returns the run that saves `first`, unless it must wait.
+fn backup(view: &View<'_>, first: &Subject<'_>, subjects: &[Subject<'_>]) -> Option<Job> {
+    let mut saved = BTreeMap::from([entry(first)]);
+    if let Some(home) = queue_of(first) {
+        saved.extend(saved_together(view, home, first, subjects));
     }
-    jobs
+
+    let whole = subjects
+        .iter()
+        .find(|other| other.project.is_some() && other.stack == first.stack);
+    let Some((whole, stack)) = whole.zip(first.stack.as_ref()) else {
+        return Some(Job::new(Work::Backup, None, saved));
+    };
+    let members = whole.members();
+    let is_running = members
+        .iter()
+        .chain([whole])
+        .any(|own| own.record.run.is_some());
+    if is_running || project::must_wait(view.state, stack, whole.record.is_requested, view.now) {
+        return None;
+    }
+
+    let is_due = |own: &&Subject<'_>| own.due(None, view.now).is_some_and(|at| at <= view.now);
+    let ready = members.iter().filter(|member| !member.is_held(view.now));
+    saved.extend(ready.clone().filter(is_due).map(entry));
+    if is_due(&whole)
+        || members
+            .iter()
+            .all(|member| saved.contains_key(&*member.name))
+    {
+        saved.extend(ready.chain([whole]).map(entry));
+    }
+    Some(Job::new(Work::Backup, Some(stack.clone()), saved))
 }
 
 /// Returns the repositories that restores are reading. They take no locks, so nothing may be removed.
@@ -117,30 +185,52 @@ fn queue_of(subject: &Subject<'_>) -> Queue {
     subject.volume.and_then(|volume| volume.body.home)
 }
 
-/// Returns the committed runs that have no job, as after an election.
-fn unfinished_runs(view: &View<'_>) -> BTreeMap<Queue, Job> {
-    let mut runs: BTreeMap<(Queue, &str), Vec<String>> = BTreeMap::new();
+fn entry(subject: &Subject<'_>) -> (String, Queue) {
+    (subject.name.clone().into_owned(), queue_of(subject))
+}
+
+/// Returns the jobs that complete the committed runs, as after an election.
+fn unfinished_runs(view: &View<'_>) -> Vec<Job> {
+    let mut runs: BTreeMap<&str, BTreeMap<String, Queue>> = BTreeMap::new();
     for record in view.state.list::<kind::BackupRecord>() {
         if let Some(run) = &record.body.run {
-            let queue = (record.name != CLUSTER_BACKUP).then_some(run.node);
-            let names = runs.entry((queue, run.id.as_str())).or_default();
-            names.push(record.name.clone());
+            let queue = repository::is_volume(&record.name).then_some(run.node);
+            runs.entry(&run.id)
+                .or_default()
+                .insert(record.name.clone(), queue);
         }
     }
 
-    runs.retain(|(queue, _), _| !view.busy.contains_key(queue));
-    let jobs = runs.into_iter().map(|((queue, _), mut names)| {
-        // Only an equal request attaches to the node's job.
-        names.sort();
-        let work = Work::Resume;
-        (queue, Job { work, names })
+    let jobs = runs.into_iter().filter_map(|(id, mut saved)| {
+        let scope = run_id::scope(id);
+        let (Scope::Part(stack) | Scope::Project(stack)) = scope else {
+            return Some(Job::new(Work::Resume, None, saved));
+        };
+
+        if scope == Scope::Project(stack) {
+            saved.extend(latecomers(view.state, stack, view.now));
+        }
+        let waits = project::must_wait(view.state, stack, run_id::is_requested(id), view.now);
+        (!waits).then(|| Job::new(Work::Backup, Some(stack.to_owned()), saved))
     });
     jobs.collect()
 }
 
+/// Returns the volumes that could join the project's run, such as those of a new deployment.
+pub(super) fn latecomers(state: &State, stack: &str, now: Timestamp) -> Vec<(String, Queue)> {
+    let whole = project::of_stack(state, stack);
+    let members = whole.iter().flat_map(Subject::members);
+    members
+        .filter(|member| member.record.run.is_none() && !member.is_held(now))
+        .map(entry)
+        .collect()
+}
+
 /// Returns the next work on a repository, with the time at which it is due.
 fn next_work(view: &View<'_>, subject: &Subject<'_>, is_read: bool) -> Option<(Timestamp, Work)> {
-    if subject.is_held(view.now) {
+    let members = subject.members();
+    let has_only_held = !members.is_empty() && members.iter().all(|own| own.is_held(view.now));
+    if subject.is_held(view.now) || has_only_held {
         return None;
     }
 
@@ -182,17 +272,17 @@ fn next_work(view: &View<'_>, subject: &Subject<'_>, is_read: bool) -> Option<(T
     due.into_iter().min()
 }
 
-/// Returns `first` and the volumes that must be saved at the same instant, in order.
+/// Returns the volumes that are saved with `first`, because a task mounts them together.
 fn saved_together(
     view: &View<'_>,
     home: NodeId,
     first: &Subject<'_>,
     subjects: &[Subject<'_>],
-) -> Vec<String> {
+) -> Vec<(String, Queue)> {
     let tasks = view.state.tasks_on(home);
     let tasks = tasks.filter(|task| !task.status.state.is_terminal());
     let mut mounted: Vec<BTreeSet<String>> = tasks.map(|t| used_volumes(t).collect()).collect();
-    let mut group = BTreeSet::from([first.name.to_owned()]);
+    let mut group = BTreeSet::from([first.name.clone().into_owned()]);
     while let Some(index) = mounted.iter().position(|names| !names.is_disjoint(&group)) {
         group.extend(mounted.swap_remove(index));
     }
@@ -204,8 +294,8 @@ fn saved_together(
     };
     subjects
         .iter()
-        .filter(|other| group.contains(other.name) && queue_of(other) == Some(home))
-        .filter(|other| !other.is_held(view.now) && joins(other))
-        .map(|other| other.name.to_owned())
+        .filter(|other| group.contains(&*other.name) && queue_of(other) == Some(home))
+        .filter(|other| other.record.run.is_none() && !other.is_held(view.now) && joins(other))
+        .map(entry)
         .collect()
 }

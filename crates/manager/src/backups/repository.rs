@@ -6,7 +6,7 @@
 use aws_lc_rs::hmac;
 use shoal_raft_store::State;
 use shoal_types::{
-    object::{BackupSettings, CLUSTER_BACKUP, Sensitive},
+    object::{BackupSettings, CLUSTER_BACKUP, PROJECT_BACKUP, Sensitive},
     wire::backup::{Action, Repository, Target},
 };
 
@@ -20,13 +20,22 @@ pub(crate) fn volume_repository(state: &State, volume: &str) -> Option<Repositor
     ))
 }
 
-/// Returns the repository of a volume or of the cluster. Only a manager may get the latter.
+/// Returns the repository of a record. A worker may get only that of a volume.
 pub(super) fn named(settings: &BackupSettings, name: &str) -> Repository {
+    if let Some(stack) = name.strip_prefix(PROJECT_BACKUP) {
+        return super::points::project_repository(&settings.target, &settings.key, stack);
+    }
+
     let path = match name {
         CLUSTER_BACKUP => "cluster".to_owned(),
         volume => format!("volumes/{volume}"),
     };
     repository_at(&settings.target, &settings.key, path)
+}
+
+/// Returns whether the record `name` is that of a volume. The leader writes all other repositories.
+pub(super) fn is_volume(name: &str) -> bool {
+    name != CLUSTER_BACKUP && !name.starts_with(PROJECT_BACKUP)
 }
 
 /// Returns the empty repository on which nodes test the target.

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId,
-    object::{BackupConfig, BackupState, CLUSTER_BACKUP, Kind},
-    spec::BackupTimes,
+    object::{BackupConfig, BackupState, CLUSTER_BACKUP, Kind, PROJECT_BACKUP},
+    spec::{BackupTimes, check_stack_name},
     wire::backup::{Action, Backup, Failure, FailureKind, Phase, Progress},
 };
 
 use super::{
     jobs::{FORGET_BATCH, Worker},
-    node, plan, records, repository, subject,
+    node, plan, project, records, repository, subject,
 };
 use crate::{Control, ControlError};
 
@@ -35,8 +35,8 @@ impl Backups {
     }
 
     /// Returns the progress of one of a run's repositories.
-    pub fn progress(&self, run: &str, name: &str) -> Progress {
-        let last = self.0.hub.backups.progress.lock().get(run).cloned();
+    pub fn progress(&self, name: &str) -> Progress {
+        let last = self.0.hub.backups.progress.lock().get(name).cloned();
         let own = last.filter(|last| last.volume.is_empty() || last.volume == name);
         own.unwrap_or_else(|| Progress {
             phase: Phase::Running,
@@ -44,26 +44,30 @@ impl Backups {
         })
     }
 
-    /// Requests backups of `names`, or of everything. Returns the number of each one's new run.
+    /// Requests backups of `names`, or of everything. Returns the number of each one's new run,
+    /// and of the run of each project that they belong to.
     pub fn request(&self, names: Vec<String>) -> Reply<'_, BTreeMap<String, u64>> {
         Box::pin(async move {
             let (state, leader) = self.lead().await?;
             let worker = self.worker(&state, leader)?;
-            let names = requested(&state, names)?;
+            let reported = requested(&state, names)?;
+            let names = with_members(&state, &reported);
 
             let numbers = Mutex::new(BTreeMap::new());
             let request = |name: &str, record: &mut BackupState| {
                 record.is_requested = true;
                 // A run that has already started lacks the newest writes.
                 let number = record.ended_runs + 1 + u64::from(record.run.is_some());
-                numbers.lock().insert(name.to_owned(), number);
+                if reported.contains(name) {
+                    numbers.lock().insert(name.to_owned(), number);
+                }
             };
             worker.update(&names, &request).await?;
             Ok(numbers.into_inner())
         })
     }
 
-    /// Returns the backups of a volume or of the cluster, oldest first.
+    /// Returns the backups of a volume, a project or the cluster, oldest first.
     pub fn list<'a>(&'a self, name: &'a str) -> Reply<'a, Vec<Backup>> {
         Box::pin(async move {
             check_name(name)?;
@@ -189,16 +193,23 @@ pub(super) fn check_writable(state: &State) -> Result<(), ControlError> {
 fn check_name(name: &str) -> Result<(), ControlError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let is_volume = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.len() <= 255;
-    if name == CLUSTER_BACKUP || (is_volume && name.chars().all(is_allowed)) {
+    let is_project = name
+        .strip_prefix(PROJECT_BACKUP)
+        .is_some_and(|stack| check_stack_name(stack).is_ok());
+    if name == CLUSTER_BACKUP || is_project || (is_volume && name.chars().all(is_allowed)) {
         return Ok(());
     }
 
-    let message = format!("invalid name: expected the name of a volume, or {CLUSTER_BACKUP}");
+    let message =
+        format!("invalid name: expected the name of a volume or project, or {CLUSTER_BACKUP}");
     Err(ControlError::invalid("Name", message))
 }
 
-/// Checks that `names` can be backed up. No names select everything that has a schedule.
-fn requested(state: &State, mut names: Vec<String>) -> Result<Vec<String>, ControlError> {
+/// Returns `names` with their projects. No names select everything that has a schedule.
+pub(super) fn requested(
+    state: &State,
+    names: Vec<String>,
+) -> Result<BTreeSet<String>, ControlError> {
     check_writable(state)?;
     if subject::active_config(state).is_none() {
         let message = "backups are off: turn them on with \"shoal backup init\"";
@@ -208,20 +219,42 @@ fn requested(state: &State, mut names: Vec<String>) -> Result<Vec<String>, Contr
     if names.is_empty() {
         let scheduled = subject::all(state).into_iter();
         let scheduled = scheduled.filter(|subject| subject.times != BackupTimes::Off);
-        return Ok(scheduled.map(|subject| subject.name.to_owned()).collect());
+        return Ok(scheduled.map(|subject| subject.name.into_owned()).collect());
     }
 
-    names.sort();
-    names.dedup();
-    for name in &names {
-        check_name(name)?;
-        if subject::named(state, name).is_none() {
+    let mut selected = BTreeSet::new();
+    for name in names {
+        check_name(&name)?;
+        let Some(subject) =
+            subject::named(state, &name).or_else(|| project::of_stack(state, &name))
+        else {
             return Err(ControlError::precondition(format!(
-                "no volume named {name} has a home and data: see \"shoal backup ls\""
+                "no volume named {name} has a home and data, and no such project has restore points: see \"shoal backup ls\""
             )));
-        }
+        };
+
+        let whole = subject
+            .stack
+            .as_ref()
+            .and_then(|stack| project::of_stack(state, stack));
+        let all = subject.members().iter().chain([&subject]).chain(&whole);
+        selected.extend(all.map(|own| own.name.clone().into_owned()));
     }
-    Ok(names)
+    Ok(selected)
+}
+
+/// Returns `names`, and the volumes of the projects among them.
+fn with_members(state: &State, names: &BTreeSet<String>) -> Vec<String> {
+    let projects = names
+        .iter()
+        .filter_map(|name| subject::named(state, name)?.project);
+    let mut all = names.clone();
+    all.extend(
+        projects
+            .flat_map(|own| own.members)
+            .map(|own| own.name.into_owned()),
+    );
+    Vec::from_iter(all)
 }
 
 /// Returns the repository's writer, so that the work waits for its backups, or else the leader.

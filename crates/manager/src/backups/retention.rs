@@ -7,8 +7,6 @@ use shoal_types::{ClusterId, Timestamp, wire::backup::Backup};
 
 use super::subject::{CLOCK_TOLERANCE, Subject};
 
-/// The end of the ID of a run that a user has requested.
-pub(super) const REQUESTED: &str = "-requested";
 /// How long a requested backup, and the last one before a restore or failover, is kept at least.
 const GRACE: Duration = Duration::from_hours(7 * 24);
 /// Each change of the cluster causes a backup, which must not replace the one before the change.
@@ -43,7 +41,7 @@ pub(super) fn expired(
     let verified = subject.record.verified.as_ref();
     let mut expired = Vec::new();
     for (index, backup) in own.into_iter().enumerate() {
-        let is_special = epochs.insert(backup.epoch) || backup.run.ends_with(REQUESTED);
+        let is_special = epochs.insert(backup.epoch) || super::run_id::is_requested(&backup.run);
         let mut is_kept = backup.id == last.id
             || verified.is_some_and(|verified| verified.id == backup.id)
             || (is_special && now.since(backup.time) < GRACE)

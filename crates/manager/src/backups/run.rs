@@ -1,6 +1,6 @@
 //! The leader's loop that starts backups, retention and checks. It is idle without a target.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use shoal_raft_store::State;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     jobs::Worker,
-    plan::{self, Queue, View},
+    plan::{self, Job, View},
     subject::active_config,
 };
 use crate::{Control, recovery};
@@ -75,7 +75,7 @@ async fn lead(control: &Control, leader: NodeId) {
 /// Runs jobs until the settings change or the store stops.
 async fn run_jobs(worker: Worker<'_>) {
     let mut states = worker.control.watch();
-    let mut busy: BTreeMap<Queue, Vec<String>> = BTreeMap::new();
+    let mut running: Vec<Job> = Vec::new();
     let mut jobs = FuturesUnordered::new();
     let mut unsaved = Unsaved::default();
 
@@ -90,12 +90,12 @@ async fn run_jobs(worker: Worker<'_>) {
             state: &state,
             now,
             unsaved_since: unsaved.since(&state, now),
-            busy: &busy,
+            running: &running,
         });
         drop(state);
-        for (queue, job) in next {
-            busy.insert(queue, job.names.clone());
-            jobs.push(worker.run(job).map(move |()| queue));
+        for job in next {
+            running.push(job.clone());
+            jobs.push(worker.run(job.clone()).map(move |()| job));
         }
 
         let changed = async {
@@ -103,7 +103,7 @@ async fn run_jobs(worker: Worker<'_>) {
             states.changed().await
         };
         tokio::select! {
-            Some(queue) = jobs.next() => { busy.remove(&queue); }
+            Some(ended) = jobs.next() => running.retain(|job| *job != ended),
             changed = changed => if changed.is_err() { return },
             () = sleep(TICK) => {}
         }

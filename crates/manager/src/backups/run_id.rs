@@ -31,7 +31,8 @@ pub(super) fn of_tag(tag: &str) -> &str {
     tag.trim_end_matches(INCOMPLETE)
 }
 
-pub(super) fn is_complete(tag: &str) -> bool {
+/// Returns whether the restore point with this tag has all of its volumes.
+pub fn is_complete(tag: &str) -> bool {
     !tag.ends_with(INCOMPLETE)
 }
 

@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use shoal_raft_store::State;
-use shoal_types::{
-    Timestamp,
-    object::{BackupFailure, CLUSTER_BACKUP},
-    spec::BackupTimes,
-};
+use shoal_types::{Timestamp, object::BackupFailure, spec::BackupTimes};
 
 use super::subject::{self, Subject, past};
 
@@ -18,7 +14,8 @@ const TOLERATED_FAILURES: u32 = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupStatus {
-    /// `None` for the backups of the cluster.
+    name: String,
+    /// `None` for the backups of the cluster or of a project.
     pub volume: Option<String>,
     pub times: BackupTimes,
     /// A backup copies the volume, and pauses its writers.
@@ -62,11 +59,11 @@ impl BackupHealth {
 impl BackupStatus {
     /// Returns the name that selects these backups in commands.
     pub fn name(&self) -> &str {
-        self.volume.as_deref().unwrap_or(CLUSTER_BACKUP)
+        &self.name
     }
 }
 
-/// Returns the status of each volume and of the cluster, or nothing if backups are off.
+/// Returns the status of each repository, or nothing if backups are off.
 pub fn backup_statuses(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     subject::active_config(state).map_or_else(Vec::new, |_| backup_preview(state, now))
 }
@@ -75,13 +72,23 @@ pub fn backup_statuses(state: &State, now: Timestamp) -> Vec<BackupStatus> {
 pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     let is_active = subject::active_config(state).is_some();
     let subjects = subject::all(state);
-    subjects.iter().map(|s| status(s, is_active, now)).collect()
+    subjects
+        .iter()
+        .map(|s| status(state, s, is_active, now))
+        .collect()
 }
 
-fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
+fn status(state: &State, subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
     let (record, last) = (&subject.record, subject.last());
     let expected = match last {
         Some(last) => subject.next_after(past(last.started_at, now)),
+        // After an upgrade, a project is older than its first chance of a point.
+        None if subject.project.is_some() => {
+            let first_run = state
+                .backup_record(&subject.name)
+                .map_or(now, |own| own.meta.created_at);
+            Some(past(subject.changed_at.max(first_run), now))
+        }
         None => Some(past(subject.changed_at, now)),
     };
     let is_late = record.failure.is_some() || expected.is_none_or(|at| now > at.after(GRACE));
@@ -103,6 +110,7 @@ fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatu
     let next_at = subject.due(None, now).filter(|_| is_active);
 
     BackupStatus {
+        name: subject.name.clone().into_owned(),
         volume: subject.volume.map(|volume| volume.name.clone()),
         times: subject.times,
         pauses: subject.volume.is_some() && !subject.is_image(),

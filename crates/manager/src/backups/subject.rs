@@ -1,16 +1,19 @@
 //! What is backed up, and when.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Timestamp,
-    object::{BackupConfig, BackupFailure, BackupState, CLUSTER_BACKUP, LastBackup, Volume},
+    object::{
+        BackupConfig, BackupFailure, BackupState, CLUSTER_BACKUP, LastBackup, PROJECT_BACKUP,
+        Volume,
+    },
     spec::{BackupTimes, Protect, Retention, Schedule, Times},
 };
 
-use crate::coverage::rules;
-use crate::volumes::restore_points::origin;
+use super::project::{self, Project};
+use crate::{coverage::rules, volumes::restore_points::origin};
 
 /// The delay between a new target, volume or spec and its backup. Changes often come in a series.
 const SETTLE: Duration = Duration::from_mins(1);
@@ -21,11 +24,13 @@ const MAX_HOLD: Duration = Duration::from_mins(1);
 /// The clocks of two leaders may differ by this much.
 pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
 
-/// A volume with a home and data, or the cluster.
+/// A volume with a home and data, a project, or the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Subject<'a> {
-    pub(super) name: &'a str,
-    /// `None` for the cluster.
+    pub(super) name: Cow<'a, str>,
+    /// The project's name, also for one of its volumes.
+    pub(super) stack: Option<String>,
+    pub(super) project: Option<Project<'a>>,
     pub(super) volume: Option<&'a Volume>,
     pub(super) times: BackupTimes,
     pub(super) keep: Retention,
@@ -35,8 +40,8 @@ pub(super) struct Subject<'a> {
     /// When it last got a new home or new settings.
     pub(super) changed_at: Timestamp,
     /// When its home last went down or came back.
-    home_since: Timestamp,
-    jitter: u64,
+    pub(super) home_since: Timestamp,
+    pub(super) jitter: u64,
 }
 
 /// Returns the settings, unless this cluster must not write to the target.
@@ -45,12 +50,13 @@ pub(super) fn active_config(state: &State) -> Option<&BackupConfig> {
     (config.body.is_enabled && !state.is_drill() && !state.is_importing()).then_some(config)
 }
 
-/// Returns the volumes in the order of their names, and then the cluster.
+/// Returns the volumes in the order of their names, then the cluster, and then the projects.
 pub(super) fn all(state: &State) -> Vec<Subject<'_>> {
     let volumes = state.volumes().filter_map(|v| named(state, &v.name));
     let mut subjects: Vec<Subject<'_>> = volumes.filter(|s| s.volume.is_some()).collect();
-    subjects.sort_by_key(|subject| subject.name);
+    subjects.sort_by(|a, b| a.name.cmp(&b.name));
     subjects.extend(named(state, CLUSTER_BACKUP));
+    subjects.extend(project::all(state));
     subjects
 }
 
@@ -59,7 +65,9 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let meta = config.map(|config| config.meta).unwrap_or_default();
     let record = state.backup_record(name).map(|record| record.body.clone());
     let cluster = Subject {
-        name: CLUSTER_BACKUP,
+        name: CLUSTER_BACKUP.into(),
+        stack: None,
+        project: None,
         volume: None,
         times: BackupTimes::Hourly,
         keep: config.map(|config| config.body.keep).unwrap_or_default(),
@@ -71,6 +79,9 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     };
     if name == CLUSTER_BACKUP {
         return Some(cluster);
+    }
+    if let Some(stack) = name.strip_prefix(PROJECT_BACKUP) {
+        return project::subject(state, stack, cluster);
     }
 
     let volume: &Volume = state.volume(name)?;
@@ -86,8 +97,10 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
 
     let protect = volume.extensions.protect.as_deref();
     let own_retention = protect.filter(|_| !cluster.keep.all);
+    let stack = project::owner(state, name);
     Some(Subject {
-        name: &volume.name,
+        name: volume.name.as_str().into(),
+        project: None,
         volume: Some(volume),
         times: if rules::excludes(state, volume) {
             BackupTimes::Off
@@ -101,12 +114,20 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         since: cluster.since.max(volume.meta.created_at),
         changed_at: cluster.changed_at.max(volume.body.since),
         home_since: node.map_or(Timestamp::EPOCH, |node| node.status.since),
-        // The volumes of one task have the same home, so they are due together.
-        jitter: hash(home.as_str()),
+        // The volumes of a project are due together, and so are those of any other task.
+        jitter: hash(stack.as_deref().unwrap_or(home.as_str())),
+        stack,
     })
 }
 
 impl Subject<'_> {
+    /// Returns the volumes of a project.
+    pub(super) fn members(&self) -> &[Self] {
+        self.project
+            .as_ref()
+            .map_or(&[], |project| &project.members)
+    }
+
     /// Returns the node that writes to the repository.
     pub(super) fn node(&self, leader: NodeId) -> NodeId {
         let home = self.volume.and_then(|volume| volume.body.home);
@@ -129,9 +150,13 @@ impl Subject<'_> {
         })
     }
 
-    /// Backups with a lower epoch are of an earlier volume with the same name.
+    /// Backups with a lower epoch are of an earlier volume or project with the same name.
     pub(super) fn first_epoch(&self) -> u64 {
-        self.volume.map_or(0, origin)
+        let generation = self
+            .project
+            .as_ref()
+            .map_or(0, |project| project.generation);
+        self.volume.map_or(generation, origin)
     }
 
     pub(super) fn last(&self) -> Option<&LastBackup> {
@@ -141,6 +166,15 @@ impl Subject<'_> {
 
     /// Returns the first scheduled time that is later than `after`.
     pub(super) fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+        // A point is due when each of its volumes has been due.
+        if !self.members().is_empty() {
+            return self
+                .members()
+                .iter()
+                .filter_map(|member| member.next_after(after))
+                .max();
+        }
+
         let (times, offset) = match self.times {
             BackupTimes::Off => return None,
             BackupTimes::Hourly => (Times::Every(3600), self.jitter % 3600),
@@ -166,6 +200,15 @@ impl Subject<'_> {
         }
         if let Some(failure) = &self.record.failure {
             let scheduled = self.next_after(past(failure.at, now))?;
+            // The failed volumes are retried alone, so that each attempt does not pause the others.
+            if self
+                .project
+                .as_ref()
+                .is_some_and(|project| project.is_impaired(now))
+            {
+                return Some(scheduled);
+            }
+
             let retry = scheduled.min(retry_at(failure, now));
             // A failover or the home's return may have removed the cause.
             let changed_at = self.changed_at.max(self.home_since);
@@ -176,14 +219,26 @@ impl Subject<'_> {
         let changed_at = past(self.changed_at, now);
         let last = self.last().filter(|_| self.record.is_created);
         let scheduled = self.next_after(last.map_or(changed_at, |l| past(l.started_at, now)))?;
-        let unsaved_since = match (last, self.volume) {
-            (None, _) => Some(changed_at),
-            (Some(last), Some(volume)) => {
-                (last.revision != volume.body.epoch).then_some(changed_at)
-            }
-            (Some(_), None) => unsaved_since,
-        };
+        let unsaved_since = self
+            .unsaved_since(now)
+            .or(unsaved_since.filter(|_| self.name == CLUSTER_BACKUP));
         Some(unsaved_since.map_or(scheduled, |since| scheduled.min(since.after(SETTLE))))
+    }
+
+    /// Returns the time of a change that needs a backup outside the schedule.
+    fn unsaved_since(&self, now: Timestamp) -> Option<Timestamp> {
+        let changed_at = past(self.changed_at, now);
+        let is_unsaved = match (self.last().filter(|_| self.record.is_created), self.volume) {
+            (None, _) => true,
+            (Some(last), Some(volume)) => last.revision != volume.body.epoch,
+            (Some(last), None) => self.project.is_some() && last.started_at < changed_at,
+        };
+
+        let members = self
+            .members()
+            .iter()
+            .filter_map(|member| member.unsaved_since(now));
+        members.chain(is_unsaved.then_some(changed_at)).min()
     }
 }
 
@@ -202,7 +257,7 @@ pub(super) fn past(time: Timestamp, now: Timestamp) -> Timestamp {
 }
 
 /// Returns the same value on every manager and in every release.
-fn hash(id: &str) -> u64 {
+pub(super) fn hash(id: &str) -> u64 {
     let step = |sum: u64, byte: u8| sum.wrapping_mul(31).wrapping_add(u64::from(byte));
     id.bytes().fold(0, step)
 }

@@ -87,9 +87,11 @@ impl World {
             state: &self.state,
             now: self.now,
             unsaved_since: None,
-            busy: &BTreeMap::new(),
+            running: &[],
         });
-        jobs.get(&Some(node_id(1))).map(|job| job.work)
+        jobs.iter()
+            .find(|job| job.names == ["data"])
+            .map(|job| job.work)
     }
 
     /// Lets `minutes` pass, in which `failing` fails. Counts backups, removals, checks and prunes.
@@ -287,7 +289,7 @@ fn retention_spares_verified_requested_and_foreign_backups() {
         verified,
         world.backup("plain", 2),
         Backup {
-            run: retention::REQUESTED.to_owned(),
+            run: "0-requested".to_owned(),
             ..world.backup("requested", 3)
         },
         world.backup("before a restore", 4),

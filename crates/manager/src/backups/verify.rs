@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
     NodeId, TaskId, TaskState,
-    object::{BackupState, CLUSTER_BACKUP},
+    object::BackupState,
     wire::backup::{Action, Backup, Progress, Request, Restore},
 };
 
@@ -51,7 +51,9 @@ impl Backups {
             let is_damaged = state
                 .backup_record(name)
                 .is_some_and(|r| r.body.damage.is_some());
-            if request.reads_all || name == CLUSTER_BACKUP || (is_damaged && request.id.is_empty())
+            if request.reads_all
+                || !repository::is_volume(name)
+                || (is_damaged && request.id.is_empty())
             {
                 // A check locks the repository, which is a write.
                 check_writable(&state)?;
@@ -59,7 +61,7 @@ impl Backups {
             }
 
             let mut proof = "is intact";
-            if name != CLUSTER_BACKUP {
+            if repository::is_volume(name) {
                 let (volumes, start) = self.restores(&state, node, request, backup).await?;
                 let is_alone = volumes.len() == 1;
                 let (run, action) = (String::new(), Action::Verify { volumes, start });

@@ -65,7 +65,8 @@ impl Jobs {
         let (finished, result) = watch::channel(None);
         let grace = match request.action {
             _ if request.run.is_empty() => Duration::ZERO,
-            Action::Backup { .. } | Action::Upload { .. } => BACKUP_GRACE,
+            // A new leader never attaches to an upload, but captures the project again.
+            Action::Backup { .. } => BACKUP_GRACE,
             _ => OTHER_GRACE,
         };
         if !grace.is_zero() {

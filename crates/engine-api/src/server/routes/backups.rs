@@ -9,11 +9,11 @@ use shoal_api_types::convert::signed;
 use shoal_engine::clock::now;
 use shoal_manager::{
     BackupHealth, BackupStatus, Backups, State, Verification, backup_preview, backup_rules,
-    data_without_backup,
+    data_without_backup, is_complete_point,
 };
 use shoal_types::{
     format::FeatureLevel,
-    object::{BackupRecord, BackupSettings, RecoveryFile, kind},
+    object::{BackupRecord, BackupSettings, PROJECT_BACKUP, RecoveryFile, kind},
     spec::{BackupTimes, Retention},
     wire::backup::{Progress, Target},
 };
@@ -107,7 +107,10 @@ pub(crate) async fn run(
     backend: Backend,
     Json(request): Json<wire::BackupRunRequest>,
 ) -> ApiResult<Json<BTreeMap<String, u64>>> {
-    Ok(Json(backups(&backend)?.request(request.names).await?))
+    let mut runs = backups(&backend)?.request(request.names).await?;
+    // The client of release 0.4.0 looks for each name among the volumes.
+    runs.retain(|name, _| request.projects || !name.starts_with(PROJECT_BACKUP));
+    Ok(Json(runs))
 }
 
 pub(crate) async fn list(
@@ -122,6 +125,7 @@ pub(crate) async fn list(
 
     let stored = stored.into_iter().map(|backup| wire::StoredBackup {
         verified: verified.is_some_and(|verified| verified.id == backup.id),
+        incomplete: !is_complete_point(&backup.run),
         id: backup.id,
         time: backup.time.into(),
         cluster: backup.cluster.to_string(),
@@ -234,6 +238,9 @@ fn describe(state: &State, backups: &Backups) -> wire::BackupOverview {
         .list::<kind::BackupRecord>()
         .filter(|record| statuses.iter().all(|status| status.name() != record.name))
         .filter_map(|record| retained(record));
+    let (projects, repositories) = current
+        .chain(retained)
+        .partition(|own| own.name.starts_with(PROJECT_BACKUP));
 
     let selected = |is_included| -> Vec<String> {
         let rules = backup_rules(state)
@@ -246,7 +253,8 @@ fn describe(state: &State, backups: &Backups) -> wire::BackupOverview {
         target: settings.map(|s| s.target.to_string()).unwrap_or_default(),
         enabled: statuses.iter().any(|s| s.health != BackupHealth::Off),
         keep: settings.map(|s| s.keep).unwrap_or_default().to_string(),
-        repositories: current.chain(retained).collect(),
+        repositories,
+        projects,
         uncovered: data_without_backup(state),
         included: selected(true),
         excluded: selected(false),
@@ -258,7 +266,7 @@ fn repository(state: &State, backups: &Backups, status: &BackupStatus) -> wire::
     let record = record.unwrap_or_default();
     let last = record.last.filter(|_| status.last_at.is_some());
     let progress = match &record.run {
-        Some(run) => Some(backups.progress(&run.id, status.name())),
+        Some(_) => Some(backups.progress(status.name())),
         None => record.is_requested.then(Progress::default),
     };
     let schedule = match status.times {
@@ -294,7 +302,7 @@ fn repository(state: &State, backups: &Backups, status: &BackupStatus) -> wire::
     }
 }
 
-/// Describes the backups of a volume that was removed or released.
+/// Describes the backups of a volume or project that was removed or released.
 fn retained(record: &BackupRecord) -> Option<wire::BackupRepository> {
     let last = record.body.last.as_ref()?;
     Some(wire::BackupRepository {

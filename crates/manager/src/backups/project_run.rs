@@ -1,0 +1,228 @@
+//! The run of a project: one capture on all homes, their uploads, and then the restore point.
+//!
+//! Each capture has a new run ID, so backups with the same ID are always of the same instant. A job
+//! that returns without ending its run makes `plan` start it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use shoal_raft_store::State;
+use shoal_transport::clock;
+use shoal_types::{
+    ClusterId, NodeId, Timestamp,
+    object::{Point, PointSource},
+    wire::backup::{Action, Failure, FailureKind, Phase, Progress, Source},
+};
+
+use super::{
+    jobs::{Results, Worker, run_of},
+    node, plan,
+    project::{self, Project},
+    records::RunResult,
+    repository,
+    run_id::{self, INCOMPLETE, Scope},
+    subject::{self, past},
+};
+use crate::{ControlError, points, recovery};
+
+impl Worker<'_> {
+    /// Saves `names`. If they include the project's own record, this stores a restore point.
+    pub(super) async fn save_project(
+        self,
+        stack: &str,
+        names: &[String],
+    ) -> Result<(), ControlError> {
+        let (hub, store) = (&self.control.hub, &self.control.store);
+        let own = project::record_name(stack);
+        let is_whole = names.contains(&own) && project::of_stack(&store.state(), stack).is_some();
+        let scope = if is_whole {
+            Scope::Project(stack)
+        } else {
+            Scope::Part(stack)
+        };
+        self.start(names, scope).await?;
+
+        let started = store.state();
+        let cluster = started.cluster().ok_or(ControlError::NoCluster)?.id;
+        let Some(run) = names.iter().find_map(|name| run_of(&started, name)) else {
+            return Ok(());
+        };
+        let mut results = self.create(&started, names).await?;
+        let mut volumes: BTreeSet<String> = names.iter().cloned().collect();
+        volumes.retain(|name| {
+            *name != own && run_of(&started, name).is_some() && !results.contains_key(name)
+        });
+        results.extend(self.probe(&started, &volumes).await);
+        volumes.retain(|name| !results.contains_key(name));
+
+        // A deployment or a restore can begin during any of these steps.
+        let state = store.state();
+        let is_disturbed = || {
+            let (newest, now, is_requested) =
+                (store.state(), clock::now(), run_id::is_requested(&run.id));
+            now.since(past(run.started_at, now)) < project::patience(is_requested)
+                && (project::must_wait(&newest, stack, is_requested, now)
+                    || !project::has_same_specs(&state, &newest, stack)
+                    || (is_whole && !plan::latecomers(&newest, stack, now).is_empty()))
+        };
+        if is_disturbed() {
+            return Ok(());
+        }
+        let copying = Progress {
+            phase: Phase::Copying,
+            ..Progress::default()
+        };
+        hub.backups.report(&volumes, &copying);
+        let captured =
+            points::capture(hub, &state, &volumes, &format!("backup-{:.16}", run.id)).await;
+        if is_disturbed() {
+            return Ok(());
+        }
+
+        // Copying can take long, and the pause is at its end.
+        let (at, objects) = (captured.at, store.state());
+        results.extend(self.upload(&state, cluster, &run.id, captured).await);
+        if is_whole && !results.contains_key(&own) {
+            let stored = self
+                .store_point(&objects, stack, &run.id, at, &results)
+                .await;
+            results.insert(own, stored);
+        }
+        self.finish(&results, Some((&state, at))).await
+    }
+
+    /// Returns the volumes whose homes cannot write to the target. Nothing is paused for those.
+    async fn probe(self, state: &State, volumes: &BTreeSet<String>) -> Results {
+        let mut probes = Vec::new();
+        for name in volumes {
+            let pauses =
+                subject::named(state, name).filter(|own| volumes.len() > 1 || !own.is_image());
+            let home = pauses.map(|own| own.node(self.leader));
+            if let Some(home) = home.filter(|home| !node::is_down(state, *home)) {
+                let repository = repository::named(&self.config.body, name);
+                probes.push(async move {
+                    let failure = self
+                        .perform(home, Action::Probe { repository })
+                        .await
+                        .err()?;
+                    // Unlike the upload, a probe does not wait for the home's other jobs.
+                    (failure.kind != FailureKind::Locked).then(|| (name.clone(), Err(failure)))
+                });
+            }
+        }
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    async fn upload(
+        self,
+        state: &State,
+        cluster: ClusterId,
+        run: &str,
+        captured: Point,
+    ) -> Results {
+        let mut homes: BTreeMap<NodeId, Vec<Source>> = BTreeMap::new();
+        for (name, source) in &captured.volumes {
+            if let (PointSource::Snapshot { node, .. }, Some(volume)) = (source, state.volume(name))
+            {
+                homes
+                    .entry(*node)
+                    .or_default()
+                    .push(self.source(state, name, volume.body.epoch));
+            }
+        }
+
+        let mut uploads = Vec::new();
+        for (home, volumes) in homes {
+            let (snapshot, time) = (captured.id.clone(), captured.at);
+            let action = move |volumes| Action::Upload {
+                cluster,
+                volumes,
+                snapshot,
+                time,
+            };
+            uploads.push(self.save_volumes(home, run, volumes, action));
+        }
+        let uploaded = join_all(uploads).await.into_iter().flatten();
+        let missing = captured
+            .missing
+            .into_iter()
+            .map(|(name, reason)| (name, Err(Failure::other(reason))));
+        uploaded.chain(missing).collect()
+    }
+
+    /// Returns the point's ID and its size with all volumes. An incomplete point is stored, but
+    /// counts as a failure.
+    async fn store_point(
+        self,
+        state: &State,
+        stack: &str,
+        run: &str,
+        at: Timestamp,
+        results: &Results,
+    ) -> RunResult {
+        let project = project::of_stack(state, stack).and_then(|own| own.project);
+        let project =
+            project.ok_or_else(|| Failure::other("the project was removed during the run"))?;
+        let point = assemble(&project, run, at, results);
+        let tag = format!("{run}{}", if point.is_complete() { "" } else { INCOMPLETE });
+
+        let (hub, name) = (&self.control.hub, project::record_name(stack));
+        let (objects, repository) = (
+            project::objects(state, stack),
+            repository::named(&self.config.body, &name),
+        );
+        let _lock = hub.backups.lock(&name).await;
+        let saved = recovery::back_up(
+            hub,
+            &objects,
+            self.leader,
+            repository,
+            &tag,
+            Some((&point, project.generation)),
+        );
+        let (id, bytes) = saved.await.map_err(Failure::other)?;
+
+        if let Some((volume, reason)) = point.missing.first_key_value() {
+            return Err(Failure::other(format!(
+                "restore point {id:.12} is incomplete, because it lacks volume {volume}: {reason}"
+            )));
+        }
+        let sizes = results.values().flatten().map(|(_, bytes)| *bytes);
+        Ok((id, sizes.fold(bytes, u64::saturating_add)))
+    }
+}
+
+/// Returns the point that the results of a run's volumes make up.
+pub(super) fn assemble(
+    project: &Project<'_>,
+    run: &str,
+    at: Timestamp,
+    results: &Results,
+) -> Point {
+    let mut point = Point {
+        id: run.to_owned(),
+        at,
+        ..Point::default()
+    };
+    for name in &project.lost {
+        point
+            .missing
+            .insert(name.clone(), "it waits for a restore".to_owned());
+    }
+
+    for member in &project.members {
+        let name = member.name.clone().into_owned();
+        let reason = match results.get(&name) {
+            Some(Ok((id, _))) => {
+                point
+                    .volumes
+                    .insert(name, PointSource::Backup { id: id.clone() });
+                continue;
+            }
+            Some(Err(failure)) => &failure.message,
+            None => "it was being created, moved or restored",
+        };
+        point.missing.insert(name, reason.to_owned());
+    }
+    point
+}

@@ -1,6 +1,9 @@
 //! Performs the jobs that `plan` selects, and commits their results.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use shoal_raft_store::State;
@@ -8,14 +11,16 @@ use shoal_transport::clock;
 use shoal_types::{
     ClusterId, NodeId, Timestamp,
     object::{BackupConfig, BackupRun, BackupState, CLUSTER_BACKUP},
-    wire::backup::{Action, Failure, FailureKind, Outcome, Progress, Request, Source},
+    wire::backup::{
+        Action, Backup, Failure, FailureKind, LIST_LIMIT, Outcome, Progress, Request, Source,
+    },
 };
 use tracing::{info, warn};
 
 use super::{
     call, list, node,
     plan::{Job, Work},
-    records, repository, retention,
+    points, project, records, repository, retention,
     run_id::{self, Scope},
     subject::{self, Subject},
 };
@@ -268,13 +273,48 @@ impl<'a> Worker<'a> {
         self.update(&job.names, &end).await
     }
 
+    /// Returns the runs that restore points refer to, also those of projects that were removed.
+    async fn runs_with_points(self, backups: &[Backup]) -> Result<BTreeSet<String>, Failure> {
+        let mut stacks = BTreeSet::new();
+        for backup in backups {
+            if let Scope::Project(stack) = run_id::scope(&backup.run) {
+                stacks.insert(stack);
+            }
+        }
+
+        let mut runs = BTreeSet::new();
+        for stack in stacks {
+            let repository = repository::named(&self.config.body, &project::record_name(stack));
+            let listed = points::list(&self.control.hub, self.leader, repository).await;
+            let listed = listed.map_err(|failure| {
+                // Damage of the project's repository must not be recorded for the volume's.
+                Failure::other(format!(
+                    "failed to list the restore points of {stack}: {failure}"
+                ))
+            })?;
+
+            // A full list may omit older points.
+            if let Some(oldest) = listed.first().filter(|_| listed.len() >= LIST_LIMIT) {
+                let older = backups.iter().filter(|own| own.time < oldest.backup.time);
+                runs.extend(older.map(|own| own.run.clone()));
+            }
+            runs.extend(listed.into_iter().map(|point| point.backup.run));
+        }
+        Ok(runs)
+    }
+
     async fn forget(self, subject: &Subject<'_>, cluster: ClusterId) -> Result<(), Failure> {
         let node = subject.node(self.leader);
         let repository = repository::named(&self.config.body, &subject.name);
         let listed = list(&self.control.hub, node, repository.clone()).await;
         let backups = listed.map_err(|failure| self.on_node(node, &failure))?;
 
-        let expired = retention::expired(subject, cluster, &backups, clock::now());
+        let select = |points| retention::expired(subject, cluster, &backups, &points, clock::now());
+        let mut expired = select(BTreeSet::new());
+        if subject.volume.is_some() && expired.as_ref().is_some_and(|ids| !ids.is_empty()) {
+            expired = select(self.runs_with_points(&backups).await?);
+        }
+
         let message = "the last backup is no longer in the repository";
         let expired = expired.ok_or_else(|| Failure::new(FailureKind::Missing, message))?;
         for ids in expired.chunks(FORGET_BATCH) {

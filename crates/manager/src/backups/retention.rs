@@ -1,12 +1,27 @@
 //! Selects the backups that a repository no longer needs.
 
-use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::tz::Offset;
-use shoal_types::{ClusterId, Timestamp, wire::backup::Backup};
+use shoal_types::{
+    ClusterId, Timestamp, object::CLUSTER_BACKUP, spec::Retention, wire::backup::Backup,
+};
 
-use super::subject::{CLOCK_TOLERANCE, Subject};
+use super::{
+    run_id,
+    subject::{CLOCK_TOLERANCE, Subject},
+};
 
+/// How long every backup is kept, so that there is time to notice an accident.
+const RECENT: Duration = Duration::from_hours(48);
+/// Beyond this many recent backups, only one of each [`RECENT_STEP`] is kept. A list is limited,
+/// and must also have room for the parts of as many points, and for the older backups.
+const MAX_RECENT: usize = 1000;
+const RECENT_STEP: i64 = HOUR / 6;
 /// How long a requested backup, and the last one before a restore or failover, is kept at least.
 const GRACE: Duration = Duration::from_hours(7 * 24);
 /// Each change of the cluster causes a backup, which must not replace the one before the change.
@@ -14,16 +29,17 @@ const RECENT_OF_CLUSTER: usize = 10;
 const HOUR: i64 = 3_600_000_000_000;
 
 /// Returns the IDs of the backups to remove, or `None` if the last backup is not in the repository.
+/// `points` has the runs whose restore points exist. Their volumes' backups stay as long as they do.
 pub(super) fn expired(
     subject: &Subject<'_>,
     cluster: ClusterId,
     backups: &[Backup],
+    points: &BTreeSet<String>,
     now: Timestamp,
 ) -> Option<Vec<String>> {
     let last = subject.last()?;
     backups.iter().find(|backup| backup.id == last.id)?;
-    let keep = subject.keep;
-    if keep.all {
+    if subject.keep.all {
         return Some(Vec::new());
     }
 
@@ -35,30 +51,62 @@ pub(super) fn expired(
         .collect();
     own.sort_by_key(|backup| Reverse(backup.time));
 
-    let counts = [keep.hourly, keep.daily, keep.weekly, keep.monthly];
-    let mut rules = counts.map(|count| (count, None::<i64>));
-    let mut epochs = BTreeSet::new();
-    let verified = subject.record.verified.as_ref();
-    let mut expired = Vec::new();
-    for (index, backup) in own.into_iter().enumerate() {
-        let is_special = epochs.insert(backup.epoch) || super::run_id::is_requested(&backup.run);
-        let mut is_kept = backup.id == last.id
-            || verified.is_some_and(|verified| verified.id == backup.id)
-            || (is_special && now.since(backup.time) < GRACE)
-            || (subject.volume.is_none() && index < RECENT_OF_CLUSTER);
+    let mut kept = of_periods(subject.keep, &own, points);
+    kept.insert(&last.id);
+    kept.extend(subject.record.verified.iter().map(|backup| &backup.id));
 
-        for ((remaining, previous), period) in rules.iter_mut().zip(periods(backup.time)) {
-            if *remaining > 0 && previous.replace(period) != Some(period) {
-                *remaining -= 1;
-                is_kept = true;
-            }
-        }
+    let (mut epochs, mut steps, mut expired) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    for (index, backup) in own.iter().enumerate() {
+        let has_room = steps.insert(backup.time.0 / RECENT_STEP) || index < MAX_RECENT;
+        let is_special = epochs.insert(backup.epoch) || run_id::is_requested(&backup.run);
+        let age = now.since(backup.time);
+        let is_kept = kept.contains(&backup.id)
+            || points.contains(&backup.run)
+            || (has_room && age < RECENT)
+            || (is_special && age < GRACE)
+            || (subject.name == CLUSTER_BACKUP && index < RECENT_OF_CLUSTER);
 
         if !is_kept {
             expired.push(backup.id.clone());
         }
     }
     Some(expired)
+}
+
+/// Returns the best backup of each of the last periods. A period with only requested backups or
+/// incomplete points takes no scheduled backup's place.
+fn of_periods<'a>(
+    keep: Retention,
+    backups: &[&'a Backup],
+    points: &BTreeSet<String>,
+) -> BTreeSet<&'a String> {
+    let quality = |backup: &Backup| {
+        (
+            run_id::is_complete(&backup.run),
+            !run_id::is_requested(&backup.run),
+        )
+    };
+    let mut ranked = backups.to_vec();
+    ranked.sort_by_key(|backup| (quality(backup), points.contains(&backup.run), backup.time));
+
+    let mut rules =
+        [keep.hourly, keep.daily, keep.weekly, keep.monthly].map(|count| (count, BTreeMap::new()));
+    for backup in ranked {
+        for ((_, best), period) in rules.iter_mut().zip(periods(backup.time)) {
+            best.insert(period, backup);
+        }
+    }
+
+    let mut kept = BTreeSet::new();
+    for (count, best) in rules {
+        let newest = best.values().rev().copied();
+        let regular = newest
+            .clone()
+            .filter(|backup| quality(backup) == (true, true));
+        let selected = newest.zip(0..count).chain(regular.zip(0..count));
+        kept.extend(selected.map(|(backup, _)| &backup.id));
+    }
+    kept
 }
 
 /// Returns the numbers of the hour, day, week and month, in UTC. Weeks start on Monday.

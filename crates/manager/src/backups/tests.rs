@@ -1,6 +1,9 @@
 //! Tests of the decisions about backups.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
@@ -158,7 +161,7 @@ impl World {
     fn expired(&self, backups: &[Backup], hour: u64) -> Option<Vec<String>> {
         let subject = subject::named(&self.state, "data").unwrap();
         let now = self.backup("", hour);
-        retention::expired(&subject, now.cluster, backups, now.time)
+        retention::expired(&subject, now.cluster, backups, &BTreeSet::new(), now.time)
     }
 }
 
@@ -268,10 +271,8 @@ fn retention_keeps_the_newest_backup_of_each_period() {
     }
 
     let kept: Vec<&str> = backups.iter().map(|backup| backup.id.as_str()).collect();
-    assert_eq!(
-        kept,
-        ["last", "743", "1439", "1511", "1559", "1564", "1565"]
-    );
+    assert_eq!(kept[..5], ["last", "743", "1439", "1511", "1518"]);
+    assert_eq!(kept.len(), 4 + 48);
 }
 
 #[test]
@@ -303,7 +304,8 @@ fn retention_spares_verified_requested_and_foreign_backups() {
         },
         world.backup("future", 9000),
     ];
-    assert_eq!(world.expired(&backups, 9).unwrap(), ["plain"]);
+    assert_eq!(world.expired(&backups, 49), Some(Vec::new()));
+    assert_eq!(world.expired(&backups, 60).unwrap(), ["plain"]);
     assert_eq!(
         world.expired(&backups, 200).unwrap(),
         ["before a restore", "requested", "plain"]
@@ -374,7 +376,7 @@ fn backups_outlast_a_failover_but_not_a_new_claim() {
 
         assert_eq!(world.status().health, health);
         let backups = [world.backup("old", 1), world.backup("last", 2)];
-        assert_eq!(world.expired(&backups, 24), expired);
+        assert_eq!(world.expired(&backups, 72), expired);
     }
 }
 
@@ -387,4 +389,38 @@ fn a_new_home_retries_a_failed_backup_once() {
     let now = world.now;
     world.edit_volume(|volume| volume.body.since = now);
     assert_eq!(world.pass(10, failing)[0], 1);
+}
+
+#[test]
+fn requested_backups_and_incomplete_points_displace_no_scheduled_backup() {
+    let mut world = World::new(None, "2 daily");
+    world.pass(1, None);
+
+    for run in ["0-requested", "0.shop.project-incomplete"] {
+        let other = |id, hour| Backup {
+            run: run.to_owned(),
+            ..world.backup(id, hour)
+        };
+        let backups = [
+            world.backup("night", 3),
+            other("noon", 12),
+            other("next day", 36),
+            world.backup("last", 51),
+        ];
+        assert_eq!(world.expired(&backups, 500).unwrap(), ["noon"]);
+    }
+}
+
+#[test]
+fn a_frequent_schedule_leaves_room_in_the_list() {
+    let mut world = World::new(None, "7 daily");
+    world.pass(1, None);
+
+    let every_20s = (0..8640).map(|n| Backup {
+        time: START.after(Duration::from_secs(20 * n)),
+        ..world.backup(&n.to_string(), 0)
+    });
+    let backups: Vec<_> = every_20s.chain([world.backup("last", 48)]).collect();
+    let kept = backups.len() - world.expired(&backups, 48).unwrap().len();
+    assert!((1200..1300).contains(&kept), "{kept}");
 }

@@ -103,9 +103,9 @@ fn backups_run_automatically_on_their_schedule() {
     after("_cluster", 2);
     after("data", 4);
 
-    // One backup remains of each hour, and the test may span two.
+    // Retention has run after each backup, and keeps the recent ones.
     let count = || try_shoal(host, "backup ls -q data").stdout.lines().count();
-    wait_for("retention", count, |count| (1..=2).contains(count));
+    wait_for("retention", count, |count| *count >= 4);
 }
 
 #[test]

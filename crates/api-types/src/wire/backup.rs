@@ -99,6 +99,8 @@ object! {
     BackupRunRequest {
         /// Empty selects the cluster, and all volumes whose schedule is not `off`.
         names: Vec<String> = "Names" omitempty;
+        /// Dismisses the problem that the backups of these volumes have shrunk.
+        accept_size: bool = "AcceptSize" omitempty;
         /// The response also has the runs of the projects that are saved.
         projects: bool = "Projects" omitempty;
     }

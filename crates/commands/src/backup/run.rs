@@ -22,6 +22,9 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
+    /// Dismiss the problem that the backups of these volumes have shrunk
+    #[arg(long, requires = "names")]
+    accept_size: bool,
     /// Exit immediately instead of waiting for the backups
     #[arg(short, long)]
     detach: bool,
@@ -36,6 +39,7 @@ pub(crate) struct RunArgs {
 pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) -> Result {
     let request = BackupRunRequest {
         names: args.names,
+        accept_size: args.accept_size,
         projects: true,
     };
     let mut pending = api.run_backups(&request).await?;

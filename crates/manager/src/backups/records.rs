@@ -3,16 +3,20 @@
 use shoal_raft_store::{Change, ProposeError, Rejection, State, Store};
 use shoal_types::{
     Id, Timestamp,
-    object::{BackupConfig, BackupFailure, BackupRecord, BackupState, LastBackup},
+    format::FeatureLevel,
+    object::{BackupConfig, BackupFailure, BackupRecord, BackupState, LastBackup, Shrinkage},
     wire::backup::{Failure, FailureKind},
 };
 
+use super::subject;
 use crate::{ControlError, Unavailable, propose};
 
 /// Daily checks read all data in this many days.
 const CHECK_PARTS: u8 = 30;
 /// The longest stored message, in characters.
 const MESSAGE_LIMIT: usize = 1024;
+/// A smaller loss counts only if nothing is left, because small files vary widely in size.
+const MIN_LOSS: u64 = 4 << 10;
 const MAX_CONFLICTS: u32 = 10;
 
 /// The ID and the size of a new backup.
@@ -125,12 +129,44 @@ pub(super) fn edited(
     );
     let before = record.body.clone();
     edit(&mut record.body);
+    if let Some(new) = &record.body.last
+        && before.last.as_ref() != Some(new)
+    {
+        record.extensions.shrinkage = shrinkage(state, name, new).map(Box::new);
+    }
 
     match stored {
         _ if record.body == before => None,
         Some(stored) => Some(Change::update_named(stored.meta.version, record.into())),
         None => Some(Change::create_named(record)),
     }
+}
+
+/// Returns the loss of size that a volume's `new` backup starts or continues.
+fn shrinkage(state: &State, name: &str, new: &LastBackup) -> Option<Shrinkage> {
+    let subject = subject::named(state, name)
+        .filter(|own| own.volume.is_some() && state.supports(FeatureLevel::CHANGES))?;
+    let sudden = subject.last().map(|last| Shrinkage {
+        before: last.clone(),
+        at: new.started_at,
+    });
+
+    subject
+        .shrinkage
+        .cloned()
+        .into_iter()
+        .chain(sudden)
+        .find(|loss| {
+            let lost = loss.before.bytes.saturating_sub(new.bytes);
+            lost > new.bytes && (lost >= MIN_LOSS || new.bytes == 0)
+        })
+}
+
+/// Returns the change that dismisses a volume's loss of size.
+pub(super) fn accept_size(state: &State, name: &str) -> Option<Change> {
+    let mut record = BackupRecord::clone(state.backup_record(name)?);
+    record.extensions.shrinkage.take()?;
+    Some(Change::update_named(record.meta.version, record.into()))
 }
 
 /// Edits the records in one command, unless the cluster no longer has the settings `config`.

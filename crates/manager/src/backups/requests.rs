@@ -46,12 +46,19 @@ impl Backups {
 
     /// Requests backups of `names`, or of everything. Returns the number of each one's new run,
     /// and of the run of each project that they belong to.
-    pub fn request(&self, names: Vec<String>) -> Reply<'_, BTreeMap<String, u64>> {
+    pub fn request(
+        &self,
+        names: Vec<String>,
+        accepts_size: bool,
+    ) -> Reply<'_, BTreeMap<String, u64>> {
         Box::pin(async move {
             let (state, leader) = self.lead().await?;
             let worker = self.worker(&state, leader)?;
             let reported = requested(&state, names)?;
             let names = with_members(&state, &reported);
+            if accepts_size {
+                self.accept_sizes(&reported).await?;
+            }
 
             let numbers = Mutex::new(BTreeMap::new());
             let request = |name: &str, record: &mut BackupState| {
@@ -65,6 +72,16 @@ impl Backups {
             worker.update(&names, &request).await?;
             Ok(numbers.into_inner())
         })
+    }
+
+    async fn accept_sizes(&self, names: &BTreeSet<String>) -> Result<(), ControlError> {
+        let changes = |state: &State| -> Result<Vec<Change>, ControlError> {
+            Ok(names
+                .iter()
+                .filter_map(|name| records::accept_size(state, name))
+                .collect())
+        };
+        records::commit(&self.0.store, &changes).await
     }
 
     /// Returns the backups of a volume, a project or the cluster, oldest first.
@@ -119,6 +136,10 @@ impl Backups {
                         .collect())
                 };
                 records::commit(&self.0.store, &changes).await?;
+                let loss = subject::named(&state, name).and_then(|own| own.shrinkage);
+                if loss.is_some_and(|loss| selected.contains(&loss.before.id)) {
+                    self.accept_sizes(&[name.to_owned()].into()).await?;
+                }
 
                 let selected: Vec<String> = selected.into_iter().collect();
                 for ids in selected.chunks(FORGET_BATCH) {

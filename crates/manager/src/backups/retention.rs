@@ -54,6 +54,17 @@ pub(super) fn expired(
     let mut kept = of_periods(subject.keep, &own, points);
     kept.insert(&last.id);
     kept.extend(subject.record.verified.iter().map(|backup| &backup.id));
+    kept.extend(subject.shrinkage.map(|loss| &loss.before.id));
+    for loss in subject
+        .members()
+        .iter()
+        .filter_map(|member| member.shrinkage)
+    {
+        let before = own
+            .iter()
+            .find(|point| point.time < loss.at && run_id::is_complete(&point.run));
+        kept.extend(before.map(|point| &point.id));
+    }
 
     let (mut epochs, mut steps, mut expired) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for (index, backup) in own.iter().enumerate() {

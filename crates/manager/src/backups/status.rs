@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use shoal_raft_store::State;
-use shoal_types::{Timestamp, object::BackupFailure, spec::BackupTimes};
+use shoal_types::{
+    Timestamp,
+    object::{BackupFailure, LastBackup},
+    spec::BackupTimes,
+};
 
 use super::subject::{self, Subject, past};
 
@@ -27,6 +31,8 @@ pub struct BackupStatus {
     pub health: BackupHealth,
     /// Set if the last run failed.
     pub error: Option<String>,
+    /// The last backup before a sudden loss of size.
+    pub shrunk_from: Option<LastBackup>,
     pub damage: Option<String>,
     /// Set if retention or checks keep failing.
     pub maintenance_error: Option<String>,
@@ -119,6 +125,10 @@ fn status(state: &State, subject: &Subject<'_>, is_active: bool, now: Timestamp)
         size: last.map_or(0, |last| last.bytes),
         health,
         error: record.failure.as_ref().map(message),
+        shrunk_from: subject
+            .shrinkage
+            .filter(|_| last.is_some())
+            .map(|loss| loss.before.clone()),
         damage: record.damage.clone(),
         maintenance_error: lasting.filter(|_| health != BackupHealth::Off).map(message),
     }

@@ -7,7 +7,7 @@ use shoal_types::{
     NodeId, Timestamp,
     object::{
         BackupConfig, BackupFailure, BackupState, CLUSTER_BACKUP, LastBackup, PROJECT_BACKUP,
-        Volume,
+        Shrinkage, Volume,
     },
     spec::{BackupTimes, Protect, Retention, Schedule, Times},
 };
@@ -35,6 +35,7 @@ pub(super) struct Subject<'a> {
     pub(super) times: BackupTimes,
     pub(super) keep: Retention,
     pub(super) record: BackupState,
+    pub(super) shrinkage: Option<&'a Shrinkage>,
     /// When backups first applied to it.
     pub(super) since: Timestamp,
     /// When it last got a new home or new settings.
@@ -72,6 +73,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         times: BackupTimes::Hourly,
         keep: config.map(|config| config.body.keep).unwrap_or_default(),
         record: record.unwrap_or_default(),
+        shrinkage: None,
         since: meta.created_at,
         changed_at: meta.updated_at,
         home_since: Timestamp::EPOCH,
@@ -111,6 +113,10 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
             crate::volumes::protection::retention(state, protect.keep)
         }),
         record: cluster.record,
+        shrinkage: state
+            .backup_record(name)
+            .and_then(|record| record.extensions.shrinkage.as_deref())
+            .filter(|loss| loss.before.revision >= origin(volume)),
         since: cluster.since.max(volume.meta.created_at),
         changed_at: cluster.changed_at.max(volume.body.since),
         home_since: node.map_or(Timestamp::EPOCH, |node| node.status.since),

@@ -26,6 +26,17 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
     let name = status.name();
     let command = |verb: &str| format!("shoal backup {verb} {}", quoted(name));
 
+    if let Some(before) = &status.shrunk_from {
+        let message = format!(
+            "has shrunk from {} to {} bytes. Backup {:.12} has the earlier data. If that is intended, run: {}",
+            before.bytes,
+            status.size,
+            before.id,
+            command("run --accept-size")
+        );
+        findings.add_volume(ProblemKind::BackupShrunk, name, &message, command("ls"));
+    }
+
     if let Some(damage) = &status.damage {
         let message = format!("has a damaged repository, so a restore may fail: {damage}");
         findings.add_volume(

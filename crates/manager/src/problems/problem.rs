@@ -64,6 +64,7 @@ kinds! {
     SubnetOverlap: "subnet_overlap", "network", critical false;
     BackupTargetShared: "backup_target_shared", "backup", critical false;
     ProgramMissing: "program_missing", "node", critical false;
+    BackupShrunk: "backup_shrunk", "backup", critical false;
     BackupOverdue: "backup_overdue", "backup", critical false;
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;
     BackupPauseLong: "backup_pause_long", "backup", critical false;

@@ -68,7 +68,8 @@ fn maintain_a_repository(host: Host) {
     // A requested backup expires after a week, when the first prune is also due.
     let large_packs = || sh(&repository, "find data -size +2M || true");
     assert_ne!(large_packs(), "");
-    fs::remove_file(data(host).join("large")).unwrap();
+    // The size stays, because the backup before a loss would not expire.
+    sh(&data(host), "truncate --reference large zeros; rm large");
     let expected = sh(&data(host), DESCRIBE_FILES);
     host.set_clock(8 * DAY);
     wait_up_to(TIMEOUT, "the prune", large_packs, String::is_empty);

@@ -107,7 +107,9 @@ pub(crate) async fn run(
     backend: Backend,
     Json(request): Json<wire::BackupRunRequest>,
 ) -> ApiResult<Json<BTreeMap<String, u64>>> {
-    let mut runs = backups(&backend)?.request(request.names).await?;
+    let mut runs = backups(&backend)?
+        .request(request.names, request.accept_size)
+        .await?;
     // The client of release 0.4.0 looks for each name among the volumes.
     runs.retain(|name, _| request.projects || !name.starts_with(PROJECT_BACKUP));
     Ok(Json(runs))

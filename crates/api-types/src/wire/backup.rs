@@ -115,6 +115,8 @@ object! {
         size: u64 = "Size";
         /// This is the newest backup that was verified.
         verified: bool = "Verified";
+        /// Its volume or project was removed or replaced afterwards, so it never expires.
+        retained: bool = "Retained" omitempty;
         /// This restore point lacks a volume.
         incomplete: bool = "Incomplete" omitempty;
     }

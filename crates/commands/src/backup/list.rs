@@ -174,5 +174,9 @@ fn backup_row(backup: &StoredBackup) -> Row {
 }
 
 fn note(backup: &StoredBackup) -> &'static str {
-    if backup.incomplete { "incomplete" } else { "" }
+    match (backup.incomplete, backup.retained) {
+        (true, _) => "incomplete",
+        (false, true) => "before removal or replacement",
+        (false, false) => "",
+    }
 }

@@ -17,6 +17,7 @@ mod project_run;
 mod records;
 mod repository;
 mod requests;
+mod retained;
 mod retention;
 mod rival;
 mod run;
@@ -32,10 +33,12 @@ pub(crate) use self::{
     node::{Activity, call, list},
     records::commit,
     repository::{repository_at, volume_repository},
+    retained::check_latest,
     run::run,
 };
 pub use self::{
     requests::Backups,
+    retained::{is_retained, retained_notes},
     run_id::is_complete as is_complete_point,
     status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
     verify::Verification,

@@ -9,7 +9,7 @@ use shoal_api_types::convert::signed;
 use shoal_engine::clock::now;
 use shoal_manager::{
     BackupHealth, BackupStatus, Backups, State, Verification, backup_preview, backup_rules,
-    data_without_backup, is_complete_point,
+    data_without_backup, is_complete_point, is_retained,
 };
 use shoal_types::{
     format::FeatureLevel,
@@ -127,6 +127,7 @@ pub(crate) async fn list(
 
     let stored = stored.into_iter().map(|backup| wire::StoredBackup {
         verified: verified.is_some_and(|verified| verified.id == backup.id),
+        retained: is_retained(&state, &name, &backup),
         incomplete: !is_complete_point(&backup.run),
         id: backup.id,
         time: backup.time.into(),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use shoal_manager::{
     DryRun, GroupForecast, State, backup_notes, check_volume_options, points::Coverage,
-    protection_notes, snapshot_volumes,
+    protection_notes, retained_notes, snapshot_volumes,
 };
 use shoal_types::{
     object::{Kind, kind},
@@ -121,6 +121,8 @@ pub(super) async fn check(
         verdict.groups = run.groups(&names).into_iter().map(group).collect();
         verdict.empty_volumes = run.empty_volumes(&names);
         verdict.protection_notes = protection_notes(run.state(), &names);
+        let retained = retained_notes(run.state(), &names, &verdict.empty_volumes);
+        verdict.protection_notes.extend(retained);
         verdict
             .protection_notes
             .extend(backup_notes(run.state(), &names));

@@ -7,6 +7,8 @@ mod rules;
 mod run;
 mod ssh_keys;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::{Client, ClientError},
@@ -22,7 +24,11 @@ use crate::{
         progress::{self, Board},
     },
     session::Session,
+    stack::retry::retry,
 };
+
+const VERIFY_ATTEMPTS: u32 = 5;
+const ELECTION_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -174,22 +180,33 @@ async fn verify(api: &Client, overview: BackupOverview, args: VerifyArgs) -> Res
 
     let mut errors = Vec::new();
     for name in &names {
-        let call = api
-            .verify_backup(name)
-            .query("id", args.id.as_deref().unwrap_or_default())
-            .flag("start", args.start)
-            .flag("all-data", args.all_data);
-        match progress::stream(call, Board::on_stderr(false)).await {
-            Ok(serde_json::Value::String(proof)) => {
-                report(name, &args.names, &format!("{name}: {proof}"))?
-            }
-            Ok(_) => errors.push(CliError::message(format!(
-                "the verification of {name} was interrupted: run the command again"
-            ))),
+        match verify_one(api, name, &args).await {
+            Ok(proof) => report(name, &args.names, &format!("{name}: {proof}"))?,
             Err(error) => errors.push(error),
         }
     }
     CliError::all(errors)
+}
+
+/// Returns what was proved. A verification changes no data, so it is repeated after an election.
+async fn verify_one(api: &Client, name: &str, args: &VerifyArgs) -> Result<String> {
+    for _ in 0..VERIFY_ATTEMPTS {
+        let attempt = async |_| {
+            let call = api
+                .verify_backup(name)
+                .query("id", args.id.as_deref().unwrap_or_default())
+                .flag("start", args.start)
+                .flag("all-data", args.all_data);
+            progress::stream(call, Board::on_stderr(false)).await
+        };
+        if let serde_json::Value::String(proof) = retry(attempt).await? {
+            return Ok(proof);
+        }
+        tokio::time::sleep(ELECTION_DELAY).await;
+    }
+    Err(CliError::message(format!(
+        "the verification of {name} was interrupted: run the command again"
+    )))
 }
 
 fn warn_of_uncovered(overview: &BackupOverview) {

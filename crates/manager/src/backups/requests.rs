@@ -165,6 +165,11 @@ impl Backups {
         })
     }
 
+    /// Returns whether a quorum confirms that this manager is still the leader.
+    pub fn is_leading(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.lead().await.is_ok() })
+    }
+
     /// Returns the current state and this node, if this manager is the leader.
     pub(super) async fn lead(&self) -> Result<(Arc<State>, NodeId), ControlError> {
         let state = self.0.state().await?;

@@ -177,7 +177,11 @@ pub(crate) async fn verify(
         });
     };
     let work = async move {
-        let proof = backups.verify(&request, Box::new(report)).await?;
+        let proof = match backups.verify(&request, Box::new(report)).await {
+            // An error in a stream has no code. Without a result, the client asks again.
+            Err(_) if !backups.is_leading().await => return Ok(Vec::new()),
+            result => result?,
+        };
         Ok::<_, ApiError>(vec![wire::Progress {
             aux: Some(proof.into()),
             ..wire::Progress::default()

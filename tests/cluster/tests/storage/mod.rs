@@ -1,5 +1,7 @@
 //! Backups, recovery, snapshots, replicas and failover.
 
+mod backup_points;
+mod backup_points_slow;
 mod backups;
 mod backups_slow;
 mod capture;

@@ -1,5 +1,7 @@
 //! Tests of the decisions about backups.
 
+mod projects;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

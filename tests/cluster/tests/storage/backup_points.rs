@@ -1,0 +1,90 @@
+//! The restore points that backups take of a project.
+
+use cluster_tests::{
+    Host,
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    wait_for,
+};
+use serde_json::{Value, json};
+
+use super::{
+    protect::{QUICK, project},
+    restic::{init_directory, recovery_key, sh},
+};
+
+/// Runs restic on a repository without Shoal. `rest` may continue with a pipe.
+pub(super) fn restic(host: &Host, repository: &str, rest: &str) -> String {
+    let key = recovery_key(host);
+    sh(
+        host.dir(),
+        &format!("RESTIC_PASSWORD={key} restic --no-cache --no-lock -r target/{repository} {rest}"),
+    )
+}
+
+pub(super) fn newest_point(host: &Host) -> Value {
+    serde_json::from_str(&restic(
+        host,
+        "projects/shop",
+        "dump latest cluster.tar | tar -xO point.json",
+    ))
+    .unwrap()
+}
+
+#[test]
+fn a_point_is_readable_with_restic_and_outlasts_its_project() {
+    let host = &Host::local();
+    load_busybox(host);
+    init_directory(host);
+    let deploy = project(host, QUICK, "");
+    shoal(host, "project -p shop env set PASSWORD=swordfish");
+    shoal(host, &deploy);
+    host.shoal(&["exec", "shop_db", "sh", "-c", "echo order >/data/rows"]);
+
+    let saved = shoal(host, "backup run shop_data");
+    let point = newest_point(host);
+    let id = point["volumes"]["shop_data"]["Backup"]["id"]
+        .as_str()
+        .unwrap();
+    assert_eq!(saved, format!("shop_data: saved 6B as backup {id:.12}\n"));
+    assert_eq!(point["missing"], json!({}));
+    assert_eq!(
+        restic(host, "volumes/shop_data", &format!("dump {id} /data/rows")),
+        "order\n"
+    );
+    let files = restic(
+        host,
+        "projects/shop",
+        "dump latest cluster.tar | tar -xO secrets services",
+    );
+    contains_all(&files, &["swordfish", "shop_db"]);
+    assert_eq!(shoal(host, "backup ls -q"), "shop_data\n_cluster\n");
+    assert_eq!(shoal(host, "backup ls -q --projects"), "_project.shop\n");
+
+    shoal(host, "project rm -p shop --volumes --yes");
+    let from = format!("--from {id:.12}");
+    contains_all(
+        &shoal(host, &deploy),
+        &[
+            "shoal project restore",
+            "shoal volume restore shop_data",
+            &from,
+        ],
+    );
+    wait_for(
+        "a point",
+        || try_shoal(host, "backup run shop"),
+        |run| run.status.success(),
+    );
+    refused(
+        &try_shoal(host, "volume restore shop_data --from latest"),
+        &from,
+    );
+    for name in ["shop", "shop_data"] {
+        let list = shoal(host, &format!("backup ls {name}"));
+        let marks: Vec<_> = list
+            .lines()
+            .map(|line| line.contains("before removal"))
+            .collect();
+        assert!(marks[1] && marks.ends_with(&[false]), "{list}");
+    }
+}

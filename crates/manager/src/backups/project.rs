@@ -12,6 +12,7 @@ use shoal_types::{
 
 use super::subject::{self, Subject, past};
 use crate::{
+    coverage::rules,
     deployments,
     volumes::{restore_points::claimed_at, sets, strength::extended},
 };
@@ -82,10 +83,11 @@ pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> O
         .list_in_stack::<kind::Secret>(stack)
         .map(|secret| secret.meta)
         .collect();
-    let is_preview = stored.is_some_and(|stored| stored.expiry.is_some());
+    let is_excluded = rules::excludes_stack(state, stack);
     // After `project rm`, a point of only the variables would hide the last one with the data.
     let has_services = state.services_in_stack(stack).next().is_some();
-    if members.is_empty() && (secrets.is_empty() || is_preview || !has_services || !lost.is_empty())
+    if members.is_empty()
+        && (secrets.is_empty() || is_excluded || !has_services || !lost.is_empty())
     {
         return None;
     }
@@ -136,7 +138,9 @@ pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> O
 fn is_lost(state: &State, name: &str) -> bool {
     state.volume(name).is_some_and(|volume| {
         let protect = volume.extensions.protect.as_deref();
-        volume.extensions.awaits_restore && protect.is_none_or(|own| own.backup != BackupTimes::Off)
+        volume.extensions.awaits_restore
+            && !rules::excludes(state, volume)
+            && protect.is_none_or(|own| own.backup != BackupTimes::Off)
     })
 }
 
@@ -179,6 +183,9 @@ pub(super) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Tim
             .renewed_at
             .is_some_and(|at| age(at) < LeaseState::EXPIRY)
     });
+    let restore = state
+        .get_by_name::<kind::ProjectRestore>(stack)
+        .filter(|own| own.body.progress.is_active());
     let members = of_stack(state, stack)
         .and_then(|own| own.project)
         .into_iter()
@@ -187,6 +194,7 @@ pub(super) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Tim
 
     held.map(|volume| volume.meta.updated_at)
         .chain(lease.map(|lease| lease.meta.created_at))
+        .chain(restore.map(|restore| restore.meta.updated_at))
         .any(|since| age(since) < patience(is_requested))
 }
 

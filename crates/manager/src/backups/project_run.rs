@@ -73,7 +73,7 @@ impl Worker<'_> {
             ..Progress::default()
         };
         hub.backups.report(&volumes, &copying);
-        let captured =
+        let mut captured =
             points::capture(hub, &state, &volumes, &format!("backup-{:.16}", run.id)).await;
         if is_disturbed() {
             return Ok(());
@@ -81,6 +81,15 @@ impl Worker<'_> {
 
         // Copying can take long, and the pause is at its end.
         let (at, objects) = (captured.at, store.state());
+        let is_mixed = |state: &State| state.restore_of(stack).is_some_and(|own| own.is_mixed);
+        if is_mixed(&state) || is_mixed(&objects) {
+            let reason = "its project is partly restored: see \"shoal status\"";
+            let names = std::mem::take(&mut captured.volumes).into_keys();
+            captured
+                .missing
+                .extend(names.map(|name| (name, reason.to_owned())));
+        }
+
         results.extend(self.upload(&state, cluster, &run.id, captured).await);
         if is_whole && !results.contains_key(&own) {
             let stored = self

@@ -36,7 +36,7 @@ pub(super) fn skips_preview(state: &State, stack: &str) -> bool {
         && verdict(state, &Selector::Stack(stack.to_owned())) != Some(true)
 }
 
-fn excludes_stack(state: &State, stack: &str) -> bool {
+pub(crate) fn excludes_stack(state: &State, stack: &str) -> bool {
     verdict(state, &Selector::Stack(stack.to_owned())) == Some(false) || skips_preview(state, stack)
 }
 

@@ -292,7 +292,7 @@ async fn measure(directory: &Path) -> Result<Size, Failure> {
 }
 
 fn is_run(run: &str) -> bool {
-    run.is_empty() || (run.len() <= 128 && is_name(run))
+    run.is_empty() || (run.len() <= 256 && is_name(run))
 }
 
 fn check_id(id: &str) -> Result<(), Failure> {

@@ -78,19 +78,17 @@ pub fn backup_statuses(state: &State, now: Timestamp) -> Vec<BackupStatus> {
 pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     let is_active = subject::active_config(state).is_some();
     let subjects = subject::all(state);
-    subjects
-        .iter()
-        .map(|s| status(state, s, is_active, now))
-        .collect()
+    subjects.iter().map(|s| status(s, is_active, now)).collect()
 }
 
-fn status(state: &State, subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
+fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
     let (record, last) = (&subject.record, subject.last());
     let expected = match last {
         Some(last) => subject.next_after(past(last.started_at, now)),
         // After an upgrade, a project is older than its first chance of a point.
         None if subject.project.is_some() => {
-            let first_run = state
+            let first_run = subject
+                .state
                 .backup_record(&subject.name)
                 .map_or(now, |own| own.meta.created_at);
             Some(past(subject.changed_at.max(first_run), now))

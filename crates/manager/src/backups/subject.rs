@@ -13,20 +13,25 @@ use shoal_types::{
 };
 
 use super::project::{self, Project};
-use crate::{coverage::rules, volumes::restore_points::origin};
+use crate::{
+    coverage::rules,
+    volumes::{
+        lifecycle::{self, Action},
+        restore_points::origin,
+    },
+};
 
 /// The delay between a new target, volume or spec and its backup. Changes often come in a series.
 const SETTLE: Duration = Duration::from_mins(1);
 /// The delay after a failure doubles from [`SETTLE`] to this limit.
 const MAX_RETRY: Duration = Duration::from_hours(1);
-/// How long a requested backup waits for one phase of a move, restore or conversion.
-const MAX_HOLD: Duration = Duration::from_mins(1);
 /// The clocks of two leaders may differ by this much.
 pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
 
 /// A volume with a home and data, a project, or the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Subject<'a> {
+    pub(super) state: &'a State,
     pub(super) name: Cow<'a, str>,
     /// The project's name, also for one of its volumes.
     pub(super) stack: Option<String>,
@@ -66,6 +71,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let meta = config.map(|config| config.meta).unwrap_or_default();
     let record = state.backup_record(name).map(|record| record.body.clone());
     let cluster = Subject {
+        state,
         name: CLUSTER_BACKUP.into(),
         stack: None,
         project: None,
@@ -101,6 +107,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let own_retention = protect.filter(|_| !cluster.keep.all);
     let stack = project::owner(state, name);
     Some(Subject {
+        state,
         name: volume.name.as_str().into(),
         project: None,
         volume: Some(volume),
@@ -150,9 +157,11 @@ impl Subject<'_> {
     /// That may never happen, so a requested backup eventually saves the current data.
     pub(super) fn is_held(&self, now: Timestamp) -> bool {
         self.volume.is_some_and(|volume| {
-            let is_changing = volume.body.is_frozen() || volume.extensions.operation.is_some();
-            let is_slow = now.since(past(volume.meta.updated_at, now)) >= MAX_HOLD;
-            is_changing && !(is_slow && self.record.is_requested)
+            if self.record.is_requested {
+                lifecycle::check(self.state, volume, Action::Backup, now).is_err()
+            } else {
+                !lifecycle::permits(self.state, volume, Action::Backup)
+            }
         })
     }
 

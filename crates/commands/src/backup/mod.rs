@@ -79,7 +79,7 @@ pub(crate) struct VerifyArgs {
     /// Also run the service's image and health check on the restored data, without a network
     #[arg(long)]
     start: bool,
-    /// The default is the cluster and all volumes
+    /// Volumes or projects. The default is the cluster and all volumes
     #[arg(value_name = "VOLUME")]
     names: Vec<String>,
 }
@@ -168,12 +168,6 @@ async fn verify(api: &Client, overview: BackupOverview, args: VerifyArgs) -> Res
         let scheduled = overview
             .repositories
             .into_iter()
-            .chain(
-                overview
-                    .projects
-                    .into_iter()
-                    .filter(|r| r.last_at.is_some()),
-            )
             .filter(|r| r.schedule != "off");
         names = scheduled.map(|repository| repository.name).collect();
     }
@@ -181,7 +175,7 @@ async fn verify(api: &Client, overview: BackupOverview, args: VerifyArgs) -> Res
     let mut errors = Vec::new();
     for name in &names {
         match verify_one(api, name, &args).await {
-            Ok(proof) => report(name, &args.names, &format!("{name}: {proof}"))?,
+            Ok(proof) => output::line(format!("{name}: {proof}"))?,
             Err(error) => errors.push(error),
         }
     }

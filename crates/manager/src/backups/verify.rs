@@ -1,24 +1,25 @@
 //! The request that tests a backup by restoring it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
+use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
     NodeId, TaskId, TaskState,
-    object::BackupState,
+    object::{BackupState, PROJECT_BACKUP, PointSource},
     wire::backup::{Action, Backup, Progress, Request, Restore},
 };
 
 use super::{
     jobs::Worker,
-    node, records, repository,
+    node, points, records, repository,
     requests::{Backups, Reply, check_writable, failed, select, working_node},
     subject, volume_repository,
 };
 use crate::{ControlError, volumes::used_volumes};
 
-/// A request to test the backups of a volume or of the cluster.
+/// A request to test the backups of a volume, a project or the cluster.
 #[derive(Debug, Clone)]
 pub struct Verification {
     pub name: String,
@@ -61,7 +62,11 @@ impl Backups {
             }
 
             let mut proof = "is intact";
-            if repository::is_volume(name) {
+            if name.starts_with(PROJECT_BACKUP) {
+                self.verify_volumes(worker, request, &backup.id, on_progress)
+                    .await?;
+                proof = "is intact, and the backups of its volumes were verified";
+            } else if repository::is_volume(name) {
                 let (volumes, start) = self.restores(&state, node, request, backup).await?;
                 let is_alone = volumes.len() == 1;
                 let (run, action) = (String::new(), Action::Verify { volumes, start });
@@ -95,6 +100,42 @@ impl Backups {
             worker.update(&names, &note).await?;
             Ok(format!("backup {:.12} {proof}", backup.id))
         })
+    }
+
+    /// Verifies each backup that the restore point `id` names.
+    async fn verify_volumes(
+        &self,
+        worker: Worker<'_>,
+        request: &Verification,
+        id: &str,
+        on_progress: Box<dyn FnMut(Progress) + Send>,
+    ) -> Result<(), ControlError> {
+        let invalid = |problem: String| {
+            ControlError::precondition(format!("restore point {id:.12} {problem}"))
+        };
+        let repository = repository::named(&worker.config.body, &request.name);
+        let read = points::read(&self.0.hub, worker.leader, repository, id).await;
+        let (point, _) = read.map_err(|error| invalid(format!("is unreadable: {error}")))?;
+        if let Some((volume, reason)) = point.missing.first_key_value() {
+            return Err(invalid(format!("lacks volume {volume}: {reason}")));
+        }
+
+        let on_progress = Arc::new(Mutex::new(on_progress));
+        for (name, source) in point.volumes {
+            if let PointSource::Backup { id } = source {
+                let (part, shared) = (
+                    Verification {
+                        name,
+                        id,
+                        ..*request
+                    },
+                    on_progress.clone(),
+                );
+                let report = move |progress: Progress| (*shared.lock())(progress);
+                self.verify(&part, Box::new(report)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns what a verification restores, and the task that it starts.

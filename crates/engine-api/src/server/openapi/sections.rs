@@ -64,7 +64,7 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Backups",
-            guides: "See [backups](backup.md). A name is that of a volume, or `_cluster`.",
+            guides: "See [backups](backup.md). A name is that of a volume, `_project.NAME` or `_cluster`.",
             operations: backups(),
         },
         Section {

@@ -183,3 +183,6 @@ pub(crate) fn edited(volume: &Volume, edit: impl FnOnce(&mut Volume)) -> Change 
     edit(&mut updated);
     Change::update_named(volume.meta.version, updated.into())
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -7,6 +7,7 @@ mod report;
 mod skips;
 mod stress;
 mod tiers;
+mod volumes;
 
 use std::process::{Command, ExitCode};
 
@@ -50,6 +51,7 @@ fn main() -> anyhow::Result<ExitCode> {
 fn check(lints: bool) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
     arrows::check()?;
+    volumes::check()?;
     if lints {
         cargo(&[
             "clippy",

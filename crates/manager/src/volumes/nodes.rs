@@ -60,3 +60,7 @@ pub(crate) fn existing_node(state: &State, id: NodeId) -> Result<&Node, VolumeEr
     let node = state.node(&id).map(|node| &**node);
     node.ok_or(VolumeError::NoSuchNode { id })
 }
+
+pub(crate) fn manager_count(state: &State) -> usize {
+    state.nodes().filter(|node| node.manager.is_some()).count()
+}

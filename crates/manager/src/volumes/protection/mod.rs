@@ -1,9 +1,10 @@
 //! Applies `x-protect`.
 //!
 //! `record` stores the options that `strength` combines, and `conversion` creates the image.
-//! `notes` describes the result in the plan of a deployment.
+//! `notes` describes the `forecast` of the result in the plan of a deployment.
 
 pub(crate) mod conversion;
+pub(crate) mod forecast;
 pub(crate) mod notes;
 pub(crate) mod record;
 pub(crate) mod strength;

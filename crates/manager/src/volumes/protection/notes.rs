@@ -1,30 +1,22 @@
 //! Tells a user how volumes will be protected, what that costs, and what is missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Slot,
-    object::{Service, Task},
-    spec::{Availability, BackupTimes, Failover, Protect, ServiceMode},
+    object::Task,
+    spec::{Availability, BackupTimes, Failover, Protect},
 };
 
 use super::{
+    forecast::{Planned, failover_obstacles, planned},
     record::changes_request,
-    strength::{retention, strongest, weaker_option},
+    strength::{retention, weaker_option},
 };
 use crate::{
     schedule::Request,
-    volumes::{
-        mounts::{self, next_task},
-        nodes::has_image,
-        replicas::unit::escapes_fence,
-        users::volume_services,
-    },
+    volumes::{mounts, nodes::has_image, users::volume_services},
 };
-
-/// The number of a service's slots whose own volumes are described.
-const MAX_SLOTS: u64 = 10;
 
 const COMMIT_COST: &str = "A database's peak commit rate about halves";
 const SPACE_COST: &str = "Each copy needs 2 GiB or more: up to twice the data, plus its snapshots";
@@ -32,15 +24,9 @@ const LOSS_COST: &str = "A failover loses the acknowledged writes that the repli
 const QUORUM_COST: &str = "With automatic failover, tasks become unreachable 20s after their node \
     loses contact with a quorum of the managers";
 
-/// A volume with the tasks that a deployment would start on it.
-#[derive(Default)]
-struct Planned<'a> {
-    protect: Option<Protect>,
-    users: Vec<(&'a Service, Task)>,
-}
-
 /// Returns the lines for the plan of a deployment. `state` has the new specs of `services`.
 pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
+    let obstacles = failover_obstacles(state, services);
     let (mut lines, mut costs) = (Vec::new(), BTreeSet::new());
     for (name, planned) in planned(state, services) {
         let record = state.volume(&name);
@@ -52,7 +38,8 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
             continue;
         };
 
-        let gaps = gaps(state, &protect, &planned);
+        let obstacle = obstacles.get(&name).map(String::as_str);
+        let gaps = gaps(state, &protect, &planned, obstacle);
         if recorded == Some(protect) {
             lines.extend(gaps.iter().map(|gap| format!("Volume {name} has {gap}")));
             continue;
@@ -76,7 +63,7 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
                 continue;
             }
         }
-        let details = effects(state, &name, &protect, &planned).into_iter();
+        let details = effects(state, &name, &protect, &planned, obstacle).into_iter();
         lines.extend(details.chain(gaps).map(|line| format!("  {line}")));
         costs.extend(protect.is_image().then_some(COMMIT_COST));
         costs.extend(protect.is_image().then_some(SPACE_COST));
@@ -89,29 +76,6 @@ pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
         lines.extend(costs.iter().map(|cost| format!("  {cost}")));
     }
     lines
-}
-
-fn planned<'a>(state: &'a State, services: &[String]) -> BTreeMap<String, Planned<'a>> {
-    let mut volumes = BTreeMap::<String, Planned<'a>>::new();
-    for service in services.iter().filter_map(|name| state.service_named(name)) {
-        let slots = match service.spec.mode {
-            _ if !mounts::has_named_volumes(&service.spec.task) => continue,
-            ServiceMode::Replicated { replicas } => replicas.clamp(1, MAX_SLOTS),
-            _ => 1,
-        };
-
-        for task in (1..=slots).map(|slot| next_task(service, Slot(slot))) {
-            let requests = mounts::protected(&task);
-            for name in mounts::names(&task) {
-                let requested = requests.get(&name).copied();
-                let planned = volumes.entry(name).or_default();
-                let both = planned.protect.into_iter().chain(requested);
-                planned.protect = both.reduce(|own, other| strongest(state, own, other));
-                planned.users.push((&**service, task.clone()));
-            }
-        }
-    }
-    volumes
 }
 
 /// Returns the number of copies that the cluster's nodes can hold.
@@ -136,7 +100,13 @@ fn has_target(state: &State) -> bool {
 }
 
 /// Describes the parts of the protection that will apply.
-fn effects(state: &State, name: &str, protect: &Protect, planned: &Planned<'_>) -> Vec<String> {
+fn effects(
+    state: &State,
+    name: &str,
+    protect: &Protect,
+    planned: &Planned<'_>,
+    obstacle: Option<&str>,
+) -> Vec<String> {
     let has_image = has_image(state, name);
     let exists = state.volume_copies(name).next().is_some();
     let storage = match (protect.is_image(), has_image) {
@@ -151,9 +121,9 @@ fn effects(state: &State, name: &str, protect: &Protect, planned: &Planned<'_>) 
     if copies > 1 {
         let (every, max_loss) = (protect.every.as_secs(), protect.max_loss.as_secs());
         lines.push(format!("copies on {copies} nodes, updated every {every}s"));
-        if protect.failover == Failover::Manual {
+        if protect.failover == Failover::Manual || obstacle.is_some() {
             lines.push(format!("manual failover: shoal volume failover {name}"));
-        } else if failover_obstacle(state, planned).is_none() {
+        } else {
             lines.push(format!(
                 "automatic failover to a replica that is at most {max_loss}s behind"
             ));
@@ -182,7 +152,12 @@ fn effects(state: &State, name: &str, protect: &Protect, planned: &Planned<'_>) 
 }
 
 /// Describes the parts of the protection that the cluster cannot provide yet.
-fn gaps(state: &State, protect: &Protect, planned: &Planned<'_>) -> Vec<String> {
+fn gaps(
+    state: &State,
+    protect: &Protect,
+    planned: &Planned<'_>,
+    obstacle: Option<&str>,
+) -> Vec<String> {
     let mut lines = Vec::new();
     let (copies, wanted) = (possible_copies(state, protect, planned), protect.copies);
     if copies < usize::from(wanted) {
@@ -190,38 +165,11 @@ fn gaps(state: &State, protect: &Protect, planned: &Planned<'_>) -> Vec<String> 
             "only {copies} of {wanted} copies: no other node has btrfs-progs and suits its services"
         ));
     }
-    if protect.failover == Failover::Auto {
-        let obstacle = failover_obstacle(state, planned);
-        lines.extend(obstacle.map(|reason| format!("no automatic failover: {reason}")));
-    }
+    lines.extend(obstacle.map(|reason| format!("no automatic failover: {reason}")));
     if protect.backup != BackupTimes::Off && !has_target(state) {
         lines.push("no backups: the cluster needs a target (shoal backup init)".to_owned());
     }
     lines
-}
-
-/// Predicts from the specs why `failover: auto` would have no effect.
-fn failover_obstacle(state: &State, planned: &Planned<'_>) -> Option<String> {
-    if state.nodes().filter(|node| node.manager.is_some()).count() < 3 {
-        return Some("the cluster has fewer than three managers".to_owned());
-    }
-
-    planned.users.iter().find_map(|(service, task)| {
-        let user = &service.spec.name;
-        if let Some(reason) = escapes_fence(&task.spec) {
-            return Some(format!("service {user} {reason}"));
-        }
-
-        let requests = mounts::protected(task);
-        let is_manual = |name: &String| {
-            let protect = requests.get(name);
-            protect.is_none_or(|protect| protect.failover == Failover::Manual)
-        };
-        let other = mounts::names(task).find(is_manual)?;
-        Some(format!(
-            "service {user} also uses the volume {other}, which does not request it"
-        ))
-    })
 }
 
 /// Returns the volumes of `services` that have data, and support snapshots.

@@ -58,13 +58,9 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
         other => other,
     };
 
-    let protect = match (request, kept) {
-        (Some(request), Some(kept)) if !request.may_weaken => {
-            Some(strongest(state, request.protect, kept))
-        }
-        (Some(request), _) => Some(request.protect),
-        (None, _) => kept,
-    };
+    let protect = request
+        .map(|request| request.applied_to(state, kept))
+        .or(kept);
     let version = request.map_or(0, |request| request.version);
     let has_changed = was_abandoned || protect != recorded || version > extensions.protect_version;
     (has_changed && state.supports(FeatureLevel::STORAGE)).then(|| {
@@ -76,6 +72,12 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
             }
         })
     })
+}
+
+/// Returns the protection that the volume's services will have given it, if they request any.
+pub(super) fn requested_protection(state: &State, volume: &Volume) -> Option<Protect> {
+    let recorded = volume.extensions.protect.as_deref().copied();
+    Some(Request::of(state, volume)?.applied_to(state, recorded))
 }
 
 /// Returns the protection that preserves the backups of `own`, unless the cluster's retention does.
@@ -101,6 +103,13 @@ struct Request {
 }
 
 impl Request {
+    fn applied_to(self, state: &State, kept: Option<Protect>) -> Protect {
+        match kept {
+            Some(kept) if !self.may_weaken => strongest(state, self.protect, kept),
+            _ => self.protect,
+        }
+    }
+
     fn of(state: &State, volume: &Volume) -> Option<Self> {
         let requests = volume.body.users.iter().filter_map(|(name, slot)| {
             let service = state.service_named(name)?;

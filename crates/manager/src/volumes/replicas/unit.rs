@@ -17,11 +17,11 @@ use shoal_types::{
 use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
-        copies::{outdated::is_in_doubt, replication, split, survey::Survey},
+        copies::{outdated::is_in_doubt, replication, split},
         lifecycle::{self, Action},
         mounts,
         moves::arrivals::image_fetch,
-        nodes::{copy_on, is_ready},
+        nodes::{copy_on, is_ready, manager_count},
         sets::{self, host_paths::writes_host_path, members::ServiceGroup},
         users::users,
     },
@@ -60,8 +60,6 @@ pub(super) struct Unit {
     pub(super) is_automatic: bool,
     /// No task runs on the home, and one on a former home has not ended, as after a restore.
     pub(super) has_former_writer: bool,
-    /// Why `failover: auto` has no effect.
-    obstacle: Option<String>,
     /// The home may not have the current data, so nothing is copied or promoted.
     pub(super) is_held: bool,
     /// The data of the same tasks that has no replicas.
@@ -118,7 +116,7 @@ impl Unit {
                 record: replication::current(state, volume),
             })
             .collect();
-        let path = services.and_then(|s| Survey::of(state, s).pin_against(NodeId::MIN));
+        let path = services.and_then(ServiceGroup::written_path);
         let others = others.iter().map(|other| format!("volume {}", other.name));
 
         // A job that is bound to the home, such as a backup, must not prevent all replicas.
@@ -147,7 +145,6 @@ impl Unit {
             max_loss: shortest(|policy| policy.max_loss),
             is_automatic: false,
             has_former_writer: false,
-            obstacle: None,
             is_held: volumes
                 .iter()
                 .any(|volume| !lifecycle::permits(state, volume, Action::Failover)),
@@ -156,8 +153,7 @@ impl Unit {
             requests: followers.iter().map(|user| user.request.clone()).collect(),
         };
         if volumes.iter().any(|volume| asks_for_auto(volume)) && unit.wanted > 0 {
-            unit.obstacle = unit.find_obstacle(state);
-            unit.is_automatic = unit.obstacle.is_none();
+            unit.is_automatic = unit.obstacle(state, &tasks_on(state, home)).is_none();
 
             let tasks = group
                 .users
@@ -174,8 +170,9 @@ impl Unit {
         Some(unit).filter(|unit| !unit.members.is_empty())
     }
 
-    fn find_obstacle(&self, state: &State) -> Option<String> {
-        if state.nodes().filter(|node| node.manager.is_some()).count() < 3 {
+    /// Returns why the unit cannot fail over automatically while `tasks` are on its home.
+    fn obstacle(&self, state: &State, tasks: &[&Task]) -> Option<String> {
+        if manager_count(state) < 3 {
             return Some("the cluster has fewer than three managers".to_owned());
         }
         if let Some(data) = self.left_behind.first() {
@@ -199,7 +196,7 @@ impl Unit {
             }
 
             // A task may have an earlier spec, or belong to a service that does not follow homes.
-            for task in state.tasks_on(self.home) {
+            for task in tasks {
                 let access = split::access(state, task, name);
                 let Some(writes) = access.filter(|_| !task.status.state.is_terminal()) else {
                     continue;
@@ -271,10 +268,24 @@ impl Unit {
 
 /// Returns why the volume's `failover: auto` has no effect.
 pub fn failover_obstacle(state: &State, volume: &Volume) -> Option<String> {
+    failover_obstacle_with(state, volume, &tasks_on(state, volume.body.home?))
+}
+
+/// Like [`failover_obstacle`], if `tasks` were the tasks on the home.
+pub(crate) fn failover_obstacle_with(
+    state: &State,
+    volume: &Volume,
+    tasks: &[&Task],
+) -> Option<String> {
     if !asks_for_auto(volume) {
         return None;
     }
-    Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new())?.obstacle
+    let unit = Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new())?;
+    unit.obstacle(state, tasks).filter(|_| unit.wanted > 0)
+}
+
+fn tasks_on(state: &State, node: NodeId) -> Vec<&Task> {
+    state.tasks_on(node).map(|task| &**task).collect()
 }
 
 /// Returns whether an eligible replica is on a node that could run the volume's tasks.
@@ -344,7 +355,7 @@ fn common_roles(members: &[Member]) -> Roles {
 }
 
 /// Returns why a rule in the task's own network namespace would not isolate it.
-pub(crate) fn escapes_fence(spec: &TaskSpec) -> Option<&'static str> {
+fn escapes_fence(spec: &TaskSpec) -> Option<&'static str> {
     let options = &spec.extensions.options;
     let has_net_admin = spec.container.cap_add.iter().any(|name| {
         let name = name.to_ascii_uppercase();

@@ -179,6 +179,14 @@ impl<'a> ServiceGroup<'a> {
         self.volumes.contains_key(name)
     }
 
+    /// Names a host path that a member writes to.
+    pub(crate) fn written_path(&self) -> Option<String> {
+        let mut paths = self.members.iter().flat_map(|member| &member.paths);
+        Some(host_paths::describe(
+            paths.find(|path| path.is_written)?.path,
+        ))
+    }
+
     pub(crate) fn services(&self) -> impl Iterator<Item = &'a Service> {
         self.members.iter().map(|member| member.user.service)
     }

@@ -15,7 +15,11 @@ use super::{
 };
 use crate::{
     schedule::Request,
-    volumes::{mounts, nodes::has_image, users::volume_services},
+    volumes::{
+        mounts,
+        nodes::{has_image, manager_count},
+        users::volume_services,
+    },
 };
 
 const COMMIT_COST: &str = "A database's peak commit rate about halves";
@@ -130,6 +134,9 @@ fn effects(
         }
     }
 
+    let has_backups = has_target(state) && protect.backup != BackupTimes::Off;
+    lines.push(survival(state, copies, has_backups).to_owned());
+
     let keep = retention(state, protect.keep);
     match protect.backup {
         BackupTimes::Off => lines.push("no backups, as requested".to_owned()),
@@ -149,6 +156,29 @@ fn effects(
         lines.push(format!("all tasks of {service} run on one node"));
     }
     lines
+}
+
+/// Describes what the loss of one server costs. A failover needs a quorum of the managers.
+fn survival(state: &State, copies: usize, has_backups: bool) -> &'static str {
+    match (copies, manager_count(state)) {
+        (..=1, _) if has_backups => {
+            "if its server is lost, so are the writes since the last backup"
+        }
+        (..=1, _) => "if its server is lost, so is its data",
+        (_, ..=1) if has_target(state) => {
+            "survives the loss of a worker; without the only manager there is no failover, and \
+             shoal recover continues on the surviving copy"
+        }
+        (_, ..=1) => {
+            "survives the loss of a worker, but not of the only manager: shoal recover needs a \
+             backup target to continue on the surviving copy"
+        }
+        (_, 2) => {
+            "survives the loss of one server; if that is one of the two managers, the other first \
+             needs shoal swarm init --force-new-cluster"
+        }
+        _ => "survives the loss of any one server",
+    }
 }
 
 /// Describes the parts of the protection that the cluster cannot provide yet.
@@ -200,4 +230,40 @@ pub(crate) fn unprotected(state: &State, task: &Task) -> Vec<(String, &'static s
     };
     let requests = mounts::protected(task).into_iter();
     requests.filter_map(check).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_raft_store::Change;
+    use shoal_types::{RaftId, Timestamp, object::ManagerStatus};
+
+    use super::*;
+    use crate::{draft::Draft, testing};
+
+    #[test]
+    fn the_survivable_loss_depends_on_the_managers() {
+        let mut draft = Draft::new(State::default(), Timestamp::EPOCH);
+        for change in testing::cluster_changes() {
+            draft.push(change).unwrap();
+        }
+
+        for (number, expected) in [
+            (1, "not of the only manager"),
+            (2, "--force-new-cluster"),
+            (3, "any one server"),
+        ] {
+            let mut node = testing::node(number);
+            node.manager = Some(ManagerStatus {
+                raft: RaftId(number.into()),
+                addr: String::new(),
+            });
+            draft.push(Change::CreateNode(Box::new(node))).unwrap();
+
+            assert!(
+                survival(&draft.state, 2, false).contains(expected),
+                "{number}"
+            );
+            assert!(survival(&draft.state, 1, false).ends_with("so is its data"));
+        }
+    }
 }

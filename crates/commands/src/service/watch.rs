@@ -324,6 +324,10 @@ async fn last_lines(api: &Client, task: &Task) -> String {
     if task.status.message == shoal_types::project_files::CONFLICT_STATUS {
         return String::new();
     }
+    // The leader has rejected the task, and has named the cause.
+    if task.node_id.is_empty() {
+        return String::new();
+    }
     if task.status.state == TaskState::Rejected {
         return "\nCheck the service's image, command and mounts. A private image needs shoal login and --with-registry-auth.".to_owned();
     }

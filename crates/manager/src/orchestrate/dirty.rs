@@ -33,6 +33,17 @@ pub fn is_outdated(state: &State, service: &Service, task: &Task) -> bool {
     task.spec.placement != wanted.placement && !satisfies_placement(state, service, task)
 }
 
+/// Returns whether `task` failed before the last update, and its slot has another task. An update
+/// that is tried again has the same spec, but must not be judged by that failure.
+pub fn is_earlier_failure(state: &State, service: &Service, task: &Task) -> bool {
+    let mut others = state
+        .tasks_of(service.id)
+        .filter(|other| other.id != task.id);
+    task.spec_version != service.spec_version
+        && matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+        && others.any(|other| other.slot == task.slot && other.desired.wants_run())
+}
+
 fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> bool {
     if old == new {
         return true;

@@ -29,7 +29,7 @@ use shoal_types::{
 
 use self::slot::{SlotTasks, sort_by_slot};
 
-pub use self::dirty::is_outdated;
+pub use self::dirty::{is_earlier_failure, is_outdated};
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
     plan::{Action, ServicePlan},

@@ -101,6 +101,7 @@ fn is_up_to_date(state: &Cluster, task: &Task) -> bool {
             return task.extensions.run == service.extensions.runs.last;
         }
         !shoal_manager::is_outdated(state, service, task)
+            && !shoal_manager::is_earlier_failure(state, service, task)
     })
 }
 

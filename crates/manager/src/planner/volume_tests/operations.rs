@@ -223,6 +223,25 @@ fn a_failed_conversion_fails_the_update() {
 }
 
 #[test]
+fn a_new_attempt_ignores_the_failed_conversion() {
+    let mut world = database();
+    world.update("db", |spec| set_protection(spec, true));
+    answer(&mut world, Err("no loop device"));
+    let is_ignored = |world: &World| {
+        let (state, service) = (&world.state, world.state.service_named("db").unwrap());
+        state
+            .tasks()
+            .any(|task| crate::is_earlier_failure(state, service, task))
+    };
+    assert!(!is_ignored(&world));
+
+    world.wait(2);
+    world.update("db", |spec| set_keep(spec, "all"));
+    assert!(is_ignored(&world));
+    assert_eq!(Job::all(&world.state).len(), 1);
+}
+
+#[test]
 fn an_abandoned_conversion_keeps_a_longer_retention() {
     let mut world = database();
     world.update("db", |spec| set_keep(spec, "all"));

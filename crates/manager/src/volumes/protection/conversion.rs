@@ -71,8 +71,14 @@ fn conversion(
         if state.task(&task.id).is_some() && task.meta.created_at <= outcome.at {
             return Some((Conversion::Reject, refusal(error)));
         }
+
+        // A user who updates the service again has probably removed the cause.
+        let update = state
+            .service(&task.service)
+            .and_then(|service| service.update.as_ref());
+        let is_new_attempt = update.is_some_and(|update| update.started_at > outcome.at);
         let retry_at = outcome.at.after(RETRY_DELAY);
-        if (outcome.at..retry_at).contains(&now) {
+        if !is_new_attempt && (outcome.at..retry_at).contains(&now) {
             return Some((Conversion::RetryAt(retry_at), refusal(error)));
         }
     }

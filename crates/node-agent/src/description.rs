@@ -3,6 +3,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    os::unix::fs::MetadataExt,
+    path::Path,
+    time::Duration,
 };
 
 use shoal_engine::runtime::is_in_user_namespace;
@@ -22,6 +25,7 @@ pub fn describe(
     let mut extensions = NodeDescriptionExtensions::default();
     extensions.feature_level = FeatureLevel::CURRENT;
     extensions.missing_programs = missing_programs();
+    extensions.missing_kernel_feature = missing_kernel_feature();
     extensions.is_unprivileged = is_in_user_namespace();
     NodeDescription {
         hostname: nix::unistd::gethostname().map_or_else(
@@ -57,9 +61,10 @@ pub fn describe(
     }
 }
 
-/// Returns the storage programs that are not installed. A user namespace cannot mount btrfs, so it
-/// reports that program too, and leaders of all releases keep replicas away from the node.
+/// Returns the storage programs that are not installed. A node that cannot mount btrfs reports
+/// that program too, so that leaders of all releases keep replicas away from it.
 pub(crate) fn missing_programs() -> BTreeSet<String> {
+    let cannot_mount = is_in_user_namespace() || missing_kernel_feature().is_some();
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     [
         ("btrfs", "btrfs"),
@@ -69,8 +74,45 @@ pub(crate) fn missing_programs() -> BTreeSet<String> {
     .into_iter()
     .filter(|(_, file)| !std::env::split_paths(&path).any(|dir| dir.join(file).is_file()))
     .map(|(name, _)| name.to_owned())
-    .chain(is_in_user_namespace().then(|| "btrfs".to_owned()))
+    .chain(cannot_mount.then(|| "btrfs".to_owned()))
     .collect()
+}
+
+/// Returns what the kernel evidently lacks for the images of volumes. It loads no module.
+pub(crate) fn missing_kernel_feature() -> Option<String> {
+    kernel_gap(Path::new("/")).map(str::to_owned)
+}
+
+/// Returns once the kernel lacks nothing. The user who has repaired it is about to deploy again.
+pub(crate) async fn kernel_repaired() {
+    loop {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        if missing_kernel_feature().is_none() {
+            return;
+        }
+    }
+}
+
+fn kernel_gap(root: &Path) -> Option<&'static str> {
+    /// The device number 10:237.
+    const LOOP_CONTROL: u64 = 0x0aed;
+
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let release = read("proc/sys/kernel/osrelease");
+    let modules = root.join("lib/modules").join(release.trim());
+
+    // A container does not see the modules that its host can load, so it needs their list as proof.
+    let lacks_btrfs = !read("proc/filesystems").contains("btrfs")
+        && !modules.join("kernel/fs/btrfs").exists()
+        && fs::read_to_string(modules.join("modules.dep"))
+            .is_ok_and(|all| !all.contains("btrfs.ko"));
+    if lacks_btrfs {
+        return Some("btrfs");
+    }
+
+    let has_loop = fs::metadata(root.join("dev/loop-control"))
+        .is_ok_and(|device| device.rdev() == LOOP_CONTROL);
+    (!has_loop).then_some("loop devices")
 }
 
 /// Returns `MemTotal` of proc_meminfo(5) in bytes, or 0 if it is missing.
@@ -85,6 +127,19 @@ fn memory_bytes(meminfo: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn btrfs_is_missing_only_if_the_list_of_modules_lacks_it() {
+        let root = tempfile::tempdir().unwrap();
+        let modules = root.path().join("lib/modules");
+        fs::create_dir_all(&modules).unwrap();
+        assert_eq!(kernel_gap(root.path()), Some("loop devices"));
+
+        for (list, gap) in [("xfs.ko:", "btrfs"), ("extra/btrfs.ko.xz:", "loop devices")] {
+            fs::write(modules.join("modules.dep"), list).unwrap();
+            assert_eq!(kernel_gap(root.path()), Some(gap));
+        }
+    }
 
     #[test]
     fn memory_is_read_from_meminfo() {

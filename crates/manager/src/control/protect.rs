@@ -60,6 +60,10 @@ fn obstacle(state: &State, spec: &ServiceSpec, name: &str, is_image: bool) -> Op
             format!(
                 "{node} runs in a user namespace, which cannot mount btrfs; set engine: directory"
             )
+        } else if let Some(feature) = &first.extensions.missing_kernel_feature {
+            format!(
+                "the kernel of {node} provides no {feature}; change that, or set engine: directory"
+            )
         } else {
             format!("{node} lacks the package btrfs-progs; install it, or set engine: directory")
         }

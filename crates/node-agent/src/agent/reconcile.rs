@@ -89,6 +89,11 @@ impl Inner {
                 (peers, probe_paths_at) = (set.peers.clone(), Instant::now());
             }
             let retry = progress.retry_after();
+            let awaits_kernel = described
+                .borrow()
+                .extensions
+                .missing_kernel_feature
+                .is_some();
             // Every branch is cancel-safe: the watch channels and the join set lose no events, and a full pass runs after any
             // branch.
             tokio::select! {
@@ -104,6 +109,7 @@ impl Inner {
                     probe_paths_at = Instant::now() + if has_sent { PATH_PROBE_TIMEOUT } else { PATH_PROBE_INTERVAL };
                     progress.resync();
                 }
+                () = crate::description::kernel_repaired(), if awaits_kernel => self.reread_host().await,
                 _ = resync.tick() => {
                     self.reread_host().await;
                     progress.resync();
@@ -359,6 +365,9 @@ impl Inner {
 
         let subnets = datapath.private_subnets().await;
         self.describe(|node| &mut node.extensions.host_subnets, subnets);
+
+        let feature = crate::description::missing_kernel_feature();
+        self.describe(|node| &mut node.extensions.missing_kernel_feature, feature);
 
         let missing = crate::description::missing_programs();
         self.describe(|node| &mut node.extensions.missing_programs, missing);

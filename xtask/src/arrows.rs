@@ -6,7 +6,12 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 /// Leaves that every crate may use.
-const LEAVES: [&str; 3] = ["shoal-backoff", "shoal-go-json", "shoal-image-name"];
+const LEAVES: [&str; 4] = [
+    "shoal-backoff",
+    "shoal-fs",
+    "shoal-go-json",
+    "shoal-image-name",
+];
 
 /// Compiles source files of other crates, and so needs their external dependencies.
 const FUZZ: &str = "shoal-fuzz";
@@ -15,6 +20,7 @@ const FUZZ: &str = "shoal-fuzz";
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-types", &[]),
     ("shoal-backoff", &[]),
+    ("shoal-fs", &[]),
     ("shoal-go-json", &[]),
     ("shoal-image-name", &[]),
     ("shoal-transport", &["shoal-types"]),

@@ -31,7 +31,6 @@ mod seccomp;
 mod state;
 mod supervisor;
 mod sys;
-mod tree;
 
 pub use capability::capability_names;
 pub use cgroup::{
@@ -57,6 +56,7 @@ pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,
     section_of_profile,
 };
+pub use shoal_fs::{remove_tree, tree_size};
 pub use shoal_process::{is_in_user_namespace, mapped_groups};
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
@@ -64,7 +64,6 @@ pub use sys::file::start_writeback;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
 pub use sys::terminal::TerminalSize;
-pub use tree::{remove_tree, tree_size};
 
 /// A signal that can be sent to a container.
 pub use rustix::process::Signal;

@@ -14,10 +14,10 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, RenameFlags};
 use rustix::io::Errno;
+use shoal_fs::remove_tree_at;
 
 use super::copy;
 use crate::process_info::boot_id;
-use crate::tree::remove_tree_at;
 
 /// The prefix of staging directories, followed by the boot id.
 const STAGING: &str = ".shoal-staging-";

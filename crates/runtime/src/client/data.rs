@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
+use shoal_fs::{remove_tree, tree_size};
 use tokio::task::spawn_blocking;
 
 use super::error::{DeleteError, OperationError};
@@ -13,7 +14,6 @@ use super::runtime::Runtime;
 use crate::plan::StorageDriver;
 use crate::protocol::Request;
 use crate::quota::{QuotaError, check_quota_support, set_quota};
-use crate::tree::{remove_tree, tree_size};
 
 /// The data that [`Runtime::delete_keeping`] keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

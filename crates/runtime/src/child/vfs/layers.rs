@@ -8,11 +8,11 @@ use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FileType, Mode, XattrFlags};
 use rustix::io::Errno;
+use shoal_fs::remove_tree_at;
 
 use super::files::{self, Copier, Entry};
 use crate::child::copy;
 use crate::child::populate::names;
-use crate::tree::remove_tree_at;
 
 /// The attribute that makes an empty file a whiteout, on file systems that refuse the usual device.
 const WHITEOUT: &CStr = c"user.overlay.whiteout";

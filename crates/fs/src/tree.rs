@@ -24,7 +24,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 /// Like [`remove_tree`], for an entry of `parent`.
-pub(crate) fn remove_tree_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+pub fn remove_tree_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     let visit = |parent: BorrowedFd<'_>, name: &CStr| {
         match fs::unlinkat(parent, name, AtFlags::empty()) {
             Ok(()) => Ok(false),

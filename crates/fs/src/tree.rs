@@ -1,4 +1,4 @@
-//! Removes and measures directory trees that a container can write.
+//! Removes and measures directory trees that a container or an archive can write.
 //!
 //! Such a tree can be too deep for the stack, for the limit on open files and for a path. The walk
 //! is therefore iterative, and returns from deep directories through `..`. It follows no links.
@@ -12,6 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{self, AtFlags, CWD, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
+use rustix::path::Arg;
 
 /// The number of outer directories that stay open.
 const OPEN_LEVELS: usize = 32;
@@ -20,11 +21,11 @@ const OPEN_LEVELS: usize = 32;
 ///
 /// If an entry cannot be removed, the others still are, and the first error is returned.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    remove_tree_at(CWD, &CString::new(path.as_os_str().as_bytes())?)
+    Ok(remove_tree_at(CWD, path)?)
 }
 
 /// Like [`remove_tree`], for an entry of `parent`.
-pub fn remove_tree_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+pub fn remove_tree_at(parent: impl AsFd, name: impl Arg) -> Result<(), Errno> {
     let visit = |parent: BorrowedFd<'_>, name: &CStr| {
         match fs::unlinkat(parent, name, AtFlags::empty()) {
             Ok(()) => Ok(false),
@@ -33,9 +34,12 @@ pub fn remove_tree_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
             Err(errno) => fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).and(Err(errno)),
         }
     };
-    walk(parent, name, visit, |parent, name| {
-        fs::unlinkat(parent, name, AtFlags::REMOVEDIR)
-    })
+    walk(
+        parent.as_fd(),
+        &name.into_c_str()?,
+        visit,
+        |parent, name| fs::unlinkat(parent, name, AtFlags::REMOVEDIR),
+    )
 }
 
 /// Sums the lengths of the files below a directory, and counts hard links once.
@@ -92,11 +96,11 @@ impl Level {
     }
 
     /// Opens this directory again. Fails if `child` was moved, which could lead out of the tree.
-    fn return_from(&mut self, child: &Self) -> io::Result<()> {
+    fn return_from(&mut self, child: &Self) -> Result<(), Errno> {
         if self.directory.is_none() {
             let (directory, inode) = open(child.fd(), c"..")?;
             if inode != self.inode {
-                return Err(io::Error::other("a directory was moved while it was read"));
+                return Err(Errno::STALE);
             }
             self.directory = Some(directory);
         }
@@ -117,7 +121,7 @@ fn walk(
     name: &CStr,
     mut visit: impl FnMut(BorrowedFd<'_>, &CStr) -> Result<bool, Errno>,
     leave: impl Fn(BorrowedFd<'_>, &CStr) -> Result<(), Errno>,
-) -> io::Result<()> {
+) -> Result<(), Errno> {
     let mut levels: Vec<Level> = Vec::new();
     let mut next = Some(name.to_owned());
     let mut result = Ok(());
@@ -142,7 +146,7 @@ fn walk(
             drop(done.directory);
             leave(levels.last().map_or(base, Level::fd), &done.name)
         } else {
-            return Ok(result?);
+            return result;
         };
 
         // A container may remove entries during the walk.

@@ -3,7 +3,7 @@
 use std::io::{self, BufReader, Cursor, Read};
 
 use crate::unpack::Compression;
-pub use crate::unpack::{Extent, Kind, Member, TarError, TarReader, tree::remove_tree_at};
+pub use crate::unpack::{Extent, Kind, Member, TarError, TarReader};
 
 /// Returns a reader that decompresses an archive in any supported format.
 pub fn plain<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {

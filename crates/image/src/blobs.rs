@@ -119,9 +119,9 @@ impl TemporaryPath {
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
         if let Some(path) = self.0.take()
-            && let Err(errno) = crate::unpack::tree::remove_tree(&path)
+            && let Err(error) = shoal_fs::remove_tree(&path)
         {
-            tracing::warn!(path = %path.display(), %errno, "failed to remove a temporary file; the next start removes it");
+            tracing::warn!(path = %path.display(), %error, "failed to remove a temporary file; the next start removes it");
         }
     }
 }

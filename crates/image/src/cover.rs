@@ -19,7 +19,7 @@ use crate::{
     layers::{LayerError, add_archive},
     locks::PinSet,
     store::Inner,
-    unpack::{self, names::from_text, tree::DIRECTORY},
+    unpack::{self, DIRECTORY, names::from_text},
 };
 
 /// The maximum number of directories opened for one image. Only a crafted archive implies so many.

@@ -270,8 +270,8 @@ fn remove_unknown_files(inner: &Inner, catalog: &Catalog) {
         entries.filter(|entry| !known.contains(&*entry.file_name().to_string_lossy()));
     let (_, files) = inner.blobs.list().unwrap_or_default();
     for path in directories.map(|entry| entry.path()).chain(files) {
-        if let Err(errno) = crate::unpack::tree::remove_tree(&path) {
-            tracing::warn!(path = %path.display(), %errno, "failed to remove an unused layer directory");
+        if let Err(error) = shoal_fs::remove_tree(&path) {
+            tracing::warn!(path = %path.display(), %error, "failed to remove an unused layer directory");
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use shoal_fs::remove_tree;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     locks::KeyedLocks,
     registry::{Registry, RegistryConfig, RegistryConfigError},
     store::{ImageStore, Inner},
-    unpack::{self, UnpackLimits, tree::remove_tree},
+    unpack::{self, UnpackLimits},
 };
 
 /// The number of concurrent layer downloads in the store, Docker's `max-concurrent-downloads`.

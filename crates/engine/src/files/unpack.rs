@@ -13,7 +13,8 @@ use rustix::{
     fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
 };
-use shoal_image::archive::{Kind, Member, TarError, TarReader, plain, remove_tree_at};
+use shoal_fs::remove_tree_at;
+use shoal_image::archive::{Kind, Member, TarError, TarReader, plain};
 use shoal_runtime::{IdMap, UnmappedId};
 
 use super::{
@@ -205,7 +206,7 @@ impl Unpacker<'_> {
                 return Err(Problem::Kernel("replace a mount point", Errno::BUSY));
             }
             self.last = None;
-            remove_tree_at(&parent, name).map_err(failed("replace"))?;
+            remove_tree_at(&parent, *name).map_err(failed("replace"))?;
         }
         match member.kind {
             Kind::Directory => {

@@ -18,7 +18,6 @@ mod member;
 pub(crate) mod names;
 mod root;
 mod tar_reader;
-pub(crate) mod tree;
 mod xattrs;
 
 use std::{
@@ -30,6 +29,7 @@ use std::{
 
 use rustix::fs::{self as rfs, AtFlags, FileType, Mode, OFlags};
 
+pub(crate) use self::root::DIRECTORY;
 use self::{
     decode::{ChunkReader, Decoded, decode},
     error::{EntryProblem, LayerProblem, NAMES_MAX},

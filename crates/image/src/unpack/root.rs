@@ -14,13 +14,15 @@ use rustix::{
     io::Errno,
     process::{Gid, Uid},
 };
+use shoal_fs::remove_tree_at;
 
-use super::{
-    error::EntryProblem,
-    member::Member,
-    tree::{DIRECTORY, remove_tree_at},
-    xattrs,
-};
+use super::{error::EntryProblem, member::Member, xattrs};
+
+/// The flags that open a directory without following a link.
+pub(crate) const DIRECTORY: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
 
 /// The attribute with which a directory hides its contents in lower layers
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").

@@ -128,7 +128,7 @@ fn discard(volume: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
         remove_tree_at(volume, &trash)?;
         rustix::fs::renameat(volume, name, volume, &trash)?;
     }
-    remove_tree_at(volume, &trash)
+    Ok(remove_tree_at(volume, &trash)?)
 }
 
 fn flush(directory: BorrowedFd<'_>) -> io::Result<()> {

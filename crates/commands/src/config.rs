@@ -2,13 +2,13 @@
 
 use std::{
     fmt::Display,
-    io::Write,
     path::{Path, PathBuf},
 };
 
 use base64::Engine;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
+use shoal_fs::Durability;
 use shoal_go_json::{Document, ReadError, Schema};
 
 use crate::{
@@ -223,15 +223,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result {
         let dir = path.parent().unwrap_or_else(|| Path::new("."));
         platform::create_private_directory(dir)?;
         let new = dir.join(format!(".shoal.{}.tmp", std::process::id()));
-        let mut file = platform::create_private_file(&new)?;
-        let done = file
-            .write_all(content)
-            .and_then(|()| file.sync_all())
-            .and_then(|()| std::fs::rename(&new, &path));
-        if done.is_err() {
-            let _ = std::fs::remove_file(&new);
-        }
-        done
+        shoal_fs::replace_via(&path, &new, 0o600, content, Durability::Intact)
     };
     write().map_err(CliError::path(path))
 }

@@ -1,14 +1,12 @@
 //! Reads and atomically replaces the versioned JSON files in which the engine keeps its state.
 
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use shoal_fs::Durability;
 
 /// The latest version of the record format. Each record is written in the oldest version that can represent it.
 const VERSION: u32 = 3;
@@ -48,13 +46,12 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Record
 
 /// Replaces a file atomically, without flushing it.
 pub(crate) fn write<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
-    write_as(1, path, content, false)
+    write_as(1, path, content, Durability::Volatile)
 }
 
 /// Replaces a file atomically, and flushes both the file and its directory.
 pub(crate) fn write_durably<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
-    write_as(1, path, content, true)?;
-    sync_parent(path)
+    write_as(1, path, content, Durability::Durable)
 }
 
 /// Removes a file if it exists.
@@ -69,29 +66,11 @@ pub(crate) fn write_as<T: Serialize>(
     version: u32,
     path: &Path,
     content: &T,
-    flush: bool,
+    durability: Durability,
 ) -> Result<(), RecordError> {
     let bytes = serde_json::to_vec(&Versioned { version, content });
     let bytes = bytes.expect("records are plain data with string keys");
-    let temporary = path.with_extension("new");
-    let write = || {
-        let mut open = fs::File::options();
-        // Only the owner may read the file, because a container's environment may contain passwords.
-        open.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = open.open(&temporary)?;
-        file.write_all(&bytes)?;
-        if flush {
-            file.sync_data()?;
-        } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
-            // The files were swapped, so delete the old one. Renaming over an existing file would make ext4 flush immediately.
-            return fs::remove_file(&temporary);
-        }
-        fs::rename(&temporary, path)
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&temporary);
-        failed("write", path)(error)
-    })
+    shoal_fs::replace(path, &bytes, durability).map_err(failed("write", path))
 }
 
 pub(crate) fn sync_parent(path: &Path) -> Result<(), RecordError> {

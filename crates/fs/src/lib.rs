@@ -1,7 +1,9 @@
 //! File operations that are easy to get wrong, and that several crates need.
 
+mod replace;
 #[cfg(target_os = "linux")]
 mod tree;
 
+pub use replace::{Durability, replace, replace_via};
 #[cfg(target_os = "linux")]
 pub use tree::{remove_tree, remove_tree_at, tree_size};

@@ -19,6 +19,7 @@ use shoal_engine::{
     datapath::Fence,
     runtime::{OperationError, Phase},
 };
+use shoal_fs::Durability;
 use shoal_types::{
     TaskId,
     object::Task,
@@ -140,14 +141,12 @@ impl Fences {
     }
 
     fn save(&self) {
-        let temporary = self.path.with_extension("new");
         let saved = if self.holders.is_empty() {
             fs::remove_file(&self.path)
         } else {
             serde_json::to_vec(&self.holders)
                 .map_err(io::Error::from)
-                .and_then(|bytes| fs::write(&temporary, bytes))
-                .and_then(|()| fs::rename(&temporary, &self.path))
+                .and_then(|bytes| shoal_fs::replace(&self.path, &bytes, Durability::Unflushed))
         };
 
         if let Err(error) = saved {

@@ -13,6 +13,7 @@ use std::{
 
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
+use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
     ContainerId, TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments,
@@ -109,9 +110,7 @@ impl Saved {
             router.redact();
         }
         let bytes = codec::encode(&public)?;
-        let temporary = self.path.with_extension("new");
-        fs::write(&temporary, bytes)
-            .and_then(|()| fs::rename(&temporary, &self.path))
+        shoal_fs::replace(&self.path, &bytes, Durability::Unflushed)
             .map_err(|source| SaveError::Write(self.path.clone(), source))
     }
 

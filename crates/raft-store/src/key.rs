@@ -13,6 +13,7 @@ use std::{
 };
 
 use aws_lc_rs::hkdf;
+use shoal_fs::Durability;
 use shoal_transport::lock::Seal;
 use zeroize::Zeroize;
 
@@ -85,14 +86,9 @@ impl DataKey {
 
     /// Atomically replaces the file at `path` with this key, encrypted with `seal` if given. Blocks on the disk.
     pub fn save(&self, path: &Path, seal: Option<&Seal>) -> Result<(), KeyError> {
-        let temporary = beside(path);
-        let written = match seal {
-            Some(seal) => write_new(&temporary, &seal.close(&self.0)),
-            None => write_new(&temporary, &self.0),
-        };
-        let renamed = written.and_then(|()| fs::rename(&temporary, path));
-        let renamed = renamed.inspect_err(|_| drop(fs::remove_file(&temporary)));
-        renamed
+        let sealed = seal.map(|seal| seal.close(&self.0));
+        let content = sealed.as_ref().map_or(&self.0[..], |sealed| &sealed[..]);
+        shoal_fs::replace_via(path, &beside(path), 0o600, content, Durability::Intact)
             .and_then(|()| sweep(path))
             .and_then(|()| sync_dir(parent(path)))
             .map_err(|error| DiskError::io("write", path)(error).into())

@@ -306,8 +306,7 @@ fn create(path: &Path, content: &RecoveryFile) -> Result {
 }
 
 fn replace(path: &Path, content: &RecoveryFile) -> Result {
-    let path = fs::canonicalize(path).map_err(CliError::path(path))?;
-    let new = path.with_extension(format!("{:08x}", rand::random::<u32>()));
-    create(&new, content)?;
-    fs::rename(&new, &path).map_err(CliError::path(&path))
+    let text = serde_json::to_string_pretty(content).map_err(io::Error::other);
+    let text = text.map_err(CliError::path(path))? + "\n";
+    crate::config::write_private(path, text.as_bytes())
 }

@@ -12,6 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shoal_buildkit::{client::CacheDirectory, messages::TypedAttributes};
+use shoal_fs::Durability;
 
 use super::BuildArgs;
 use crate::{
@@ -156,8 +157,8 @@ fn write_index(directory: &Path, tag: &str, manifest: &str) -> io::Result<()> {
         r#"{"imageLayoutVersion":"1.0.0"}"#,
     )?;
     let partial = directory.join(format!("{INDEX}.{}.partial", rand::random::<u64>()));
-    fs::write(&partial, index.to_string())?;
-    fs::rename(partial, directory.join(INDEX))
+    let (path, json) = (directory.join(INDEX), index.to_string().into_bytes());
+    shoal_fs::replace_via(&path, &partial, 0o666, &json, Durability::Unflushed)
 }
 
 fn unsupported_kind(text: &str) -> Option<&str> {

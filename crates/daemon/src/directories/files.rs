@@ -2,10 +2,12 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
 };
+
+use shoal_fs::Durability;
 
 use super::error::DirectoryError;
 
@@ -15,13 +17,11 @@ pub(crate) fn write_atomically(
     value: &impl serde::Serialize,
 ) -> Result<(), DirectoryError> {
     let write = || {
-        let temporary = path.with_extension("new");
-        let mut file = open_private(&temporary)?;
-        file.set_len(0)?;
-        file.write_all(&serde_json::to_vec_pretty(value)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        File::open(path.parent().unwrap_or(path))?.sync_all()
+        shoal_fs::replace(
+            path,
+            &serde_json::to_vec_pretty(value)?,
+            Durability::Durable,
+        )
     };
     write().map_err(DirectoryError::io("write", path))
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_fs::Durability;
 use shoal_network::Ipv6Net;
 use shoal_types::{
     ContainerId,
@@ -69,8 +70,7 @@ impl Networks {
         let stored = blocking(move || {
             let is_bridge = content.driver == LocalDriver::Bridge;
             let format = if is_bridge { 1 } else { DRIVERS_FORMAT };
-            json_file::write_as(format, &path, &*content, true)?;
-            json_file::sync_parent(&path)
+            json_file::write_as(format, &path, &*content, Durability::Durable)
         });
         if let Err(error) = stored.await {
             self.inner().own.remove(&network.id);

@@ -17,6 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_fs::Durability;
 use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
@@ -113,12 +114,13 @@ impl Records {
                 .with_extension(GONE[usize::from(volumes)]);
             return fs::write(&mark, "").map_err(failed("write", &mark));
         }
-        let flushed = !desired.auto_remove;
         let path = self.path(desired);
-        write_as(version_of(desired), &path, desired, flushed)?;
-        if flushed {
-            sync_parent(&path)?;
-        }
+        let durability = if desired.auto_remove {
+            Durability::Volatile
+        } else {
+            Durability::Durable
+        };
+        write_as(version_of(desired), &path, desired, durability)?;
         // Ignore a failure to remove the stop marker. A leftover marker either agrees with the record, or belongs to an earlier
         // start and is ignored.
         let _ = fs::remove_file(path.with_extension(STOPPED));

@@ -385,9 +385,7 @@ impl Volumes {
 
     fn replace_record(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let path = self.dir.join(name).join("volume.json");
-        let next = path.with_extension("new");
-        write_record(&next, record).map_err(failed("write", &next))?;
-        fs::rename(&next, &path).map_err(failed("write", &path))?;
+        write_record(&path, record).map_err(failed("write", &path))?;
         self.notify(name);
         if record.epoch != 0 {
             sync_parent(&path)?;

@@ -1,14 +1,9 @@
 //! The metadata file of a volume.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
-};
+use std::{collections::BTreeMap, io, path::Path};
 
 use serde::{Deserialize, Serialize};
+use shoal_fs::Durability;
 use shoal_types::{ContainerId, Timestamp};
 
 use super::plugin_client::Driver;
@@ -111,10 +106,5 @@ pub(super) fn write_record(path: &Path, record: &Record) -> io::Result<()> {
     }
 
     let bytes = serde_json::to_vec(&record).expect("a record is plain data with string keys");
-    let mut open = fs::File::options();
-    // Options may hold a password.
-    let open = open.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = open.open(path)?;
-    file.write_all(&bytes)?;
-    file.sync_all()
+    shoal_fs::replace(path, &bytes, Durability::Intact)
 }

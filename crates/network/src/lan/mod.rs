@@ -24,6 +24,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_fs::Durability;
 use shoal_types::spec::Lan;
 
 use crate::{
@@ -76,8 +77,9 @@ impl Lans {
                 fs::create_dir_all(&self.directory).map_err(failed)?;
                 // A marker must never be empty by accident, and IDs cannot start with a dot.
                 let temporary = self.directory.join(".new");
-                fs::write(&temporary, parent).map_err(failed)?;
-                fs::rename(&temporary, self.directory.join(id)).map_err(failed)?;
+                let (path, name) = (self.directory.join(id), parent.as_bytes());
+                shoal_fs::replace_via(&path, &temporary, 0o600, name, Durability::Unflushed)
+                    .map_err(failed)?;
                 markers.insert(id.clone(), parent.clone());
             }
             // A missing parent must not fail the other networks. It is looked up again for each container.

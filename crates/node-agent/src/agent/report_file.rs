@@ -1,21 +1,17 @@
 //! Stores a part of the node's description, so that the first description after a restart has it.
 
 use std::{
-    fs,
-    io::{self, Write as _},
+    io,
     path::{Path, PathBuf},
 };
 
+use shoal_fs::Durability;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Replaces the content of `file` atomically. Blocks.
 pub(super) fn write(file: &Path, json: &[u8]) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    let mut output = fs::File::create(&temporary)?;
-    output.write_all(json)?;
-    output.sync_all()?;
-    fs::rename(temporary, file)
+    shoal_fs::replace(file, json, Durability::Intact)
 }
 
 /// Like [`write()`], but does not block, and only logs a failure.

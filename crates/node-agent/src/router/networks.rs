@@ -9,6 +9,7 @@ use std::{
 };
 
 use shoal_engine::datapath::{AttachError, ContainerEndpoints, Datapath, Endpoint, KernelError};
+use shoal_fs::Durability;
 use shoal_types::{NetworkId, text::error_chain};
 use tracing::warn;
 
@@ -67,9 +68,9 @@ impl Networks {
             let network = network.as_str();
             self.datapath.disconnect(network, addr, OWNER).await?;
         }
-        let temporary = self.path.with_extension("new");
+
         let json = serde_json::to_vec(&after).map_err(io::Error::from)?;
-        fs::write(&temporary, json).and_then(|()| fs::rename(&temporary, &self.path))?;
+        shoal_fs::replace(&self.path, &json, Durability::Unflushed)?;
         let endpoint = |(network, addr, number): &Interface| Endpoint {
             network: network.to_string(),
             addr: *addr,

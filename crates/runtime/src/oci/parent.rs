@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use rustix::fs::{Mode, OFlags};
+use shoal_fs::Durability;
 
 use super::error::{BundleError, Context};
 use crate::child::{ChildFailure, READY};
@@ -279,8 +280,8 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let fresh = file.with_file_name(name);
-    fs::write(&fresh, pid.to_string())
-        .and_then(|()| fs::rename(&fresh, file))
+    let text = pid.to_string();
+    shoal_fs::replace_via(file, &fresh, 0o666, text.as_bytes(), Durability::Unflushed)
         .context(format_args!("write {}", file.display()))
 }
 

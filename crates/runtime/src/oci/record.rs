@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::{Hooks, Process};
 use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use shoal_fs::Durability;
 
 use super::error::{BundleError, Context};
 use super::hooks::HookState;
@@ -20,7 +21,6 @@ use crate::errors::ignore;
 use crate::plan::DeviceRule;
 use crate::process_info;
 use crate::seccomp::SeccompFilter;
-use crate::sys::file::replace_volatile;
 
 /// The status of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -197,7 +197,8 @@ impl StateDirectory {
         let path = self.record();
         let save = || -> io::Result<()> {
             let temporary = self.0.join("state.json.new");
-            replace_volatile(&path, &temporary, &serde_json::to_vec(record)?)
+            let json = serde_json::to_vec(record)?;
+            shoal_fs::replace_via(&path, &temporary, 0o666, &json, Durability::Volatile)
         };
         save().context(format_args!("write {}", path.display()))
     }

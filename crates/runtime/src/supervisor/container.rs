@@ -14,6 +14,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use shoal_fs::Durability;
 
 use super::journal::Output;
 use super::log::note;
@@ -23,7 +24,6 @@ use crate::plan::{Layer, LogConfig, Plan};
 use crate::process_info;
 use crate::protocol::Failure;
 use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
-use crate::sys::file::replace_volatile;
 
 /// The latest version of the record format.
 pub(super) const RECORD_VERSION: u32 = 5;
@@ -240,9 +240,8 @@ impl Container {
 }
 
 pub(super) fn save(paths: &ContainerPaths, record: &Record) -> io::Result<()> {
-    let path = paths.record();
-    let temporary = path.with_extension("new");
-    replace_volatile(&path, &temporary, &serde_json::to_vec(record)?)
+    let json = serde_json::to_vec(record)?;
+    shoal_fs::replace(&paths.record(), &json, Durability::Volatile)
 }
 
 /// Opens a FIFO's read end without waiting for a writer.

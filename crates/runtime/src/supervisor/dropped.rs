@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use shoal_fs::Durability;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Dropped {
@@ -26,6 +27,6 @@ pub(super) fn count(directory: &Path, id: &str, lines: u64, error: &io::Error) -
         error: error.to_string(),
     };
     let fresh = directory.join(".new");
-    fs::write(&fresh, serde_json::to_vec(&dropped)?)?;
-    fs::rename(fresh, path)
+    let json = serde_json::to_vec(&dropped)?;
+    shoal_fs::replace_via(&path, &fresh, 0o600, &json, Durability::Volatile)
 }

@@ -13,6 +13,7 @@ use std::time::Instant;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
+use shoal_fs::Durability;
 
 use super::container::{Container, Stage, UNKNOWN_CODE, Waiter};
 use super::log::note;
@@ -22,7 +23,6 @@ use crate::paths::ContainerPaths;
 use crate::plan::SessionPlan;
 use crate::process_info;
 use crate::protocol::{Failure, SessionId};
-use crate::sys::file::replace_volatile;
 use crate::sys::process::Cloned;
 
 /// The descriptor that an event came from.
@@ -60,7 +60,8 @@ impl Session {
         let path = self.paths.session(self.record.session.pid);
         // The next supervisor must not read this file as a second record of the session.
         let temporary = self.paths.bundle.join("new-session");
-        replace_volatile(&path, &temporary, &serde_json::to_vec(&self.record)?)
+        let json = serde_json::to_vec(&self.record)?;
+        shoal_fs::replace_via(&path, &temporary, 0o600, &json, Durability::Volatile)
     }
 
     pub(super) fn save_or_log(&self) {

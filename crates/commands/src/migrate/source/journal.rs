@@ -2,12 +2,14 @@
 
 use std::{
     fs::{self, DirBuilder, File},
-    io::{self, Write as _},
+    io,
     os::unix::fs::DirBuilderExt as _,
     path::Path,
     thread,
     time::Instant,
 };
+
+use shoal_fs::Durability;
 
 use super::{POLL, SILENCE};
 use crate::{
@@ -65,12 +67,9 @@ impl Journal {
     }
 
     pub(super) fn replace(&mut self, entries: Vec<Entry>) -> Result {
-        let next = Path::new(FILE).with_extension("new");
-        let written = File::create(&next).and_then(|mut file| {
-            file.write_all(&serde_json::to_vec(&entries)?)?;
-            file.sync_all()?;
-            fs::rename(&next, FILE)
-        });
+        let json = serde_json::to_vec(&entries).map_err(io::Error::from);
+        let written =
+            json.and_then(|json| shoal_fs::replace(Path::new(FILE), &json, Durability::Intact));
         written.map_err(CliError::file(FILE))?;
 
         self.entries = entries;

@@ -291,10 +291,8 @@ pub(super) fn store_record(
         ..record
     };
 
-    let (next, path) = (directory.join("volume.new"), directory.join("volume.json"));
-    write_record(&next, &record)
-        .and_then(|()| fs::rename(&next, &path))
-        .map_err(failed("write", &path))?;
+    let path = directory.join("volume.json");
+    write_record(&path, &record).map_err(failed("write", &path))?;
     Ok(sync_parent(&path)?)
 }
 

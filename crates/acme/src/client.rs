@@ -375,7 +375,11 @@ fn check_status(response: Response<Bytes>) -> Result<Response<Bytes>, AcmeError>
     let problem = serde_json::from_slice::<Problem>(response.body()).ok();
     let problem = problem.filter(|problem| problem.r#type.is_some());
     let reported = problem.as_ref().map(AcmeError::from);
-    let delay = retry_after(&response).unwrap_or_default();
+    let delay = response
+        .headers()
+        .get(RETRY_AFTER)
+        .and_then(|value| shoal_backoff::retry_after(value.as_bytes(), SystemTime::now()))
+        .unwrap_or_default();
     // Let's Encrypt sheds load with the status 503 and the type `rateLimited`.
     let limited = if status.is_server_error() || (!delay.is_zero() && delay <= MAX_BUSY) {
         ErrorKind::Unavailable(delay)
@@ -390,15 +394,4 @@ fn check_status(response: Response<Bytes>) -> Result<Response<Bytes>, AcmeError>
     };
     let message = reported.map_or_else(|| format!("the CA responded with {status}"), |e| e.message);
     Err(AcmeError::new(kind, &message))
-}
-
-fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
-    let value = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    if let Ok(seconds) = value.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value);
-    SystemTime::from(date.ok()?)
-        .duration_since(SystemTime::now())
-        .ok()
 }

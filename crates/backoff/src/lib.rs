@@ -5,8 +5,9 @@
 //!
 //! This is a separate crate because `runtime`, `image` and `router` do not depend on `types`.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use jiff::fmt::rfc2822::DateTimeParser;
 use rand::{Rng, RngExt};
 
 /// The delays of one retry loop.
@@ -70,6 +71,21 @@ pub fn jitter(delay: Duration, rng: &mut impl Rng) -> Duration {
     delay.mul_f64(rng.random_range(0.5..=1.0))
 }
 
+/// Parses `Retry-After`, which is a date or a number of seconds. Some servers send fractions.
+pub fn retry_after(value: &[u8], now: SystemTime) -> Option<Duration> {
+    let text = str::from_utf8(value).ok()?.trim();
+    if let Ok(seconds) = text.parse() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+
+    let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+    Some(
+        SystemTime::from(date)
+            .duration_since(now)
+            .unwrap_or_default(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use rand::{SeedableRng, rngs::StdRng};
@@ -78,6 +94,26 @@ mod tests {
 
     const FIRST: Duration = Duration::from_secs(1);
     const CAP: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn retry_after_is_a_delay_or_a_date() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(10);
+        for (text, millis) in [
+            (" 7", Some(7000)),
+            ("0.5", Some(500)),
+            ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50_000)),
+            ("Thu, 01 Jan 1970 00:00:01 GMT", Some(0)),
+            ("-1", None),
+            ("inf", None),
+            ("soon", None),
+        ] {
+            assert_eq!(
+                retry_after(text.as_bytes(), now),
+                millis.map(Duration::from_millis),
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn delays_double_up_to_the_cap_until_a_reset() {

@@ -113,12 +113,6 @@ async fn a_renewal_succeeds_if_the_order_omits_replaces() {
         .unwrap();
 }
 
-#[test]
-fn retry_after_may_be_a_date() {
-    let response = response(429, "Fri, 01 Jan 2100 00:00:00 GMT", &Value::Null);
-    assert!(retry_after(&response) > Some(Duration::from_hours(24)));
-}
-
 #[tokio::test]
 async fn the_renewal_window_is_requested_by_the_certificate_id() {
     let chain = chain();

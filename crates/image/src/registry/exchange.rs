@@ -202,7 +202,7 @@ impl Exchange {
         if self.endpoint.mirror.is_some() {
             return false;
         }
-        let asked = retry::retry_after(response.headers(), jiff::Timestamp::now());
+        let asked = retry::retry_after(response.headers());
         match retry::next(response.status(), asked, attempt) {
             RetryAction::Take => false,
             RetryAction::BackOff => {
@@ -458,7 +458,7 @@ impl Exchange {
     ) -> RegistryError {
         let status = response.status();
         let url = response.url().clone();
-        let again = retry::retry_after(response.headers(), jiff::Timestamp::now());
+        let again = retry::retry_after(response.headers());
         let body = read_body(response, &url, ERROR_BODY_MAX)
             .await
             .unwrap_or_default();

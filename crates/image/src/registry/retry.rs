@@ -1,6 +1,6 @@
 //! Decides whether and when to retry a registry request.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, StatusCode, header};
 
@@ -36,15 +36,10 @@ pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) ->
     }
 }
 
-/// Parses the `Retry-After` header, which holds either a number of seconds or a date (RFC 9110 §10.2.3).
-pub(super) fn retry_after(headers: &HeaderMap, now: jiff::Timestamp) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    if let Ok(seconds) = text.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let date = jiff::fmt::rfc2822::parse(text).ok()?.timestamp();
-    // A date in the past means that no delay is needed.
-    Some(Duration::try_from(date.duration_since(now)).unwrap_or_default())
+/// Returns the delay that the server asks for.
+pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let value = headers.get(header::RETRY_AFTER)?;
+    shoal_backoff::retry_after(value.as_bytes(), SystemTime::now())
 }
 
 /// Sleeps with exponential backoff from 250 ms. The jitter keeps the nodes of a cluster from retrying together.
@@ -98,23 +93,6 @@ mod tests {
                 "{status} {asked:?} {attempt}"
             );
         }
-    }
-
-    #[test]
-    fn the_retry_after_header_accepts_seconds_and_dates() {
-        let now = "2026-02-03T04:05:06Z".parse().unwrap();
-        let read = |text: &str| {
-            let value = text.parse().unwrap();
-            retry_after(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), now)
-        };
-        assert_eq!(read("120"), Some(Duration::from_mins(2)));
-        assert_eq!(
-            read("Tue, 03 Feb 2026 04:06:06 GMT"),
-            Some(Duration::from_mins(1))
-        );
-        assert_eq!(read("Tue, 03 Feb 2026 04:00:00 GMT"), Some(Duration::ZERO));
-        assert_eq!(read("soon"), None);
-        assert_eq!(read("-1"), None);
     }
 
     #[test]

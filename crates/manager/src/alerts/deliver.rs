@@ -1,9 +1,13 @@
 //! Sends one request to an alert's receiver. No error contains more of the URL than its origin.
 
-use std::{collections::BTreeMap, error::Error, iter, time::Duration};
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    iter,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::future::BoxFuture;
-use jiff::fmt::rfc2822::DateTimeParser;
 use reqwest::{
     Client, Response, StatusCode, Url,
     header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
@@ -12,7 +16,6 @@ use reqwest::{
 use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
-    Timestamp,
     object::{Alert, AlertFormat, Notice, Sensitive},
     text::without_error_numbers,
 };
@@ -159,7 +162,11 @@ pub(super) async fn deliver(
         let smaller = message.reduced(status);
         if smaller.is_empty() {
             // The response body is not quoted, because it may repeat the URL.
-            let retry_after = retry_after(response.headers(), clock::now()).unwrap_or_default();
+            let retry_after = response
+                .headers()
+                .get(RETRY_AFTER)
+                .and_then(|value| shoal_backoff::retry_after(value.as_bytes(), SystemTime::now()))
+                .unwrap_or_default();
             return Err(DeliveryError::Refused {
                 receiver,
                 status,
@@ -169,16 +176,6 @@ pub(super) async fn deliver(
         pending.extend(smaller.into_iter().rev());
     }
     Ok(())
-}
-
-/// Reads `Retry-After`, which is a date or a number of seconds. Some receivers send fractions.
-fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    if let Ok(seconds) = text.parse() {
-        return Duration::try_from_secs_f64(seconds).ok();
-    }
-    let date = DateTimeParser::new().parse_timestamp(text).ok()?;
-    Some(Timestamp::from_unix(date.as_second(), 0).since(now))
 }
 
 /// Requests are rare, so each has its own client, and no connection or root store stays in memory.
@@ -227,22 +224,6 @@ mod tests {
             &long,
         ] {
             assert!(alert_receiver(url).is_err(), "{url}");
-        }
-    }
-
-    #[test]
-    fn retry_after_is_a_delay_or_a_date() {
-        for (text, millis) in [
-            ("7", Some(7000)),
-            ("0.5", Some(500)),
-            ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50_000)),
-            ("-1", None),
-            ("soon", None),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(RETRY_AFTER, HeaderValue::from_static(text));
-            let delay = retry_after(&headers, Timestamp::from_unix(10, 0));
-            assert_eq!(delay, millis.map(Duration::from_millis), "{text}");
         }
     }
 

@@ -258,8 +258,8 @@ impl Subject<'_> {
 }
 
 pub(super) fn retry_at(failure: &BackupFailure, now: Timestamp) -> Timestamp {
-    let factor = 2_u32.saturating_pow(failure.attempts.saturating_sub(1));
-    past(failure.at, now).after(SETTLE.saturating_mul(factor).min(MAX_RETRY))
+    let delay = shoal_backoff::delay(SETTLE, MAX_RETRY, failure.attempts.saturating_sub(1));
+    past(failure.at, now).after(delay)
 }
 
 /// Treats a stored time in the future as long ago, so that a wrong clock cannot stop backups.

@@ -97,9 +97,15 @@ impl Image {
         }
         space::allocate(&file, space::size_for(bytes))?;
 
+        // Before release 6.7, the default is the page size, which other kernels may not mount.
         run(
             "mkfs.btrfs",
-            &["--quiet", "--nodiscard", "--metadata", "single"],
+            &[
+                "--quiet",
+                "--nodiscard",
+                "--metadata=single",
+                "--sectorsize=4096",
+            ],
             &self.file(),
         )?;
         file.sync_all()?;

@@ -7,7 +7,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId,
     object::{BackupConfig, BackupSettings, BackupState, CLUSTER_BACKUP, Kind, kind},
-    wire::backup::{Action, Failure, FailureKind, Outcome},
+    wire::backup::{Action, Failure, FailureKind, Location, Outcome},
 };
 
 use super::{
@@ -31,14 +31,16 @@ impl Backups {
             check_replacement(&state, &settings)?;
 
             // Keys that are already pinned are never replaced by those that the server presents.
-            if settings.target.host_keys.is_empty() {
+            if settings.target.host_keys.is_empty() && !is_marked(&state, &settings) {
                 let target = settings.target.clone();
                 let prepared = self.test(leader, Action::Prepare { target }).await?;
                 settings.target.host_keys = prepared.host_keys;
             }
 
             let repository = repository::named(&settings, CLUSTER_BACKUP);
-            let backups = match node::list(&self.0.hub, leader, repository).await {
+            let listed = node::list(&self.0.hub, leader, repository).await;
+            self.withdraw(leader, &settings).await;
+            let backups = match listed {
                 Err(failure) if failure.kind == FailureKind::Missing => Vec::new(),
                 listed => listed.map_err(|failure| unusable(&state, leader, &failure))?,
             };
@@ -61,39 +63,15 @@ impl Backups {
             let (state, leader) = self.lead().await?;
             check_replacement(&state, &settings)?;
 
-            // The first run adds the recovery key as a second password.
-            let probe = repository::probe(&settings);
-            let creations = [repository::named(&settings, CLUSTER_BACKUP), probe.clone()];
-            for repository in creations {
-                let second_password = None;
-                self.test(
-                    leader,
-                    Action::Init {
-                        repository,
-                        second_password,
-                    },
-                )
-                .await?;
+            if needs_marker(&state, &settings) {
+                let target = settings.target.clone();
+                self.test(leader, Action::Prepare { target }).await?;
             }
-
-            let (mut nodes, mut untested) = (Vec::new(), Vec::new());
-            for node in state.nodes() {
-                if node::is_down(&state, node.id) {
-                    untested.push(node.description.hostname.clone());
-                } else {
-                    nodes.push(node.id);
-                }
+            let tested = self.test_nodes(&state, leader, &settings).await;
+            if tested.is_err() {
+                self.withdraw(leader, &settings).await;
             }
-            for batch in nodes.chunks(PROBES) {
-                let mut tests = Vec::new();
-                for node in batch {
-                    let repository = probe.clone();
-                    tests.push(self.test(*node, Action::Probe { repository }));
-                }
-                for result in join_all(tests).await {
-                    result?;
-                }
-            }
+            let untested = tested?;
 
             let changes = |state: &State| {
                 check_replacement(state, &settings).map(|()| configure(state, &settings))
@@ -101,6 +79,59 @@ impl Backups {
             records::commit(&self.0.store, &changes).await?;
             Ok(untested)
         })
+    }
+
+    /// Creates the first repositories, and uses one from every node. Returns those that are down.
+    async fn test_nodes(
+        &self,
+        state: &State,
+        leader: NodeId,
+        settings: &BackupSettings,
+    ) -> Result<Vec<String>, ControlError> {
+        // The first run adds the recovery key as a second password.
+        let probe = repository::probe(settings);
+        let creations = [repository::named(settings, CLUSTER_BACKUP), probe.clone()];
+        for repository in creations {
+            let second_password = None;
+            self.test(
+                leader,
+                Action::Init {
+                    repository,
+                    second_password,
+                },
+            )
+            .await?;
+        }
+
+        let (mut nodes, mut untested) = (Vec::new(), Vec::new());
+        for node in state.nodes() {
+            if node::is_down(state, node.id) {
+                untested.push(node.description.hostname.clone());
+            } else {
+                nodes.push(node.id);
+            }
+        }
+        for batch in nodes.chunks(PROBES) {
+            let mut tests = Vec::new();
+            for node in batch {
+                let repository = probe.clone();
+                tests.push(self.test(*node, Action::Probe { repository }));
+            }
+            for result in join_all(tests).await {
+                result?;
+            }
+        }
+        Ok(untested)
+    }
+
+    /// A marker on an empty mount point would later hide that the share is not mounted.
+    async fn withdraw(&self, leader: NodeId, settings: &BackupSettings) {
+        let target = settings.target.clone();
+        if needs_marker(&self.0.store.state(), settings)
+            && let Err(error) = self.test(leader, Action::Withdraw { target }).await
+        {
+            tracing::warn!(%error, "failed to remove the marker of an unused backup target");
+        }
     }
 
     /// Stops taking backups. The settings remain, so that existing backups can be restored.
@@ -176,6 +207,17 @@ fn unusable(state: &State, node: NodeId, failure: &Failure) -> ControlError {
 
 fn has_same_backups(old: &BackupSettings, new: &BackupSettings) -> bool {
     old.key == new.key && old.target.address == new.target.address
+}
+
+/// Returns whether backups already go to this directory. A missing marker is then a missing mount.
+fn is_marked(state: &State, new: &BackupSettings) -> bool {
+    let old = state.backup_config().map(|config| &config.body);
+    !new.target.marker.is_empty()
+        && old.is_some_and(|old| old.is_enabled && old.target.marker == new.target.marker)
+}
+
+fn needs_marker(state: &State, new: &BackupSettings) -> bool {
+    matches!(new.target.location(), Ok(Location::Directory(_))) && !is_marked(state, new)
 }
 
 fn check_replacement(state: &State, new: &BackupSettings) -> Result<(), ControlError> {

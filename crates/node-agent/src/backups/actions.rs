@@ -46,7 +46,10 @@ impl Worker {
         }
 
         let queue = match request.action {
-            Action::Prepare { .. } | Action::Probe { .. } | Action::List { .. } => &SHORT_JOBS,
+            Action::Prepare { .. }
+            | Action::Withdraw { .. }
+            | Action::Probe { .. }
+            | Action::List { .. } => &SHORT_JOBS,
             Action::Init { .. } => &INITS,
             Action::Stage { .. } => &RESTORES,
             _ => &LONG_JOBS,
@@ -57,6 +60,7 @@ impl Worker {
         let mut outcome = Outcome::default();
         match request.action {
             Action::Prepare { target } => outcome.host_keys = restic::prepare(&target).await?,
+            Action::Withdraw { target } => restic::withdraw(&target).await?,
             Action::Init {
                 repository,
                 second_password,

@@ -22,7 +22,10 @@ use shoal_types::{
 };
 use tokio::sync::watch;
 
-pub use self::{backups::Tags, target::prepare};
+pub use self::{
+    backups::Tags,
+    target::{prepare, withdraw},
+};
 use self::{
     failure::local,
     run::{Call, Output},

@@ -162,7 +162,7 @@ impl Sandbox {
             Some(path) if !path.is_file() => Err(io::Error::new(
                 io::ErrorKind::NotConnected,
                 format!(
-                    "the marker file {} is missing; mount the same shared directory on every node",
+                    "the marker file {} is missing; mount the same shared directory on every node, or create that file on a new disk",
                     path.display()
                 ),
             )),

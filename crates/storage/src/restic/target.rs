@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Write as _,
-    fs::File,
+    fs::{self, File},
     io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -135,6 +135,28 @@ pub async fn prepare(target: &Target) -> Result<Vec<String>, Failure> {
         let message = format!("cannot reach the backup target {target}: timed out");
         Failure::new(FailureKind::Unreachable, message)
     })?
+}
+
+/// Removes the marker file of a directory, unless recovery files need it to read backups there.
+pub async fn withdraw(target: &Target) -> Result<(), Failure> {
+    target.validate().map_err(Failure::other)?;
+    let Ok(Location::Directory(directory)) = target.location() else {
+        return Ok(());
+    };
+
+    let path = marker(directory, target);
+    let remove = spawn_blocking(move || {
+        for backups in ["cluster/snapshots", "volumes"] {
+            match fs::read_dir(path.with_file_name(backups)).map(Iterator::count) {
+                Ok(0) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                found => return found.map(drop),
+            }
+        }
+        fs::remove_file(path)
+    });
+    let removed: io::Result<()> = async { timeout(PREPARE_TIMEOUT, remove).await?? }.await;
+    removed.map_err(|error| local(&format!("write to {directory}"), &error))
 }
 
 /// The directory itself is never created, because it may be missing from an unmounted share.

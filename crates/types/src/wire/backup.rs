@@ -87,6 +87,8 @@ pub enum Action {
         snapshot: String,
         time: Timestamp,
     },
+    /// Removes the marker file of a directory without backups. Only the leader's node gets this.
+    Withdraw { target: Target },
 }
 
 /// A volume to back up.

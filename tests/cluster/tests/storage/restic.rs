@@ -106,6 +106,20 @@ fn initializing_backups_requires_a_recent_version_of_restic() {
         "printf '#!/bin/sh\\necho restic 0.12.1 compiled' >bin/restic; chmod +x bin/restic",
     );
     contains_all(&init(), &["install restic 0.14 or later"]);
+    assert_eq!(sh(host.dir(), "ls target"), "");
+}
+
+#[test]
+fn initializing_backups_again_does_not_mark_an_empty_mount_point() {
+    let host = Host::local();
+    init_directory(&host);
+    sh(host.dir(), "mv target share; mkdir target");
+
+    refused(
+        &try_shoal(&host, &init_line(&host, &host.path("target"))),
+        "marker file",
+    );
+    assert_eq!(sh(host.dir(), "ls target"), "");
 }
 
 /// Starts the service `db`, and writes the file `rows` into its volume `data`.

@@ -66,16 +66,13 @@ pub fn describe(
 pub(crate) fn missing_programs() -> BTreeSet<String> {
     let cannot_mount = is_in_user_namespace() || missing_kernel_feature().is_some();
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
-    [
-        ("btrfs", "btrfs"),
-        ("btrfs", "mkfs.btrfs"),
-        ("restic", "restic"),
-    ]
-    .into_iter()
-    .filter(|(_, file)| !std::env::split_paths(&path).any(|dir| dir.join(file).is_file()))
-    .map(|(name, _)| name.to_owned())
-    .chain(cannot_mount.then(|| "btrfs".to_owned()))
-    .collect()
+    [("btrfs", "btrfs"), ("btrfs", "mkfs.btrfs")]
+        .into_iter()
+        .filter(|(_, file)| !std::env::split_paths(&path).any(|dir| dir.join(file).is_file()))
+        .map(|(name, _)| name.to_owned())
+        .chain((!shoal_storage::restic::is_available()).then(|| "restic".to_owned()))
+        .chain(cannot_mount.then(|| "btrfs".to_owned()))
+        .collect()
 }
 
 /// Returns what the kernel evidently lacks for the images of volumes. It loads no module.

@@ -127,7 +127,7 @@ fn check_programs(findings: &mut Findings<'_>) {
         let message = if lacks("btrfs") && reported.volumes.values().any(|copy| copy.is_image) {
             "cannot replicate its protected volumes. Install the package btrfs-progs on it"
         } else if has_backups && lacks("restic") {
-            "cannot take or restore backups. Install the package restic on it"
+            "cannot take or restore backups, because its restic is missing or too old. Run Shoal's installer or \"shoal node add\" for it again"
         } else {
             continue;
         };

@@ -5,6 +5,7 @@
 
 mod backups;
 mod failure;
+mod program;
 mod run;
 mod sandbox;
 mod target;
@@ -24,16 +25,17 @@ use tokio::sync::watch;
 
 pub use self::{
     backups::Tags,
+    program::is_available,
     target::{prepare, withdraw},
 };
 use self::{
     failure::local,
+    program::{HOW_TO_UPGRADE, OLDEST_RELEASE, release},
     run::{Call, Output},
 };
 
 /// The path of a volume in its backups.
 const DATA: &str = "/data";
-const OLDEST_RELEASE: (u32, u32) = (0, 14);
 
 /// A repository, with a temporary directory for restic's cache of encrypted files.
 pub struct Restic {
@@ -60,7 +62,7 @@ impl Restic {
     /// Checks the program's release, and creates the temporary directory in `parent`. Needs root.
     pub async fn open(repository: &Repository, parent: &Path) -> Result<Self, Failure> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let program = sandbox::find("restic", "restic")?;
+        let program = program::find()?;
 
         // REST servers limit the depth of a path, and give parts such as `data` their own meaning.
         let mut repository = repository.clone();
@@ -88,7 +90,9 @@ impl Restic {
         let version = restic.run(&Call::reading(&["version"])).await?;
         if release(&version.text) < Some(OLDEST_RELEASE) {
             let path = restic.program.display();
-            let message = format!("{path} is too old; install restic 0.14 or later on the node");
+            let message = format!(
+                "{path} is too old; {HOW_TO_UPGRADE}, or install restic 0.14 or later on the node"
+            );
             return Err(Failure::new(FailureKind::Program, message));
         }
         Ok(restic)
@@ -168,12 +172,6 @@ impl Restic {
     async fn unlock(&self) -> Result<(), Failure> {
         self.run(&Call::writing(&["unlock"])).await.map(drop)
     }
-}
-
-/// Parses `restic 0.14.0 compiled with ...`.
-fn release(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.strip_prefix("restic ")?.split('.');
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 /// Returns whether `text` is safe as a part of a path, a URL or a tag.

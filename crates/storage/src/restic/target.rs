@@ -119,7 +119,7 @@ fn marker(directory: &str, target: &Target) -> PathBuf {
 /// Creates the marker file of a directory, or returns the host keys of an SFTP server.
 pub async fn prepare(target: &Target) -> Result<Vec<String>, Failure> {
     target.validate().map_err(Failure::other)?;
-    find("restic", "restic")?;
+    super::program::find()?;
 
     let location = target.location().map_err(Failure::other)?;
     let work = async {

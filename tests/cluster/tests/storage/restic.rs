@@ -122,6 +122,23 @@ fn initializing_backups_again_does_not_mark_an_empty_mount_point() {
     assert_eq!(sh(host.dir(), "ls target"), "");
 }
 
+#[test]
+fn a_restic_that_is_too_old_is_a_problem_of_its_node() {
+    let host = Host::new().unwrap();
+    let search = host.path("bin") + ":/usr/bin:/usr/sbin";
+    let host = host.with_daemon_variable("PATH", &search).into_local();
+    init_directory(&host);
+
+    sh(
+        host.dir(),
+        "mkdir bin; printf '#!/bin/sh\\necho restic 0.12.1' >bin/restic; chmod +x bin/restic",
+    );
+    let status = || try_shoal(&host, "status").stdout;
+    wait_for("the problem", status, |text| {
+        text.contains("cannot take or restore")
+    });
+}
+
 /// Starts the service `db`, and writes the file `rows` into its volume `data`.
 pub(super) fn start_service(host: &Host, options: &str, script: &str) {
     load_busybox(host);

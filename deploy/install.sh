@@ -6,7 +6,7 @@
 #   install.sh --no-start       installs and enables the service, but does not start it
 #   install.sh --no-docker      does not provide the docker command and /var/run/docker.sock
 #   install.sh --docker         provides them on an upgrade too; this is the default for a first installation without Docker
-#   install.sh --no-packages    does not install restic and btrfs-progs, which backups and protected volumes need
+#   install.sh --no-packages    downloads neither restic nor btrfs-progs, which backups and protected volumes need
 #   install.sh --restart        restarts a running daemon even if nothing has changed
 #   install.sh --check          only checks that this machine can run the binary
 #   install.sh --any-init       without systemd, starts the daemon in the background; it then does not start at boot
@@ -158,6 +158,20 @@ for shell in bash zsh fish; do run_binary completion "$shell" >"$pages/$shell"; 
 } >/dev/null
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"
 
+# Distributions have old releases of restic, or none. A release has its own beside the binary.
+restic=$PREFIX/bin/shoal-restic
+if [ -f "$(dirname "$binary")/shoal-restic" ]; then
+    place 755 "$(dirname "$binary")/shoal-restic" "$restic"
+elif [[ -z $DESTDIR && $packages = yes && -f $here/restic.sh && $("$restic" version 2>&1) != "restic $(bash "$here/restic.sh" --version) "* ]]; then
+    if bash "$here/restic.sh" "$(uname -m)" "$pages/restic" 2>"$pages/restic.log"; then
+        place 755 "$pages/restic" "$restic"
+    elif [ $? = 2 ]; then
+        say "$(tail -n 1 "$pages/restic.log"); until then, backups use this system's restic"
+    else
+        echo "warning: $(tail -n 1 "$pages/restic.log"), so backups use this system's restic" >&2
+    fi
+fi
+
 # The script removes only an installation with the default prefix.
 [ "$PREFIX" != /usr/local ] || place 755 "$here/uninstall.sh" "$PREFIX/bin/shoal-uninstall"
 
@@ -198,9 +212,9 @@ provide() {
         echo "warning: failed to install the package $2 ($(tail -n 1 "$pages/packages.log")): install it before you use $3" >&2
     fi
 }
-provide restic restic backups
+[ -x "$restic" ] || provide restic restic backups
 provide mkfs.btrfs btrfs-progs x-protect
-if [[ $(PATH=/usr/local/bin:$PATH restic version 2>/dev/null) =~ ^restic\ (0\.([0-9]|1[0-3]))\. ]]; then
+if [[ ! -x $restic && $(PATH=/usr/local/bin:$PATH restic version 2>/dev/null) =~ ^restic\ (0\.([0-9]|1[0-3]))\. ]]; then
     echo "warning: restic ${BASH_REMATCH[1]} is too old for backups: install 0.14 or later from https://restic.net in /usr/local/bin" >&2
 fi
 

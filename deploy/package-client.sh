@@ -32,6 +32,9 @@ for archive in "$@"; do
     [[ $machine =~ ^(x86_64|aarch64)$ ]] || die "$archive is not a Linux archive of version $version; build one with deploy/package.sh"
     tar -xzOf "$archive" "$directory/shoal" >"$work/$name/shoal-linux-$machine"
     chmod 755 "$work/$name/shoal-linux-$machine"
+    if tar -tzf "$archive" "$directory/shoal-restic" >/dev/null 2>&1; then
+        tar -xzOf "$archive" "$directory/shoal-restic" >"$work/$name/restic-linux-$machine"
+    fi
 done
 [ -z "${NOTICES:-}" ] || cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
 "$root/deploy/copy-manual.sh" "$work/$name"

@@ -5,7 +5,7 @@
 #   deploy/package.sh --binary FILE    packages that binary; another architecture needs qemu-user-static
 #
 # The packages are written to target/package, or to the directory $OUT. The .deb needs `dpkg-deb`, and the .rpm needs
-# `rpmbuild`. The licence notices come from Cargo, or from the file $NOTICES.
+# `rpmbuild`. The licence notices come from Cargo, or from the file $NOTICES. restic comes from deploy/restic.sh, or from the file $RESTIC.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . deploy/release/static.sh
@@ -60,6 +60,16 @@ name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
 cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service} "$work/$name/"
+recommends="tzdata, btrfs-progs"
+if [ -n "${RESTIC:-}" ]; then
+    install -m 755 "$RESTIC" "$work/$name/shoal-restic"
+else
+    deploy/restic.sh "$machine" "$work/$name/shoal-restic" || {
+        [ $? = 2 ] || exit 1
+        say "skipping restic, so the packages use the distribution's"
+        recommends+=", restic"
+    }
+fi
 if [ -n "${NOTICES:-}" ]; then
     cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
 elif command -v cargo >/dev/null; then
@@ -97,7 +107,7 @@ Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
 Depends: ${glibc:+libc6 (>= $glibc), }ca-certificates
-Recommends: tzdata, restic, btrfs-progs
+Recommends: $recommends
 Description: $SUMMARY
 $DESCRIPTION
 CONTROL
@@ -125,7 +135,7 @@ AutoReqProv: no
 Requires: ${glibc:+glibc >= $glibc, }ca-certificates
 Requires(post): /usr/sbin/groupadd
 Requires(preun): findutils
-Recommends: tzdata, restic, btrfs-progs
+Recommends: $recommends
 
 %description
 $DESCRIPTION

@@ -142,7 +142,7 @@ build_packages() {
     for platform in $platforms; do
         [[ $platform = linux-* ]] || continue
         say "packaging $platform"
-        deploy/package.sh --binary "$work/$(file_name "$platform")" >/dev/null
+        RESTIC=$work/restic-$platform deploy/package.sh --binary "$work/$(file_name "$platform")" >/dev/null
         archives+=("$work/shoal-$version-$platform.tar.gz")
         [ -f "${archives[-1]}" ] || die "the program for $platform does not have version $version"
     done
@@ -168,6 +168,9 @@ prepare
 mkdir -p "$out"
 work=$(mktemp -d "$out/.partial.XXXXXX")
 trap 'rm -rf "$work"' EXIT
+for platform in $platforms; do
+    [[ $platform != linux-* ]] || deploy/restic.sh "${platform#*-}" "$work/restic-$platform" || die "a release needs restic"
+done
 for platform in $platforms; do build_program "$platform"; done
 [ $packages = no ] || build_packages
 sums=$(cd "$work" && checksums -- *)

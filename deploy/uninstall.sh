@@ -64,7 +64,7 @@ if [ "$keep" = no ] && { [ -e "$DATA" ] || [ -e "$RUN" ]; }; then
 fi
 compat=/usr/local/bin/shoal-docker-compat
 [ ! -x $compat ] || $compat disable
-rm -f /etc/systemd/system/shoal.service /usr/local/bin/shoal $compat
+rm -f /etc/systemd/system/shoal.service /usr/local/bin/{shoal,shoal-restic} $compat
 share=/usr/local/share
 rm -rf "$share/doc/shoal" "$share"/man/man1/{shoal,shoal-*}.1 "$share/bash-completion/completions/shoal" \
     "$share/zsh/site-functions/_shoal" "$share/fish/vendor_completions.d/shoal.fish"

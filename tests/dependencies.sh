@@ -37,7 +37,7 @@ unpack() {
 
 # The default tier needs only the distribution's packages.
 default_dependencies() {
-    install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git openssl restic zstd \
+    install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git openssl bzip2 restic zstd \
         xz=xz-utils pasta=passt newuidmap=uidmap sysctl=procps ssh-keygen=openssh-client /usr/share/zoneinfo/UTC=tzdata
     # The images have no libraries, and many hosts have the dynamically linked BusyBox.
     [ -x /bin/busybox ] && ! ldd /bin/busybox >/dev/null 2>&1 || install_packages busybox-static

@@ -21,7 +21,8 @@ release=$TARGET/test-release
 step_build() (
     . tests/release/toolchain.sh
     # Compressing the unoptimised programs with xz takes minutes.
-    OUT=$release DPKG_DEB_COMPRESSOR_TYPE=none deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
+    OUT=$release DPKG_DEB_COMPRESSOR_TYPE=none tests/restic.sh "$(command -v restic)" \
+        deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
     cd "$release"
     sha256sum --check --quiet SHA256SUMS
 )

@@ -161,7 +161,7 @@ if [ -n "$tests" ]; then
     cc -static -O1 -o "$job/tools/reach" tests/cluster/programs/reach.c
 fi
 [ -z "$only" ] || echo "${only//,/ }" >"$job/only"
-OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none deploy/package.sh --binary "$job/debug/shoal" >/dev/null
+OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none RESTIC=$(command -v restic) deploy/package.sh --binary "$job/debug/shoal" >/dev/null
 rm "$job"/package/*.tar.gz
 cp -a deploy "$job/deploy"
 cp -a examples/static-site "$job/"

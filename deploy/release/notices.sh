@@ -24,6 +24,10 @@ TEXT
     for file in /usr/share/doc/libc6/copyright /usr/share/common-licenses/LGPL-2.1 /usr/share/licenses/glibc/*; do
         [ ! -f "$file" ] || cat "$file"
     done
+
+    heading "restic $(deploy/restic.sh --version) (the separate program shoal-restic)"
+    echo 'Source, with the list of its Go modules: https://github.com/restic/restic'
+    cat deploy/release/restic.LICENSE
 fi
 
 manifests=$(cargo metadata --locked --format-version 1 "${@/#/--filter-platform=}" | grep -o '"manifest_path":"[^"]*' | cut -d '"' -f 4)

@@ -2,7 +2,7 @@
 # The checks that tests/vm.sh runs as root in its VM. The directory contains debug/shoal, the tests
 # (debug/deps) and deploy/. The script reboots the VM once, and then runs again.
 set -u
-export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
+export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root RESTIC_DIR=/srv/restic
 cd "$(dirname "$0")"
 
 DATA=/var/lib/shoal

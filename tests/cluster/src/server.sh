@@ -54,8 +54,9 @@ printf '%s\n' root:x:0:0::/root:/bin/sh admin:x:1000:1000::/home/admin:/bin/sh \
 printf '%s\n' 'root:*:1::::::' 'admin:*:1::::::' >/etc/shadow
 printf '%s\n' root:x:0: admin:x:1000: nogroup:x:65534: >/etc/group
 rm -f /etc/gshadow
-printf '%s\n' 'Defaults !fqdn' 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers
+printf '%s\n' 'Defaults !fqdn' 'Defaults env_keep += RESTIC_DIR' 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers
 chown admin: /home/admin
 mkdir /run/sshd
+# RESTIC_DIR keeps the installer from downloading restic.
 exec env -i /usr/sbin/sshd -D -e -f /dev/null -h /run/sshd-test/key -o AuthorizedKeysFile=/run/sshd-test/key.pub \
-    -o PidFile=/run/sshd-test/pid -o PasswordAuthentication=no -o KbdInteractiveAuthentication=no
+    -o PidFile=/run/sshd-test/pid -o PasswordAuthentication=no -o KbdInteractiveAuthentication=no -o SetEnv=RESTIC_DIR=/srv/restic

@@ -272,6 +272,7 @@ impl Server {
             .arg(program)
             .env_clear()
             .env("HOME", "/root")
+            .env("RESTIC_DIR", "/srv/restic")
             .env("PATH", SYSTEM_PATH);
         command
     }

@@ -35,7 +35,9 @@ fn every_release_package_contains_the_required_files() {
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", binary().display());
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    run(Command::new(root().join("deploy/package.sh"))
+    run(Command::new(root().join("tests/restic.sh"))
+        .arg("/bin/true")
+        .arg(root().join("deploy/package.sh"))
         .arg("--binary")
         .arg(&program)
         .env("NOTICES", root().join("LICENSE"))
@@ -56,6 +58,7 @@ fn every_release_package_contains_the_required_files() {
         .arg(made(".rpm")));
     for path in [
         "/usr/bin/shoal",
+        "/usr/bin/shoal-restic",
         "/usr/lib/systemd/system/shoal.service",
         "/usr/share/man/man1/shoal-service-create.1.gz",
         "/usr/share/bash-completion/completions/shoal",
@@ -85,7 +88,9 @@ fn every_release_package_contains_the_required_files() {
     let files = run(Command::new("tar").arg("-tf").arg(archive.path()));
     let linux = format!("/shoal-linux-{}\n", std::env::consts::ARCH);
     assert!(
-        files.contains("/shoal.exe\n") && files.contains(&linux),
+        files.contains("/shoal.exe\n")
+            && files.contains(&linux)
+            && files.contains("/restic-linux-"),
         "{files}"
     );
 
@@ -111,12 +116,28 @@ fn every_release_package_contains_the_required_files() {
     );
     assert!(target.join("usr/local/share/man/man1/shoal.1").exists());
     assert!(target.join("usr/local/bin/shoal-uninstall").exists());
+    run(&mut Command::new(target.join("usr/local/bin/shoal-restic")));
     let link = fs::read_link(target.join("usr/local/bin/docker")).unwrap();
     assert_eq!(link, Path::new("shoal"));
 
     let manual = Manual::read_from(&target.join("usr/local/share/doc/shoal")).unwrap();
     let dead = manual.dead_links();
     assert!(dead.is_empty(), "see deploy/copy-manual.sh: {dead:#?}");
+}
+
+#[test]
+fn a_restic_with_another_checksum_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("restic");
+    let output = Command::new(root().join("tests/restic.sh"))
+        .args(["/bin/true", "env", "-u", "RESTIC_SHA256"])
+        .arg(root().join("deploy/restic.sh"))
+        .arg("x86_64")
+        .arg(&file)
+        .output();
+
+    refused(&output.unwrap(), "pinned checksum");
+    assert!(!file.exists());
 }
 
 #[test]

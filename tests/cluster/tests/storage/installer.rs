@@ -48,4 +48,8 @@ fn the_installer_only_warns_when_an_optional_package_cannot_be_installed() {
 
     server.write("/usr/local/bin/restic", "#!/bin/sh\necho restic 0.12.1\n");
     contains_all(&server.sh(install), &["warning: restic 0.12 is too old"]);
+
+    server.write("/tmp/shoal-restic", "#!/bin/sh\n");
+    assert!(!server.sh(install).contains("too old"));
+    server.sh("/usr/local/bin/shoal-restic");
 }

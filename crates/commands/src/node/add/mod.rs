@@ -67,7 +67,7 @@ pub(crate) struct ServerArgs {
     /// Network interface for traffic between nodes (default: a private network, if the servers share one)
     #[arg(long, value_name = "string")]
     interface: Option<String>,
-    /// Do not install restic and btrfs-progs, which backups and protected volumes need
+    /// Do not let the servers download restic and btrfs-progs, which backups and protected volumes need
     #[arg(long)]
     no_packages: bool,
     /// Address at which other nodes reach a server behind 1:1 NAT (format: "<host>=<ip>")
@@ -129,7 +129,8 @@ async fn install(
         program_of.push(known.unwrap_or(programs.len()));
         if known.is_none() {
             let program = Program::get(args.binary.as_deref(), args.release.as_deref(), machine);
-            programs.push(program.boxed_local().await?);
+            let program = program.boxed_local().await?;
+            programs.push(program.with_restic().boxed_local().await?);
         }
     }
     let programs: Vec<&Program> = program_of.into_iter().map(|at| &programs[at]).collect();

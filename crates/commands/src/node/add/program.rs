@@ -17,6 +17,14 @@ pub(crate) struct Program {
     pub(crate) machine: String,
     pub(crate) bytes: Vec<u8>,
     pub(crate) digest: Digest,
+    /// The restic that was released with it; see [`Self::with_restic`].
+    pub(super) restic: Option<Vec<u8>>,
+    source: Source,
+}
+
+enum Source {
+    File(PathBuf),
+    Release(Release),
 }
 
 impl Program {
@@ -44,8 +52,34 @@ impl Program {
             )));
         };
         let name = format!("shoal-{}-linux-{machine}", env!("CARGO_PKG_VERSION"));
-        let bytes = Release::at(release)?.verified(&name).await?;
-        Self::new(&name, bytes, machine)
+        let release = Release::at(release)?;
+        let bytes = release.verified(&name).await?;
+        Self::new(&name, bytes, machine, Source::Release(release))
+    }
+
+    /// Adds restic from the program's release or directory. Without it, the installer downloads one.
+    pub(super) async fn with_restic(mut self) -> Result<Self> {
+        let name = format!("restic-linux-{}", self.machine);
+        let mut found = Vec::new();
+        match &self.source {
+            Source::Release(release) => {
+                if release.has(&name).await? {
+                    found.push(release.verified(&name).await?);
+                }
+            }
+            Source::File(program) => {
+                let paths =
+                    [name.as_str(), "shoal-restic"].map(|name| program.with_file_name(name));
+                for path in paths.iter().filter(|path| path.is_file()) {
+                    found.push(fs::read(path).map_err(CliError::path(path))?);
+                }
+            }
+        }
+
+        self.restic = found
+            .into_iter()
+            .find(|bytes| architecture(bytes) == Some(self.machine.as_str()));
+        Ok(self)
     }
 
     fn read(path: &Path, machine: &str) -> Result<Self> {
@@ -55,10 +89,15 @@ impl Program {
         } else {
             Vec::new()
         };
-        Self::new(&path.display().to_string(), bytes, machine)
+        Self::new(
+            &path.display().to_string(),
+            bytes,
+            machine,
+            Source::File(path.to_owned()),
+        )
     }
 
-    fn new(name: &str, bytes: Vec<u8>, machine: &str) -> Result<Self> {
+    fn new(name: &str, bytes: Vec<u8>, machine: &str, source: Source) -> Result<Self> {
         match architecture(&bytes) {
             None => Err(CliError::message(format!(
                 "{name} is not a Linux program: pass the file \"shoal\" from a Linux archive with --binary"
@@ -71,6 +110,8 @@ impl Program {
                 machine: machine.to_owned(),
                 digest: Digest::of(&bytes),
                 bytes,
+                restic: None,
+                source,
             }),
         }
     }
@@ -116,7 +157,9 @@ mod tests {
 
     #[test]
     fn a_program_for_another_architecture_is_refused() {
-        let error = Program::new("shoal", elf(62), "aarch64").err().unwrap();
+        let error = Program::new("shoal", elf(62), "aarch64", Source::File(PathBuf::new()))
+            .err()
+            .unwrap();
         let expected = "for x86_64, but a server needs aarch64";
         assert!(error.to_string().contains(expected), "{error}");
     }
@@ -128,14 +171,25 @@ mod tests {
         let mut sums = String::new();
         for (machine, bytes) in &programs {
             let name = format!("shoal-{}-linux-{machine}", env!("CARGO_PKG_VERSION"));
-            writeln!(sums, "{}  {name}", Digest::of(bytes).hex()).unwrap();
-            fs::write(directory.path().join(name), bytes).unwrap();
+            for name in [name, format!("restic-linux-{machine}")] {
+                writeln!(sums, "{}  {name}", Digest::of(bytes).hex()).unwrap();
+                fs::write(directory.path().join(name), bytes).unwrap();
+            }
         }
         fs::write(directory.path().join("SHA256SUMS"), sums).unwrap();
 
         for (machine, bytes) in programs {
             let program = Program::get(None, directory.path().to_str(), machine).await;
-            assert_eq!(program.unwrap().bytes, bytes);
+            let program = program.unwrap().with_restic().await.unwrap();
+            assert_eq!(program.bytes, bytes);
+            assert_eq!(program.restic, Some(bytes));
+
+            fs::write(
+                directory.path().join(format!("restic-linux-{machine}")),
+                "damaged",
+            )
+            .unwrap();
+            assert!(program.with_restic().await.is_err());
         }
     }
 }

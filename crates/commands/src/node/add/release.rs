@@ -35,6 +35,11 @@ impl Release {
         }
     }
 
+    pub(super) async fn has(&self, name: &str) -> Result<bool> {
+        let sums = self.read(CHECKSUMS, MAX_CHECKSUMS_MIB).await?;
+        Ok(checksum(&String::from_utf8_lossy(&sums), name).is_some())
+    }
+
     /// Returns the contents of the file `name`, if they match the release's checksum.
     pub(super) async fn verified(&self, name: &str) -> Result<Vec<u8>> {
         let sums = self.read(CHECKSUMS, MAX_CHECKSUMS_MIB).await?;

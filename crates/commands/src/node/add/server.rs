@@ -4,6 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, process::Output, sync::Arc};
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use shoal_api_types::client::Client;
+use shoal_image_name::digest::Digest;
 
 use super::{
     program::Program,
@@ -30,10 +31,11 @@ macro_rules! embedded {
 }
 
 /// The files of the Linux archive that the installer reads.
-const INSTALLER: [(&str, &str); 6] = [
+const INSTALLER: [(&str, &str); 7] = [
     embedded!("deploy/", "install.sh"),
     embedded!("deploy/", "uninstall.sh"),
     embedded!("deploy/", "docker-compat.sh"),
+    embedded!("deploy/", "restic.sh"),
     embedded!("deploy/", "shoal.service"),
     embedded!("deploy/", "firewall.md"),
     embedded!("", "LICENSE"),
@@ -180,6 +182,12 @@ impl Server {
             self.run("upload the program", &line, &program.bytes)
                 .await?;
         }
+        if let Some(restic) = &program.restic
+            && !self.survey.is_packaged()
+        {
+            self.upload_restic(restic).await?;
+        }
+
         let check = format!("cd {UPLOAD}; bash install.sh --check --any-init; ./shoal --version");
         let version = self.script("check the server", &check).await?;
         if self.survey.is_newer_than(&version) {
@@ -190,6 +198,15 @@ impl Server {
             )));
         }
         Ok(())
+    }
+
+    async fn upload_restic(&self, restic: &[u8]) -> Result {
+        let (line, input) = if self.survey.restic_sha256 == Digest::of(restic).hex() {
+            (format!("ln -s {INSTALLED}-restic {UPLOAD}"), &[][..])
+        } else {
+            (format!("sh -c 'cat >{UPLOAD}/shoal-restic'"), restic)
+        };
+        self.run("upload restic", &line, input).await.map(drop)
     }
 
     pub(super) async fn remove_upload(&self) {
@@ -230,7 +247,7 @@ impl Server {
         }
         script += "[ \"${SUDO_USER:-root}\" = root ] || usermod -aG shoal \"$SUDO_USER\"\n\
             PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin\n\
-            command -v restic >/dev/null || echo restic\n\
+            command -v shoal-restic >/dev/null || command -v restic >/dev/null || echo restic\n\
             command -v mkfs.btrfs >/dev/null || echo btrfs-progs\n\
             grep -qs vxlan-nodes-only /etc/shoal/daemon.json /etc/default/shoal || echo unfiltered";
         let findings = self.script("install Shoal", &script).await?;

@@ -21,6 +21,7 @@ pub(super) struct Survey {
     pub(super) program: String,
     pub(super) version: String,
     pub(super) sha256: String,
+    pub(super) restic_sha256: String,
     /// `ufw`, `firewalld`, `nftables`, `iptables` or empty.
     pub(super) firewall: String,
 }
@@ -42,6 +43,7 @@ impl Survey {
                 "program" => survey.program = value,
                 "version" => survey.version = value,
                 "sha256" => survey.sha256 = value,
+                "restic" => survey.restic_sha256 = value,
                 "firewall" => survey.firewall = value,
                 _ => {}
             }

@@ -14,6 +14,7 @@ for program in /usr/local/bin/shoal /usr/bin/shoal; do
     echo "program=$program"
     echo "version=$($program --version)"
     echo "sha256=$(sha256sum <$program | cut -d ' ' -f 1)"
+    [ ! -f $program-restic ] || echo "restic=$(sha256sum <$program-restic | cut -d ' ' -f 1)"
     break
 done
 if grep -qs '^ENABLED=yes' /etc/ufw/ufw.conf; then

@@ -193,8 +193,14 @@ install_package() {
         # needrestart would restart other services of this machine.
         local apt=(env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -y -qq --no-install-recommends
             -o DPkg::Lock::Timeout=60 -o Acquire::Retries=0 -o Acquire::http::Timeout=15)
-        # One broken source makes the update fail, although it has read the others.
-        "${apt[@]}" --no-remove install "$1" || { "${apt[@]}" update; "${apt[@]}" --no-remove install "$1"; }
+        ! "${apt[@]}" --no-remove install "$1" || return 0
+        # The timeout does not cover the lock of the lists, which cloud-init holds on a new server. Other
+        # errors are ignored: one broken source makes the update fail, although it has read the others.
+        for _ in $(seq 90); do
+            [[ $(LC_ALL=C "${apt[@]}" update 2>&1) = *"Could not get lock"* ]] || break
+            sleep 2
+        done
+        "${apt[@]}" --no-remove install "$1"
     elif command -v dnf >/dev/null; then
         dnf -y -q install "$1"
     elif command -v zypper >/dev/null; then

@@ -5,10 +5,10 @@ use std::fs;
 use cluster_tests::{Servers, line::contains_all};
 
 /// A package manager that needs an update of its lists, and then has only restic. One of its
-/// sources is broken.
+/// sources is broken, and the lists are locked at first.
 pub(super) const APT_GET: &str = r#"#!/bin/sh
 case "$*" in
-*update) touch /tmp/updated; exit 100 ;;
+*update) mkdir /tmp/waited && echo "E: Could not get lock" || touch /tmp/updated; exit 100 ;;
 *"install restic") [ -e /tmp/updated ] && cp /bin/true /usr/local/bin/restic ;;
 *) echo "E: not found" >&2; exit 100 ;;
 esac

@@ -58,8 +58,8 @@ pub(crate) struct InitArgs {
     confirmation: Confirmation,
     #[arg(
         value_name = "TARGET",
-        help = "s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, rest:https://HOST/PATH or a \
-                directory on the nodes (default: the target in the recovery file)"
+        help = "s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, sftp://USER@HOST:PORT/DIR, \
+                rest:https://HOST/PATH or a directory on the nodes (default: the target in the recovery file)"
     )]
     target: Option<String>,
 }
@@ -160,6 +160,15 @@ fn check_outside_projects(path: &Path) -> Result {
     }
 }
 
+/// Recognises `sftp:USER@HOST:23/DIR`, whose syntax has no port.
+fn has_port_as_path(address: &str) -> bool {
+    let login = address
+        .strip_prefix("sftp:")
+        .filter(|rest| !rest.starts_with("//"));
+    let first = login.and_then(|login| login.split_once(':')?.1.split('/').next());
+    first.is_some_and(|first| first.parse::<u16>().is_ok())
+}
+
 /// Returns the existing file, or a new one with a new key.
 fn with_address(existing: Option<RecoveryFile>, args: &InitArgs) -> Result<RecoveryFile> {
     let name = args.recovery_file.display();
@@ -172,6 +181,9 @@ fn with_address(existing: Option<RecoveryFile>, args: &InitArgs) -> Result<Recov
             )))
         }
         (Some(file), _) => Ok(file),
+        (None, Some(address)) if has_port_as_path(address) => Err(CliError::message(
+            "invalid backup target: the number would be a directory, not a port. Write sftp://USER@HOST:PORT/DIR",
+        )),
         (None, Some(address)) => Ok(RecoveryFile {
             version: RecoveryFile::VERSION,
             key: Sensitive(hex::encode(rand::random::<[u8; 32]>())),
@@ -309,4 +321,17 @@ fn replace(path: &Path, content: &RecoveryFile) -> Result {
     let text = serde_json::to_string_pretty(content).map_err(io::Error::other);
     let text = text.map_err(CliError::path(path))? + "\n";
     crate::config::write_private(path, text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_not_taken_for_a_directory() {
+        assert!(has_port_as_path("sftp:me@box:23/a"));
+        for address in ["sftp://me@box:23/a", "sftp:me@box:/23", "s3:box:9000/a"] {
+            assert!(!has_port_as_path(address), "{address}");
+        }
+    }
 }

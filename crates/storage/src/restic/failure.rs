@@ -7,11 +7,13 @@ use shoal_types::{
     wire::backup::{Failure, FailureKind, Repository},
 };
 
-use super::target::DIRECTORY;
+use super::{program::HOW_TO_UPGRADE, target::DIRECTORY};
 
 /// The maximum number of characters that are quoted from restic's output.
 const QUOTE_LIMIT: usize = 300;
 
+/// restic exits with 0 after this message.
+pub(super) const LOCK_STAYS: &str = "error while unlocking";
 pub(super) const STRAY_KEY: &str = "repository already contains keys";
 /// `init` writes the key before the config, and no command can remove a key without its config.
 const INCOMPLETE: [&str; 4] = [
@@ -129,6 +131,13 @@ pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
         FailureKind::Denied if line.contains("Host key") => {
             format!("the backup target {target} does not have the pinned SSH host key")
         }
+        FailureKind::Denied if line.contains(LOCK_STAYS) || line.contains("Remove(<lock/") => {
+            format!("the backup target {target} must allow deletions in each repository's locks/")
+        }
+        FailureKind::Denied if line.contains("BucketExists") => format!(
+            "the backup target {target} denies access (check the credentials; restic 0.14 and \
+             0.15 also need s3:ListBucket for the whole bucket: to replace them, {HOW_TO_UPGRADE})"
+        ),
         FailureKind::Denied => {
             format!("the backup target {target} denies access (check the credentials)")
         }
@@ -139,6 +148,9 @@ pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
         }
         FailureKind::Full if line.contains("/scratch/") || line.contains(" /data/") => {
             "the node's disk is full".to_owned()
+        }
+        FailureKind::Full if line.contains("cap exceeded") => {
+            format!("the backup target {target} has reached a cap of its account")
         }
         FailureKind::Full => format!("the backup target {target} is full"),
         FailureKind::Damaged if INCOMPLETE.iter().any(|phrase| line.contains(phrase)) => format!(
@@ -229,6 +241,25 @@ mod tests {
 
         let both = format!("{lost}\nPack ID does not match");
         assert_eq!(classify(&both).0, FailureKind::Damaged);
+    }
+
+    #[test]
+    fn limits_of_a_key_or_account_are_named() {
+        let repository = Repository {
+            target: Target::default(),
+            path: "probe".to_owned(),
+            password: Sensitive::default(),
+        };
+        for (output, advice) in [
+            ("client.BucketExists: Access Denied.", "s3:ListBucket"),
+            ("error while unlocking: Access Denied", "locks/"),
+            ("download cap exceeded", "a cap of its account"),
+        ] {
+            assert!(
+                explain(&repository, output).message.contains(advice),
+                "{output}"
+            );
+        }
     }
 
     #[test]

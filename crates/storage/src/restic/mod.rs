@@ -136,9 +136,13 @@ impl Restic {
 
     /// Tests reading and writing: the command creates a lock, and removes it again.
     pub async fn probe(&self) -> Result<(), Failure> {
-        self.run_locking(&Call::writing(&["snapshots", "--json"]))
-            .await
-            .map(drop)
+        let call = Call::writing(&["snapshots", "--json"]);
+        let errors = self.run_locking(&call).await?.errors;
+
+        if errors.contains(failure::LOCK_STAYS) {
+            return Err(failure::explain(&self.repository, &errors));
+        }
+        Ok(())
     }
 
     pub async fn prune(&self) -> Result<(), Failure> {

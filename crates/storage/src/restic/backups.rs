@@ -19,8 +19,15 @@ use super::{
     DATA, Restic,
     failure::{explain, local},
     is_name,
+    links::{self, Link},
+    program::{HOW_TO_UPGRADE, Release, release},
     run::{Call, Output},
 };
+
+/// From this release on, restic itself preserves all targets of links.
+const EXACT_LINKS: Release = (0, 17);
+/// Marks a backup with more such links than its tags can hold.
+const UNTAGGED_LINKS: &str = "links=untagged";
 
 /// The origin of a new backup.
 #[derive(Debug, Clone)]
@@ -69,10 +76,17 @@ impl Snapshot {
 impl Restic {
     /// Backs up a directory that nothing writes to.
     pub async fn backup(&self, directory: &Path, tags: &Tags) -> Result<Backup, Failure> {
-        let size = measure(directory).await?;
+        let (size, links) = measure(directory).await?;
         self.progress.send_modify(|now| now.total_bytes = size.1);
 
         let mut call = backup_call(tags, size)?;
+        if let Some(arguments) = links::arguments(&links) {
+            call.args.extend(arguments);
+        } else {
+            self.require_exact_links().await?;
+            call.args.push(format!("--tag={UNTAGGED_LINKS}"));
+        }
+
         // A write through a memory map can change a file after its times, so restic must not skip
         // the files whose times are unchanged.
         call.args.extend(["--force".to_owned(), DATA.to_owned()]);
@@ -177,15 +191,57 @@ impl Restic {
         call.data = Some(directory.to_owned());
         self.run(&call).await?;
 
-        let (files, bytes) = measure(directory).await?;
+        let ((files, bytes), links) = measure(directory).await?;
         if (files, bytes) == (backup.files, backup.bytes) {
-            return Ok(());
+            return self.repair_links(&backup.id, directory, links).await;
         }
         let message = format!(
             "backup {:.8} is incomplete: it has {files} of {} files and {bytes} of {} bytes",
             backup.id, backup.files, backup.bytes
         );
         Err(Failure::new(FailureKind::Damaged, message))
+    }
+
+    async fn repair_links(
+        &self,
+        id: &str,
+        directory: &Path,
+        mut links: Vec<Link>,
+    ) -> Result<(), Failure> {
+        links.retain(Link::is_utf8);
+        if links.is_empty() {
+            return Ok(());
+        }
+
+        let output = self
+            .run(&Call::reading(&["snapshots", "--json", id]))
+            .await?;
+        let snapshots = serde_json::from_str::<[Snapshot; 1]>(&output.text);
+        let [snapshot] = snapshots.map_err(|e| local("read the backup's tags", &e.into()))?;
+        let (tags, directory) = (snapshot.tags.unwrap_or_default(), directory.to_owned());
+        if tags.iter().any(|tag| tag == UNTAGGED_LINKS) {
+            return self.require_exact_links().await;
+        }
+
+        let repair = move || {
+            links
+                .iter()
+                .try_for_each(|link| link.repair(&directory, &tags))
+        };
+        let repaired = spawn_blocking(repair).await.map_err(io::Error::other);
+        repaired
+            .flatten()
+            .map_err(|error| local("restore a symbolic link", &error))
+    }
+
+    async fn require_exact_links(&self) -> Result<(), Failure> {
+        let version = self.run(&Call::reading(&["version"])).await?;
+        if release(&version.text) >= Some(EXACT_LINKS) {
+            return Ok(());
+        }
+        let message =
+            format!("this restic would change symbolic links that are not UTF-8; {HOW_TO_UPGRADE}");
+        Err(Failure::new(FailureKind::Program, message))
     }
 
     /// Writes the file `name` of a backup to `output`.
@@ -267,9 +323,10 @@ fn saved_id(output: &Output, (files, bytes): Size) -> Result<String, Failure> {
     )))
 }
 
-async fn measure(directory: &Path) -> Result<Size, Failure> {
-    let mut pending = vec![directory.to_owned()];
-    let walk = move || -> io::Result<Size> {
+async fn measure(directory: &Path) -> Result<(Size, Vec<Link>), Failure> {
+    let top = directory.to_owned();
+    let walk = move || -> io::Result<_> {
+        let (mut pending, mut links) = (vec![top.clone()], Vec::new());
         let (mut files, mut bytes) = (0, 0_u64);
         while let Some(directory) = pending.pop() {
             for entry in fs::read_dir(directory)? {
@@ -280,10 +337,12 @@ async fn measure(directory: &Path) -> Result<Size, Failure> {
                 } else if metadata.is_file() {
                     files += 1;
                     bytes = bytes.saturating_add(metadata.len());
+                } else if metadata.is_symlink() {
+                    links.extend(Link::read(&top, &entry.path())?);
                 }
             }
         }
-        Ok((files, bytes))
+        Ok(((files, bytes), links))
     };
 
     let size = spawn_blocking(walk).await.map_err(io::Error::other);

@@ -5,6 +5,7 @@
 
 mod backups;
 mod failure;
+mod links;
 mod program;
 mod run;
 mod sandbox;

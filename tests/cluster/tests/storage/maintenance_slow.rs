@@ -44,6 +44,10 @@ fn maintain_a_repository(host: Host) {
     let host = &host.with_clock().unwrap().into_local();
     start_service(host, "", IDLE);
     sh(&data(host), CREATE_FILES);
+    sh(
+        &data(host),
+        r#"ln -s "$(printf 'caf\351')" latin; chown -h 7:8 latin"#,
+    );
     sh(&data(host), "head -c 3M /dev/urandom >large");
     let repository = init_directory(host).join("volumes/data");
 

@@ -3,6 +3,8 @@
 //! The new cluster keeps its ID, certificate authority and join tokens, so the old servers cannot
 //! connect to it. Objects keep their IDs, which lets a repeated import skip those that it finds.
 
+use std::path::Path;
+
 use shoal_raft_store::{Change, State, StoredObject};
 use shoal_types::{
     NetworkId, NodeId, Timestamp, Version,
@@ -17,6 +19,7 @@ use super::nodes;
 use crate::{
     control::{ControlError, network::new_network},
     draft::Draft,
+    volumes::directories,
 };
 
 /// Spec versions are indexes of the lost log, which the new log could reach again. These two are
@@ -167,13 +170,12 @@ impl Import<'_> {
         self.copy::<kind::Deployment>(draft, |_| {})?;
         self.copy::<kind::Lease>(draft, |lease| lease.renewed_at = None)?;
         self.copy::<kind::StackRecord>(draft, |stack| stack.epoch = None)?;
-        // Other host paths keep their lost nodes, so their tasks wait until the files are there.
+        // Unsaved host paths keep their lost nodes, so their tasks wait until the files are there.
         let state = draft.state.clone();
         self.copy::<kind::Homes>(draft, |homes| {
             homes.members.clear();
             for (path, holders) in &mut homes.paths {
-                let holder =
-                    |old: &NodeId| nodes::with_path(self.lost, &state, *old, path).unwrap_or(*old);
+                let holder = |old: &NodeId| self.holder(&state, *old, path).unwrap_or(*old);
                 *holders = holders.iter().map(holder).collect();
             }
         })?;
@@ -266,7 +268,11 @@ impl Import<'_> {
         }
 
         for mount in &mut spec.task.container.mounts {
-            if let MountKind::Bind(bind) = &mut mount.kind {
+            if let MountKind::Bind(bind) = &mut mount.kind
+                && !directories::all(self.lost).any(|(own, path)| {
+                    own.body.users.contains_key(&spec.name) && bind.source.starts_with(path)
+                })
+            {
                 bind.create_mountpoint = false;
             }
         }
@@ -277,6 +283,13 @@ impl Import<'_> {
         let old = self.lost.network(&id);
         let new = old.and_then(|old| state.network_named(&old.spec.name));
         new.map_or(id, |new| new.id)
+    }
+
+    /// Returns the node that has or gets the files that `old` had in `path`.
+    fn holder(&self, state: &State, old: NodeId, path: &Path) -> Option<NodeId> {
+        let is_saved = directories::saved_on(self.lost, old).any(|(_, own)| path.starts_with(own));
+        nodes::with_path(self.lost, state, old, path)
+            .or_else(|| self.successor(old).filter(|_| is_saved))
     }
 
     fn successor(&self, old: NodeId) -> Option<NodeId> {

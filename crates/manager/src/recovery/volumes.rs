@@ -16,6 +16,7 @@ use super::{
     survivors::Survivor,
 };
 use crate::{
+    coverage::rules::excludes,
     draft::Draft,
     volumes::{Restore, future_volumes, lifecycle::claim_epoch, sets, start_restore},
 };
@@ -43,6 +44,9 @@ pub(super) fn names(content: &Content) -> BTreeSet<String> {
         .state
         .volumes()
         .filter(|old| old.body.home.is_some() || old.extensions.awaits_restore);
+    // A directory that is no longer saved must not be overwritten with an old backup.
+    let homed =
+        homed.filter(|old| old.extensions.host_path.is_none() || !excludes(&content.state, old));
     let homed = homed.map(|old| old.name.clone());
     // A volume may have been claimed and backed up after the backup of the cluster.
     homed
@@ -67,8 +71,9 @@ pub(super) fn add_records(
 
     for (name, listing) in listings {
         let old = content.state.volume(name);
-        let is_unused = old.is_none_or(|old| !old.body.must_exist())
-            && !content.volumes_without_home.contains(name)
+        let had_data = old.is_some_and(|old| old.body.must_exist())
+            || content.volumes_without_home.contains(name);
+        let is_unused = (!had_data || old.is_some_and(|old| excludes(&content.state, old)))
             && listing.as_ref().is_ok_and(Vec::is_empty)
             && survivor(name).is_none();
         if is_unused || draft.state.volume(name).is_some() {
@@ -84,6 +89,7 @@ pub(super) fn add_records(
             let companions = sets::companions(&content.state, old);
             let beside = companions.iter().find_map(|other| survivor(other));
             beside
+                .filter(|_| old.extensions.host_path.is_none())
                 .map(|copy| copy.node)
                 .or(recovery.nodes.get(&old.body.home?).copied())
         });
@@ -95,6 +101,7 @@ pub(super) fn add_records(
 
         let mut volume = Volume::new(Id::from_random(rng.random()), name.as_str(), body);
         volume.extensions.protect = old.and_then(|old| old.extensions.protect.clone());
+        volume.extensions.host_path = old.and_then(|old| old.extensions.host_path.clone());
         volume.extensions.awaits_restore = true;
         if let Some(copy) = survivor(name) {
             continue_on(draft, &mut volume, copy);

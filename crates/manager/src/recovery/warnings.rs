@@ -1,6 +1,9 @@
 //! Lists what a recovery cannot bring back, and what may keep services from running.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -17,7 +20,7 @@ use super::{
 };
 use crate::{
     usage::ClusterUsage,
-    volumes::{restore_points::origin, sets},
+    volumes::{directories, restore_points::origin, sets},
 };
 
 /// `state` includes the imported objects.
@@ -80,7 +83,7 @@ pub(super) fn list(
     if !others.is_empty() {
         let names = Vec::from_iter(others).join(", ");
         warnings.push(format!(
-            "these volumes had no home, and are not restored: {names}"
+            "these volumes had no home or were excluded from backups, and are not restored: {names}"
         ));
     }
     warnings
@@ -94,7 +97,10 @@ fn of_service(lost: &State, state: &State, service: &Service) -> Vec<String> {
             "matches no node: check its platforms, devices and constraints [{constraints}]"
         ));
     }
-    for path in host_paths(service) {
+    let is_saved = |path: &str| {
+        directories::of_service(lost, service).any(|(_, own)| Path::new(path).starts_with(own))
+    };
+    for path in host_paths(service).filter(|path| !is_saved(path)) {
         problems.push(format!(
             "mounts the host path {path}, which is not in the backup"
         ));

@@ -1,11 +1,14 @@
 //! The plan of a restore, from the difference between the state and the restore's own forecast.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    host_path::is_data,
+    host_path::{self, is_data},
     object::{File, NamedKind, Point, kind},
     spec::{MountKind, ServiceSpec, stack_of},
 };
@@ -46,6 +49,13 @@ fn restored_data(state: &State, stack: &str, started: &Started) -> Vec<String> {
             None => format!("Restore volume {name} on {node}"),
         });
 
+        lines.extend(directory(started, name).map(|path| {
+            format!(
+                "  This replaces all files in {} on that node",
+                path.display()
+            )
+        }));
+
         let mut users = record
             .map(|volume| volume_services(state, volume))
             .unwrap_or_default();
@@ -64,14 +74,32 @@ fn restored_data(state: &State, stack: &str, started: &Started) -> Vec<String> {
     lines
 }
 
+fn directory<'a>(started: &'a Started, volume: &str) -> Option<&'a Path> {
+    started
+        .forecast
+        .volume(volume)?
+        .extensions
+        .host_path
+        .as_deref()
+}
+
 /// Names the data that does not return to the point.
 fn other_data(state: &State, stack: &str, point: &Point, started: &Started) -> Vec<String> {
     let used = sets::of_project(&started.forecast, stack);
     let mut kept: BTreeSet<String> = used.iter().map(|name| format!("volume {name}")).collect();
+    let is_restored = |path: &Path| {
+        let mut restored = started
+            .volumes
+            .keys()
+            .filter_map(|name| directory(started, name));
+        restored.any(|above| path.starts_with(above))
+    };
     let services = started.forecast.services_in_stack(stack);
     for mount in services
         .flat_map(|service| &service.spec.task.container.mounts)
-        .filter(|mount| !mount.read_only)
+        .filter(|mount| {
+            !mount.read_only && !host_path::of_mount(&mount.kind).is_some_and(is_restored)
+        })
     {
         kept.extend(match &mount.kind {
             MountKind::Bind(bind) if is_data(&bind.source) => {

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, Timestamp, anonymous,
+    Id, Timestamp, anonymous, host_path,
     object::{
         Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
         PointCause, PointSource, PointState, ProjectRestore, RestorePhase, RestoreProgress,
-        RestoreState, RestoredVolume, SavedProject, kind,
+        RestoreState, RestoredVolume, SavedProject, Volume, VolumeState, kind,
     },
     spec::{STACK_LABEL, stack_of},
     wire::SnapshotKind,
@@ -75,7 +75,22 @@ pub(crate) fn start(
             continue;
         }
 
-        let restore = volume_request(state, name, source);
+        let mut restore = volume_request(state, name, source);
+        // After `project rm --volumes`, only the backup knows the path of a host directory.
+        let saved = request.backup.and_then(|backup| backup.volume(name));
+        if let Some(saved) =
+            saved.filter(|own| own.extensions.host_path.is_some() && state.volume(name).is_none())
+        {
+            restore.node = saved.body.home.filter(|home| !is_down(state, *home));
+            let body = VolumeState::new(None, saved.body.last_epoch, saved.body.users.clone(), now);
+            let mut record = Volume::new(Id::from_random(rng.random()), name.as_str(), body);
+            record
+                .extensions
+                .host_path
+                .clone_from(&saved.extensions.host_path);
+            forecast.push(Change::create_named(record))?;
+        }
+
         let change = volumes::start_restore(
             &forecast.state,
             &restore,
@@ -83,7 +98,11 @@ pub(crate) fn start(
             now,
         )?;
         forecast.push(change.clone())?;
-        draft.push(change)?;
+        let created = forecast
+            .state
+            .volume(&restore.name)
+            .filter(|_| state.volume(&restore.name).is_none());
+        draft.push(created.map_or(change, |record| Change::create_named(Volume::clone(record))))?;
         volumes.extend(
             started_part(state, &draft.state, &restore.name).map(|part| (restore.name, part)),
         );
@@ -170,7 +189,9 @@ fn started_part(before: &State, after: &State, name: &str) -> Option<RestoredVol
     Some(RestoredVolume {
         epoch: operation.epoch,
         node: operation.node,
+        // A host directory outlasts its volume.
         replaces_data: is_home
+            || host_path::is_reserved(name)
             || before
                 .volume_copies(name)
                 .any(|(node, _)| node.id == operation.node),

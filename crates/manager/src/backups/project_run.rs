@@ -57,15 +57,16 @@ impl Worker<'_> {
 
         // A deployment or a restore can begin during any of these steps.
         let state = store.state();
+        let is_requested = run_id::is_requested(&run.id);
+        let waited = clock::now().since(past(run.started_at, clock::now()));
+        let may_repeat = waited < project::patience(is_requested);
         let is_disturbed = || {
-            let (newest, now, is_requested) =
-                (store.state(), clock::now(), run_id::is_requested(&run.id));
-            now.since(past(run.started_at, now)) < project::patience(is_requested)
-                && (project::must_wait(&newest, stack, is_requested, now)
-                    || !project::has_same_specs(&state, &newest, stack)
-                    || (is_whole && !plan::latecomers(&newest, stack, now).is_empty()))
+            let (newest, now) = (store.state(), clock::now());
+            project::must_wait(&newest, stack, is_requested, now)
+                || !project::has_same_specs(&state, &newest, stack)
+                || (is_whole && !plan::latecomers(&newest, stack, now).is_empty())
         };
-        if is_disturbed() {
+        if may_repeat && is_disturbed() {
             return Ok(());
         }
         let copying = Progress {
@@ -75,14 +76,14 @@ impl Worker<'_> {
         hub.backups.report(&volumes, &copying);
         let mut captured =
             points::capture(hub, &state, &volumes, &format!("backup-{:.16}", run.id)).await;
-        if is_disturbed() {
+        let has_changed = is_disturbed();
+        if may_repeat && has_changed {
             return Ok(());
         }
 
-        // Copying can take long, and the pause is at its end.
-        let (at, objects) = (captured.at, store.state());
+        let at = captured.at;
         let is_mixed = |state: &State| state.restore_of(stack).is_some_and(|own| own.is_mixed);
-        if is_mixed(&state) || is_mixed(&objects) {
+        if is_mixed(&state) || is_mixed(&store.state()) {
             let reason = "its project is partly restored: see \"shoal status\"";
             let names = std::mem::take(&mut captured.volumes).into_keys();
             captured
@@ -92,9 +93,13 @@ impl Worker<'_> {
 
         results.extend(self.upload(&state, cluster, &run.id, captured).await);
         if is_whole && !results.contains_key(&own) {
-            let stored = self
-                .store_point(&objects, stack, &run.id, at, &results)
-                .await;
+            // The volumes' backups remain useful, but they may not match the project's objects.
+            let parts = if has_changed {
+                &Results::new()
+            } else {
+                &results
+            };
+            let stored = self.store_point(&state, stack, &run.id, at, parts).await;
             results.insert(own, stored);
         }
         self.finish(&results, Some((&state, at))).await
@@ -229,7 +234,7 @@ pub(super) fn assemble(
                 continue;
             }
             Some(Err(failure)) => &failure.message,
-            None => "it was being created, moved or restored",
+            None => "a deployment, move or restore was in progress",
         };
         point.missing.insert(name, reason.to_owned());
     }

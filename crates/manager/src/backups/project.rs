@@ -17,6 +17,9 @@ use crate::{
     volumes::{restore_points::claimed_at, sets, strength::extended},
 };
 
+/// A lasting cause, such as a disk with room for only one copy, would fail every further attempt.
+const MAX_ATTEMPTS: u32 = 3;
+
 #[derive(Debug, Clone)]
 pub(super) struct Project<'a> {
     /// The volumes of a point. Those that the user has excluded are not among them.
@@ -28,10 +31,13 @@ pub(super) struct Project<'a> {
 }
 
 impl Project<'_> {
-    /// Returns whether a point would be incomplete.
-    pub(super) fn is_impaired(&self, now: Timestamp) -> bool {
+    /// Returns whether a failed point waits for the schedule, because each attempt pauses the
+    /// project. Its failed volumes are retried alone.
+    pub(super) fn skips_retry(&self, attempts: u32, now: Timestamp) -> bool {
         let fails = |member: &Subject<'_>| member.record.failure.is_some() || member.is_held(now);
-        !self.lost.is_empty() || self.members.iter().any(fails)
+        (attempts >= MAX_ATTEMPTS && !self.members.is_empty())
+            || !self.lost.is_empty()
+            || self.members.iter().any(fails)
     }
 }
 
@@ -166,7 +172,10 @@ fn generation(
         );
         (record.meta.created_at < at).then(|| millis(at))
     });
-    replacements.fold(last.map_or(millis(born_at), |last| last.revision), u64::max)
+    replacements.fold(
+        last.map_or_else(|| millis(born_at), |last| last.revision),
+        u64::max,
+    )
 }
 
 /// Returns how long a run waits for a deployment or a restore, which may never end.

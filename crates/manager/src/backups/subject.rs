@@ -215,11 +215,10 @@ impl Subject<'_> {
         }
         if let Some(failure) = &self.record.failure {
             let scheduled = self.next_after(past(failure.at, now))?;
-            // The failed volumes are retried alone, so that each attempt does not pause the others.
             if self
                 .project
                 .as_ref()
-                .is_some_and(|project| project.is_impaired(now))
+                .is_some_and(|project| project.skips_retry(failure.attempts, now))
             {
                 return Some(scheduled);
             }
@@ -236,7 +235,7 @@ impl Subject<'_> {
         let scheduled = self.next_after(last.map_or(changed_at, |l| past(l.started_at, now)))?;
         let unsaved_since = self
             .unsaved_since(now)
-            .or(unsaved_since.filter(|_| self.name == CLUSTER_BACKUP));
+            .or_else(|| unsaved_since.filter(|_| self.name == CLUSTER_BACKUP));
         Some(unsaved_since.map_or(scheduled, |since| scheduled.min(since.after(SETTLE))))
     }
 

@@ -129,12 +129,12 @@ impl World {
                 for name in &job.names {
                     match job.work {
                         Work::Backup if failing.contains(&name.as_str()) => {
-                            self.save(name, &Err(Failure::other("failed")))
+                            self.save(name, &Err(Failure::other("failed")));
                         }
                         Work::Backup => self.save(name, &Ok(("last".to_owned(), 1))),
                         Work::Check => self.edit_record(name, |own| own.checked_at = Some(now)),
                         _ => self.edit_record(name, |own| {
-                            records::end_retention(own, job.work == Work::Prune, None, now)
+                            records::end_retention(own, job.work == Work::Prune, None, now);
                         }),
                     }
                 }
@@ -194,6 +194,13 @@ fn a_failed_volume_is_retried_alone_and_its_return_causes_a_point() {
     let mut world = World::shop(BackupTimes::Daily);
     assert_eq!(world.runs(4, &[SHOP, "media"]), [WHOLE, "media", "media"]);
     assert_eq!(world.runs(30, &[]), ["media", WHOLE]);
+}
+
+#[test]
+fn a_point_that_keeps_failing_waits_for_its_schedule() {
+    let mut world = World::shop(BackupTimes::Daily);
+    assert_eq!(world.runs(100, &[SHOP]), [WHOLE; 3]);
+    assert_eq!(world.runs(DAY, &[]), [WHOLE]);
 }
 
 #[test]

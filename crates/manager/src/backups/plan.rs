@@ -18,7 +18,7 @@ use super::{
     run_id::{self, Scope},
     subject::{self, Subject, past, retry_at},
 };
-use crate::volumes::used_volumes;
+use crate::volumes::sets;
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(24);
 const PRUNE_INTERVAL: Duration = Duration::from_hours(7 * 24);
@@ -279,13 +279,7 @@ fn saved_together(
     first: &Subject<'_>,
     subjects: &[Subject<'_>],
 ) -> Vec<(String, Queue)> {
-    let tasks = view.state.tasks_on(home);
-    let tasks = tasks.filter(|task| !task.status.state.is_terminal());
-    let mut mounted: Vec<BTreeSet<String>> = tasks.map(|t| used_volumes(t).collect()).collect();
-    let mut group = BTreeSet::from([first.name.clone().into_owned()]);
-    while let Some(index) = mounted.iter().position(|names| !names.is_disjoint(&group)) {
-        group.extend(mounted.swap_remove(index));
-    }
+    let group = sets::of_running_tasks(view.state, home, &first.name);
 
     // A directory is copied with a pause, so it does not follow another volume's schedule.
     let joins = |other: &Subject<'_>| {

@@ -5,6 +5,7 @@
 //! | [`of_tasks`] | the tasks that mount a volume | snapshots | only those tasks pause |
 //! | [`of_group`] | the services on one node | moves, replicas | they change nodes together |
 //! | [`of_project`] | a project, on all nodes | restore points | its services share one history |
+//! | [`of_running_tasks`] | its current tasks | backups without a point | one pause saves all |
 //!
 //! The first two omit anonymous volumes, which follow their task instead of binding it to a node.
 
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::State;
 use shoal_types::{
+    NodeId,
     anonymous::generation,
     host_path,
     object::{Service, Volume},
@@ -26,7 +28,7 @@ use self::{
     linked::VolumeSet,
     members::{Member, ServiceGroup},
 };
-use super::{directories, nodes::copy_on};
+use super::{directories, mounts, nodes::copy_on};
 
 /// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
 pub(crate) fn of_tasks<'a>(state: &'a State, volume: &'a Volume) -> VolumeSet<'a> {
@@ -43,6 +45,20 @@ pub(crate) fn of_group<'a>(
         (Some(group), Some(home)) => group.cargo(state, home),
         _ => of_tasks(state, volume),
     }
+}
+
+/// Like [`of_tasks`], from the tasks that are on `home` now instead of the specs.
+pub(crate) fn of_running_tasks(state: &State, home: NodeId, name: &str) -> BTreeSet<String> {
+    let tasks = state
+        .tasks_on(home)
+        .filter(|task| !task.status.state.is_terminal());
+    let mut mounted: Vec<BTreeSet<_>> = tasks.map(|task| mounts::used(task).collect()).collect();
+
+    let mut set = BTreeSet::from([name.to_owned()]);
+    while let Some(index) = mounted.iter().position(|names| !names.is_disjoint(&set)) {
+        set.extend(mounted.swap_remove(index));
+    }
+    set
 }
 
 /// Returns the volumes with a record and data that the project's services use, even without tasks.

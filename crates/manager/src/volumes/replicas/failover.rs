@@ -191,7 +191,7 @@ impl Tracker {
             });
             changes.push(replication::store(volume, Some(new)));
         }
-        for task in self.tasks_on(state, from) {
+        for task in self.tasks_on(state, from, &Vec::from_iter(&unit.members)) {
             let (id, desired) = (task.id, Desired::Shutdown);
             changes.push(Change::SetTaskDesired { id, desired });
             changes.extend(is_lost.then(|| orphan(task, now.wall)));
@@ -208,21 +208,27 @@ impl Tracker {
         (plan, changes)
     }
 
-    /// Returns the tasks on `node` that use the volumes of a current or former home.
-    fn tasks_on<'a>(&self, state: &'a State, node: NodeId) -> Vec<&'a Task> {
+    /// Returns the tasks on `node` that use `members` on a current or former home.
+    fn tasks_on<'a>(&self, state: &'a State, node: NodeId, members: &[&Member]) -> Vec<&'a Task> {
+        let has_claim = |task: &Task| {
+            let mut claims = task.extensions.volumes.iter();
+            claims.any(|claim| {
+                members
+                    .iter()
+                    .any(|member| member.volume.name == claim.name)
+            })
+        };
         let is_guest = |task: &Task| {
-            let mut members = self.unit.members.iter();
-            members.any(|member| split::access(state, task, &member.volume.name).is_some())
+            members
+                .iter()
+                .any(|member| split::access(state, task, &member.volume.name).is_some())
                 && (exclusion(state, task).is_some()
                     || (node == self.unit.home && !self.unit.is_promoting()))
         };
 
         let tasks = state.tasks_on(node).map(|task| &**task);
         tasks
-            .filter(|task| {
-                !task.status.state.is_terminal()
-                    && (self.unit.is_claimed_by(task) || is_guest(task))
-            })
+            .filter(|task| !task.status.state.is_terminal() && (has_claim(task) || is_guest(task)))
             .collect()
     }
 
@@ -233,9 +239,11 @@ impl Tracker {
             return;
         }
 
-        let home = self.unit.home;
+        // A volume may have joined its group, whose other tasks keep running on the home.
+        let (home, members) = (self.unit.home, self.unit.promoting().collect::<Vec<_>>());
         let mut nodes = self.unit.roles.keys().copied().chain([home]);
-        let Some(busy) = nodes.find(|node| !self.tasks_on(state, *node).is_empty()) else {
+        let Some(busy) = nodes.find(|node| !self.tasks_on(state, *node, &members).is_empty())
+        else {
             if is_ready(state, home) {
                 self.ask_each((Work::Promote, home), now, |member| {
                     Some(ReplicaRequest::Promote {

@@ -257,7 +257,8 @@ impl Tracker {
         let roles = self.wanted_roles(state, now);
         let has_ended = self.is_dropped && roles.is_empty() && unit.moving.is_none();
         // Until the home's report arrives, the volume would look as if a user had removed it.
-        let is_promoted = self.is_promoted && self.is_reported(state);
+        let is_promoted =
+            self.is_promoted && unit.promoting().all(|member| member.is_reported(state));
 
         let wanted = |member: &Member| {
             let mut record = Replication {

@@ -14,7 +14,6 @@ use super::{
     request::FailoverRequest,
     unit::{Member, Unit},
 };
-use crate::volumes::nodes::copy_on;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
@@ -188,11 +187,10 @@ impl Tracker {
 
     /// Returns whether the home has reported all volumes with their current epochs.
     pub(super) fn is_reported(&self, state: &State) -> bool {
-        state.node(&self.unit.home).is_some_and(|home| {
-            self.unit.members.iter().all(|member| {
-                copy_on(home, &member.volume.name).is_some_and(|c| c.epoch == member.record.epoch)
-            })
-        })
+        self.unit
+            .members
+            .iter()
+            .all(|member| member.is_reported(state))
     }
 
     /// Returns the measurements for the member at `index`. A failed promotion names the home.

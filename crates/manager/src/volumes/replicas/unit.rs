@@ -40,6 +40,13 @@ impl Member {
         self.volume.name.clone()
     }
 
+    /// Returns whether the home has reported the volume with its current epoch.
+    pub(super) fn is_reported(&self, state: &State) -> bool {
+        let home = self.volume.body.home.and_then(|home| state.node(&home));
+        let copy = home.and_then(|home| copy_on(home, &self.volume.name));
+        copy.is_some_and(|copy| copy.epoch == self.record.epoch)
+    }
+
     pub(super) fn snapshot(&self, sequence: u64) -> SnapshotId {
         let epoch = self.record.epoch;
         SnapshotId { epoch, sequence }
@@ -254,9 +261,14 @@ impl Unit {
     }
 
     pub(super) fn is_promoting(&self) -> bool {
+        self.promoting().next().is_some()
+    }
+
+    /// Returns the members whose snapshot the home has yet to clone.
+    pub(super) fn promoting(&self) -> impl Iterator<Item = &Member> {
         self.members
             .iter()
-            .any(|member| member.record.promotion.is_some())
+            .filter(|member| member.record.promotion.is_some())
     }
 
     /// Returns the nodes that receive rounds.

@@ -74,10 +74,18 @@ pub(crate) fn store(mut volume: Volume, record: Option<Replication>) -> Change {
     Change::update_named(volume.meta.version, volume.into())
 }
 
+/// Returns whether a move sends rounds instead of blocks. A round needs the current epoch on the
+/// home, which a new claim gets only from its first task or from a transfer of blocks.
+pub(crate) fn moves_by_rounds(volume: &Volume) -> bool {
+    volume.extensions.replication.is_some() && volume.body.has_data
+}
+
 /// Returns whether the volume moves by rounds, and those of the current phase are not complete.
 pub(crate) fn awaits_rounds(volume: &Volume) -> bool {
     let record = volume.extensions.replication.as_ref();
-    record.is_some_and(|record| record.handover.map(|(moving, _)| moving) != volume.body.moving)
+    moves_by_rounds(volume)
+        && record
+            .is_some_and(|record| record.handover.map(|(moving, _)| moving) != volume.body.moving)
 }
 
 /// Returns the nodes that have a replica or are getting one.

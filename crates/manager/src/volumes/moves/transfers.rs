@@ -12,7 +12,7 @@ use shoal_types::{
 };
 
 use crate::volumes::{
-    copies::replication::awaits_rounds,
+    copies::replication::{awaits_rounds, moves_by_rounds},
     lifecycle::{self, Action},
     nodes::is_ready,
 };
@@ -98,7 +98,7 @@ pub fn transfers(state: &State) -> Vec<Transfer> {
         epoch: volume.body.epoch,
         first_use: volume.body.first_use(),
         first_epoch: volume.body.first_epoch,
-        is_replicated: volume.extensions.replication.is_some(),
+        is_replicated: moves_by_rounds(volume),
     };
     let due = moves(state).into_iter().filter(|(moving, volumes)| {
         is_due(moving) && !volumes.iter().any(|volume| awaits_rounds(volume))

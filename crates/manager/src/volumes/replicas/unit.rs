@@ -17,7 +17,11 @@ use shoal_types::{
 use crate::{
     schedule::{Request, takes_new_tasks},
     volumes::{
-        copies::{outdated::is_in_doubt, replication, split},
+        copies::{
+            outdated::is_in_doubt,
+            replication::{self, moves_by_rounds},
+            split,
+        },
         lifecycle::{self, Action},
         mounts,
         moves::arrivals::image_fetch,
@@ -338,12 +342,16 @@ fn has_vanished(state: &State, volume: &Volume) -> bool {
 /// with which it began.
 fn is_replicated(state: &State, volume: &Volume) -> bool {
     let body = &volume.body;
+    if body.moving.is_some() {
+        return moves_by_rounds(volume);
+    }
+
     let is_image = || {
         let home = body.home.and_then(|home| state.node(&home));
         let copy = home.and_then(|home| copy_on(home, &volume.name));
         copy.is_some_and(|copy| copy.is_image && copy.epoch == body.epoch)
     };
-    let should_begin = || body.moving.is_none() && policy(state, volume).is_some() && is_image();
+    let should_begin = || policy(state, volume).is_some() && is_image();
     !volume.extensions.awaits_restore && (volume.extensions.replication.is_some() || should_begin())
 }
 

@@ -13,7 +13,7 @@ use crate::volumes::{
     copies::{outage, outdated::outdated, split},
     lifecycle::{self, Action, edited},
     mounts,
-    nodes::{copy_on, node_name},
+    nodes::{REPORT_TIMEOUT, copy_on, node_name},
     restore::operations::waiting_reason,
 };
 
@@ -48,6 +48,14 @@ fn conversion(
     volume: &Volume,
     now: Timestamp,
 ) -> Option<(Conversion, String)> {
+    if is_arriving_as_directory(state, volume, now) {
+        let reason = outage::moving(&volume.name, &node_name(state, volume.body.home?));
+        return Some((
+            Conversion::RetryAt(volume.body.since.after(REPORT_TIMEOUT)),
+            reason,
+        ));
+    }
+
     let (name, home) = (&volume.name, directory_home(state, volume)?);
     if !lifecycle::permits(state, volume, Action::Convert) {
         let reason = match volume.activity() {
@@ -94,6 +102,17 @@ fn conversion(
     let change = edited(volume, |volume| volume.begin_operation(operation));
     let reason = format!("its volume {name}{}", TaskStatus::CONVERTING);
     Some((Conversion::Start(Box::new(change)), reason))
+}
+
+/// Returns whether a directory has just moved, and its new home has not reported it yet.
+fn is_arriving_as_directory(state: &State, volume: &Volume, now: Timestamp) -> bool {
+    let body = &volume.body;
+    let copies = state.volume_copies(&volume.name).map(|(_, copy)| copy);
+    let newest = copies.max_by_key(|copy| copy.epoch);
+    now.since(body.since) < REPORT_TIMEOUT
+        && newest.is_some_and(|copy| {
+            !copy.is_image && copy.epoch < body.epoch && body.supersedes(copy.epoch)
+        })
 }
 
 /// Returns the volume's home, if that is up and reports the current data as a directory.

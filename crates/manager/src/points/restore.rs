@@ -293,7 +293,7 @@ fn switch(
         let id = undo
             .insert(local::new_id(SnapshotKind::Restore.prefix(), now))
             .clone();
-        let body = PointState {
+        let mut body = PointState {
             point: Point {
                 id,
                 at: now,
@@ -302,7 +302,15 @@ fn switch(
             cause: PointCause::Restore,
             project: replaced,
         };
+        mark_unreachable(state, progress, &mut body.point);
         draft.push(local::create(stack, Id::from_random(rng.random()), body))?;
+    } else if let Some(mut kept) = undo
+        .as_ref()
+        .and_then(|id| local::find(state, stack, id))
+        .cloned()
+    {
+        mark_unreachable(state, progress, &mut kept.body.point);
+        draft.push(Change::update_named(kept.meta.version, kept.into()))?;
     }
 
     let lines: Vec<_> = progress
@@ -341,6 +349,27 @@ fn switch(
     Ok(changes)
 }
 
+/// Marks the volumes whose replaced data stays on a lost home. An undo would otherwise look
+/// complete, and leave them restored beside the others.
+fn mark_unreachable(state: &State, progress: &RestoreProgress, undo: &mut Point) {
+    for (name, part) in &progress.volumes {
+        let volume = state
+            .volume(name)
+            .filter(|own| own.body.must_exist() && !own.extensions.awaits_restore);
+        if let Some(home) = volume
+            .and_then(|own| own.body.home)
+            .filter(|home| *home != part.node)
+            && !undo.volumes.contains_key(name)
+        {
+            let home = volumes::nodes::node_name(state, home);
+            undo.missing.insert(
+                name.clone(),
+                format!("its data is on its former home, {home}"),
+            );
+        }
+    }
+}
+
 /// Adds the data that nodes have replaced to the point for an undo, and ends with the last volume.
 fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
     let mut progress = record.body.progress.clone();
@@ -354,7 +383,9 @@ fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
         match (part_of(state, volume, *part), &mut undo) {
             (Part::Running(_), _) => return true,
             (Part::Failed(error), _) => progress.error = Some(error),
-            (Part::Installed, Some(undo)) if part.replaces_data => {
+            (Part::Installed, Some(undo))
+                if part.replaces_data && !undo.body.point.missing.contains_key(volume) =>
+            {
                 let (node, name) = (
                     part.node,
                     format!("{}{}", SnapshotKind::Restore.prefix(), part.epoch),

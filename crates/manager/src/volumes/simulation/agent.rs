@@ -1,18 +1,31 @@
-//! A model of a node: its task, its fence and its daemon.
+//! A model of a node: its tasks, their fences and its daemon.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 use rand::RngExt;
 use shoal_raft_store::Change;
 use shoal_types::{
     Desired, NodeId, TaskId, TaskState, TaskStatus,
-    object::{FirstUse, NodeState, Task, VolumeCopy},
-    wire::{LEASE_DURATION, LeaseAction, LeaseRequest, LeasedVolume},
+    object::{NodeState, Task, VolumeCopy},
+    wire::{LEASE_DURATION, LeaseAction, LeaseRequest, LeasedVolume, ReplicaCopy},
 };
 
 use super::{
-    disk::{Disk, Live},
+    disk::{Data, Disk, Live},
     world::{Message, World},
 };
-use crate::volumes::replicas::lease::replicated_volumes;
+use crate::volumes::{fence::writers::is_evicted, mounts, replicas::lease::replicated_volumes};
+
+#[derive(Debug)]
+pub(super) struct Container {
+    /// The epoch of each volume.
+    volumes: BTreeMap<String, u64>,
+    /// When the task loses its network; `None` if it has no fence.
+    fence: Option<u32>,
+}
 
 /// All times are ticks of the world, which last a second.
 #[derive(Debug, Default)]
@@ -23,51 +36,97 @@ pub(super) struct Host {
     pub(super) full_until: u32,
     /// By how many percent a lease lasts too long, because the clock is slow.
     pub(super) drift: u32,
-    /// The running task, with the epoch of its first volume.
-    pub(super) task: Option<(TaskId, u64)>,
+    pub(super) tasks: BTreeMap<TaskId, Container>,
     /// The request that a stopping daemon repeats.
     pub(super) stopping: Option<LeaseAction>,
     pub(super) is_flushed: bool,
     /// Counts the daemon's starts. Messages do not outlast a daemon.
     pub(super) run: u32,
-    /// When the task loses its network; `None` if it has no fence.
-    fence: Option<u32>,
+    /// The cluster's epoch in the last assignments.
+    cluster_epoch: u64,
     leased: Vec<LeasedVolume>,
-    /// The epoch and the end of the last lease.
-    granted: (u64, u32),
+    /// The end of the last lease, by volume and epoch.
+    granted: BTreeMap<(String, u64), u32>,
     heard_at: u32,
 }
 
 impl Host {
     pub(super) fn stop_daemon(&mut self, until: u32) {
         self.silent_until = self.silent_until.max(until);
-        (self.stopping, self.granted) = (None, (0, 0));
+        self.stopping = None;
+        self.granted.clear();
         self.leased.clear();
         self.run += 1;
     }
 
     pub(super) fn power_off(&mut self, until: u32) {
         self.stop_daemon(until);
-        (self.task, self.fence) = (None, None);
+        self.tasks.clear();
+        self.update_mounts();
+    }
+
+    pub(super) fn kill_users_of(&mut self, name: &str) {
+        self.tasks
+            .retain(|_, task| !task.volumes.contains_key(name));
+        self.update_mounts();
+    }
+
+    fn update_mounts(&mut self) {
+        for (name, image) in &mut self.disk.images {
+            image.is_used = self
+                .tasks
+                .values()
+                .any(|task| task.volumes.contains_key(name));
+        }
+    }
+
+    /// Returns when the first lease of `volumes` ends, or `None` if they need none.
+    fn lease_end(&self, volumes: &BTreeMap<String, u64>) -> Option<u32> {
+        let leased = self
+            .leased
+            .iter()
+            .filter_map(|own| Some((own.name.clone(), *volumes.get(&own.name)?)));
+        leased
+            .map(|key| self.granted.get(&key).copied().unwrap_or(0))
+            .min()
     }
 
     fn lease_length(&self) -> u32 {
         u32::try_from(LEASE_DURATION.as_secs()).unwrap() * (100 + self.drift) / 100
     }
 
-    /// Acts on a request that was granted for all volumes. Its serial is its time.
+    /// Acts on the granted part of a request. Its serial is its time.
     pub(super) fn accept(&mut self, request: &LeaseRequest, tick: u32) {
         match request.action {
             action if action != self.stopping.unwrap_or(LeaseAction::Renew) => {}
             LeaseAction::Renew => {
                 let end = u32::try_from(request.serial).unwrap() + self.lease_length();
-                self.granted = self.granted.max((request.volumes[0].epoch, end));
-                if self.task.is_some_and(|(_, epoch)| epoch == self.granted.0) {
-                    self.fence = self.fence.and(Some(self.granted.1));
+                for volume in &request.volumes {
+                    let known = self
+                        .granted
+                        .entry((volume.name.clone(), volume.epoch))
+                        .or_default();
+                    *known = end.max(*known);
+                }
+                let ends: Vec<_> = self
+                    .tasks
+                    .values()
+                    .map(|task| self.lease_end(&task.volumes))
+                    .collect();
+                for (task, end) in self.tasks.values_mut().zip(ends) {
+                    if task.fence.is_some() && end > Some(0) {
+                        task.fence = end;
+                    }
                 }
             }
+            _ if request.volumes.len() < self.leased.len() => {}
             LeaseAction::Suspend => {
-                self.fence = None;
+                for task in self.tasks.values_mut() {
+                    let mut suspended = request.volumes.iter();
+                    if suspended.any(|own| task.volumes.get(&own.name) == Some(&own.epoch)) {
+                        task.fence = None;
+                    }
+                }
                 self.stop_daemon(tick + 50);
             }
             LeaseAction::Flush => {
@@ -82,15 +141,17 @@ impl World {
     pub(super) fn step_host(&mut self, node: NodeId) {
         let (tick, is_connected) = (self.tick, self.is_connected(node));
         let host = self.hosts.get_mut(&node).unwrap();
-        if host.stopping == Some(LeaseAction::Flush) {
-            host.fence = Some(0);
-        }
-        if let Some((_, epoch)) = host.task
-            && host.fence.is_none_or(|end| tick < end)
-        {
-            let data = self.ledger.write(epoch, tick);
+        for task in host.tasks.values_mut() {
+            if host.stopping == Some(LeaseAction::Flush) {
+                task.fence = Some(0);
+            }
+            if task.fence.is_some_and(|end| end <= tick) {
+                continue;
+            }
+
             host.is_flushed = false;
-            for name in self.names {
+            for (name, epoch) in &task.volumes {
+                let data = self.ledgers.get_mut(name).unwrap().write(*epoch, tick);
                 host.disk.image(name).live.as_mut().unwrap().data = data;
             }
         }
@@ -101,8 +162,11 @@ impl World {
             }
             return;
         }
-        host.heard_at = tick;
+        let is_new_session = mem::replace(&mut host.heard_at, tick) + 1 < tick;
         let is_stopping = host.stopping.is_some();
+        if is_new_session {
+            self.report_volumes(node);
+        }
         self.set_node_state(node, NodeState::Ready);
         if !is_stopping && !self.happens(0.2) {
             self.follow_assignments(node);
@@ -136,36 +200,25 @@ impl World {
     }
 
     fn follow_assignments(&mut self, node: NodeId) {
-        let assigned = replicated_volumes(&self.state, node);
-        let (tick, first) = (self.tick, assigned.get(self.names[0]).copied());
-        let host = self.host(node);
-        let leased = assigned.into_iter().filter_map(|(name, volume)| {
-            Some(LeasedVolume {
-                name,
-                epoch: volume.epoch,
-                lease: volume.lease?,
-            })
-        });
-        host.leased = leased.collect();
-        if let Some(volume) = first.filter(|v| host.task.is_some_and(|(_, epoch)| epoch == v.epoch))
-        {
-            let initial = tick + host.lease_length();
-            host.fence = volume.lease.map(|_| host.fence.unwrap_or(initial));
-        }
+        self.update_fences(node);
 
         let tasks = self
             .state
             .tasks_on(node)
             .filter(|task| !task.status.state.is_terminal());
         let tasks: Vec<_> = tasks.cloned().collect();
-        self.host(node)
-            .task
-            .take_if(|(id, _)| !tasks.iter().any(|t| t.id == *id && t.desired.wants_run()));
+        let host = self.hosts.get_mut(&node).unwrap();
+        host.cluster_epoch = self.state.cluster().unwrap().epoch.into();
+        host.tasks
+            .retain(|id, _| tasks.iter().any(|t| t.id == *id && t.desired.wants_run()));
+        host.update_mounts();
+
         for task in tasks {
             let state = self.advance(node, &task);
             if state > task.status.state {
                 let status = TaskStatus {
                     state,
+                    at: self.now().wall,
                     ..TaskStatus::default()
                 };
                 self.commit(vec![Change::SetTaskStatus {
@@ -178,78 +231,151 @@ impl World {
         self.report_volumes(node);
     }
 
+    fn update_fences(&mut self, node: NodeId) {
+        let (assigned, tick) = (replicated_volumes(&self.state, node), self.tick);
+        let host = self.host(node);
+        let leased = assigned.iter().filter_map(|(name, volume)| {
+            Some(LeasedVolume {
+                name: name.clone(),
+                epoch: volume.epoch,
+                lease: volume.lease?,
+            })
+        });
+        host.leased = leased.collect();
+
+        let initial = tick + host.lease_length();
+        for task in host.tasks.values_mut() {
+            let own: Vec<_> = task
+                .volumes
+                .iter()
+                .filter_map(|(name, epoch)| assigned.get(name).filter(|own| own.epoch == *epoch))
+                .collect();
+            if own.iter().any(|volume| volume.lease.is_some()) {
+                task.fence.get_or_insert(initial);
+            } else if own.len() == task.volumes.len() && own.iter().all(|volume| !volume.is_held) {
+                task.fence = None;
+            }
+        }
+    }
+
     fn advance(&mut self, node: NodeId, task: &Task) -> TaskState {
-        let host = self.hosts.get_mut(&node).unwrap();
+        let host = &self.hosts[&node];
         if !task.desired.wants_run() {
             return TaskState::Shutdown;
+        } else if host.tasks.contains_key(&task.id) {
+            return TaskState::Running;
         } else if task.status.state == TaskState::Running {
-            return if host.task.is_some() {
-                TaskState::Running
-            } else {
-                TaskState::Failed
-            };
+            return TaskState::Failed;
         }
 
-        let epoch = task.extensions.volumes[0].epoch;
-        let lease = (!host.leased.is_empty()).then_some(host.granted);
-        let is_admitted = self
-            .state
-            .volume(self.names[0])
-            .is_some_and(|v| v.body.epoch == epoch);
-        let lacks_lease = lease.is_some_and(|(granted, end)| granted != epoch || end <= self.tick);
-        if task.desired == Desired::Ready || lacks_lease || !is_admitted || host.task.is_some() {
+        let claims = task.extensions.volumes.iter();
+        let volumes: BTreeMap<_, _> = claims
+            .map(|claim| (claim.name.clone(), claim.epoch))
+            .collect();
+        let (fence, assigned) = (
+            host.lease_end(&volumes),
+            replicated_volumes(&self.state, node),
+        );
+        let is_held = |name| assigned.get(name).is_some_and(|volume| volume.is_held);
+        if task.desired == Desired::Ready
+            || fence.is_some_and(|end| end <= self.tick)
+            || volumes.keys().any(is_held)
+            || is_evicted(&self.state, task)
+        {
             return TaskState::Ready;
         }
 
-        let mut contents = Vec::new();
-        for claim in &task.extensions.volumes {
-            let live = &mut host.disk.image(&claim.name).live;
-            if claim.first_use == FirstUse::Create && live.is_none() {
-                assert_eq!(self.ledger.last_write(), 0, "a volume was created again");
-                *live = Some(Live {
-                    epoch: claim.epoch,
-                    data: 0,
-                    was_sent: false,
-                });
+        match self.mount(node, task) {
+            Ok(contents) => self.check_start(task, &contents),
+            Err(error) => {
+                assert!(self.has_overrides, "a task lacks the current data: {error}");
+                return TaskState::Rejected;
             }
-            let live = live.as_mut().filter(|live| live.epoch == claim.epoch);
-            let live = live.expect("a task starts only on the current data");
-            live.was_sent = false;
-            contents.push(live.data);
         }
-        assert_eq!(
-            contents,
-            vec![contents[0]; self.names.len()],
-            "the volumes are from different instants"
-        );
 
-        self.ledger.start(epoch, contents[0]);
-        (host.task, host.fence) = (Some((task.id, epoch)), lease.map(|(_, end)| end));
+        let host = self.hosts.get_mut(&node).unwrap();
+        host.tasks.insert(task.id, Container { volumes, fence });
+        host.update_mounts();
         host.drift = self.rng.random_range(0..=25);
         TaskState::Running
     }
 
-    fn report_volumes(&mut self, id: NodeId) {
-        let copies = self.hosts[&id]
-            .disk
-            .images
-            .iter()
-            .filter_map(|(name, image)| {
+    /// Returns the content of each volume of the task.
+    fn mount(&mut self, node: NodeId, task: &Task) -> Result<Vec<Data>, &'static str> {
+        let is_image = mounts::requests_protection(&task.spec);
+        let mut contents = Vec::new();
+        for claim in &task.extensions.volumes {
+            let image = self.host(node).disk.image(&claim.name);
+            assert!(!image.is_used, "two tasks write to one copy");
+
+            let live = image.claim(claim.epoch, claim.first_use, is_image)?;
+            if is_image && !live.is_image {
+                return Err("the copy is not converted");
+            }
+            (live.was_sent, live.is_touched, live.has_task_data) = (false, true, true);
+            contents.push(live.data);
+        }
+        Ok(contents)
+    }
+
+    fn check_start(&mut self, task: &Task, contents: &[Data]) {
+        assert_eq!(
+            contents.len(),
+            self.names_of(&task.service_name).len(),
+            "a volume is not claimed"
+        );
+
+        let mut times = BTreeSet::new();
+        for (claim, data) in task.extensions.volumes.iter().zip(contents) {
+            self.check_restored(&claim.name, *data);
+            let ledger = self.ledger(&claim.name);
+            ledger.start(claim.epoch, *data);
+            times.insert(ledger.time_of(*data));
+        }
+        assert!(
+            times.len() <= 1 || times.first() <= self.separated_at.as_ref(),
+            "the volumes are from different instants"
+        );
+    }
+
+    pub(super) fn report_volumes(&mut self, id: NodeId) {
+        let (host, known) = (&self.hosts[&id], &self.state.node(&id).unwrap().description);
+        let (mut volumes, mut replicas) = (BTreeMap::new(), BTreeMap::new());
+        for (name, image) in &host.disk.images {
+            if let Some(Live {
+                epoch,
+                was_sent,
+                has_task_data,
+                is_image,
+                ..
+            }) = image.live
+            {
                 let copy = VolumeCopy {
-                    epoch: image.live?.epoch,
-                    was_sent: image.live?.was_sent,
-                    has_task_data: true,
-                    is_image: true,
+                    epoch,
+                    was_sent,
+                    has_task_data,
+                    is_image,
                     ..VolumeCopy::default()
                 };
-                Some((name.clone(), copy))
-            });
-        let copies: std::collections::BTreeMap<_, _> = copies.collect();
+                volumes.insert(name.clone(), copy);
+            } else if let Some(newest) = image.snapshots.keys().next_back() {
+                let replica = ReplicaCopy {
+                    epoch: newest.epoch,
+                    diverged: Vec::new(),
+                    damaged: None,
+                };
+                replicas.insert(name.clone(), replica);
+            }
+        }
 
-        let known = &self.state.node(&id).unwrap().description;
-        if known.extensions.volumes != copies {
+        let old = &known.extensions;
+        if (&old.volumes, &old.replicas, old.cluster_epoch)
+            != (&volumes, &replicas, host.cluster_epoch)
+        {
             let mut description = Box::new(known.clone());
-            description.extensions.volumes = copies;
+            let new = &mut description.extensions;
+            (new.volumes, new.replicas, new.cluster_epoch) =
+                (volumes, replicas, host.cluster_epoch);
             self.commit(vec![Change::SetNodeDescription { id, description }]);
         }
     }

@@ -53,23 +53,20 @@ fn restored_managers_start_no_writer_until_all_nodes_report() {
         ("manual", true, false),
         ("auto", false, false),
     ] {
-        let (mut world, home, _) = cluster(failover);
-        let mut cluster = Box::new((**world.state.cluster().unwrap()).clone());
-        cluster.epoch += 1;
-        let version = cluster.meta.version;
-        assert!(world.commit(vec![Change::UpdateCluster { version, cluster }]));
-        world.change_leader(0);
+        let (mut world, home, replica) = cluster(failover);
+        world.host(replica).silent_until = FOREVER;
+        world.force_new_cluster();
         if reboots {
             world.host(home).power_off(0);
         }
 
         world.run(40);
         assert!(replicated_volumes(&world.state, home)["data"].is_held);
-        assert_eq!(world.ledger.last_write() == world.tick, keeps_writing);
+        assert_eq!(world.last_write() == world.tick, keeps_writing);
 
-        report_epoch(&mut world, 1);
+        world.host(replica).silent_until = 0;
         world.run(20);
-        assert!(world.is_healthy(2));
+        assert!(world.is_healthy());
 
         // A node that joins later has not reported either.
         report_epoch(&mut world, 0);
@@ -111,12 +108,8 @@ fn each_shutdown_without_a_lease_gets_its_own_round() {
 fn an_unknown_promotion_stops_the_recorded_home() {
     let (mut world, _, replica) = cluster("manual");
     let epoch = world.volume().body.epoch + 5000;
-    world.host(replica).disk.image("data").live = Some(Live {
-        epoch,
-        data: 0,
-        was_sent: false,
-    });
+    world.host(replica).disk.image("data").live = Some(Live::new(epoch, 0));
 
     world.run(20);
-    assert!(world.hosts.values().all(|host| host.task.is_none()));
+    assert!(world.hosts.values().all(|host| host.tasks.is_empty()));
 }

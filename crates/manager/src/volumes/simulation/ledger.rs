@@ -1,4 +1,4 @@
-//! Records every acknowledged write, and checks which of them survive.
+//! Records every acknowledged write to one volume, and checks which of them survive.
 
 use super::disk::Data;
 
@@ -56,8 +56,26 @@ impl Ledger {
         self.head
     }
 
+    /// Returns the time of the last write in `data`.
+    pub(super) fn time_of(&self, data: Data) -> u32 {
+        self.writes[data].tick
+    }
+
+    /// Returns `data` without the writes after `tick`.
+    pub(super) fn as_of(&self, mut data: Data, tick: u32) -> Data {
+        while self.time_of(data) > tick {
+            data = self.writes[data].previous;
+        }
+        data
+    }
+
+    /// Returns the current content, unless a failover or a user has just chosen another.
+    pub(super) fn certain_content(&self) -> Option<Data> {
+        (self.allowed_loss == 0).then_some(self.head)
+    }
+
     pub(super) fn last_write(&self) -> u32 {
-        self.writes[self.head].tick
+        self.time_of(self.head)
     }
 
     /// Returns for each write whether one of `contents` includes it.

@@ -12,11 +12,16 @@ use shoal_types::{
 
 use super::{
     disk::Live,
-    world::{World, spec},
+    project::{FILES, spec, unprotected_spec},
+    world::World,
 };
-use crate::volumes::replicas::{
-    request::{FailoverError, FailoverPlan, FailoverRequest},
-    unit::{failover_obstacle, has_successor},
+use crate::volumes::{
+    lifecycle::Action,
+    protection::notes::protection_notes,
+    replicas::{
+        request::{FailoverError, FailoverPlan, FailoverRequest},
+        unit::{failover_obstacle, has_successor},
+    },
 };
 
 const NAMES: &[&str] = &["data", "log"];
@@ -25,7 +30,7 @@ pub(super) const FOREVER: u32 = u32::MAX;
 /// Returns a healthy cluster with its home and its replica.
 pub(super) fn cluster(failover: &str) -> (World, NodeId, NodeId) {
     let world = World::new(1, NAMES, spec(NAMES, 2, failover));
-    assert!(world.is_healthy(2), "{:?}", world.volume());
+    assert!(world.is_healthy(), "{:?}", world.volume());
     let (home, replica) = (
         world.home(),
         *world.record().replicas.keys().next().unwrap(),
@@ -51,13 +56,10 @@ fn an_isolated_home_is_replaced_after_its_lease() {
     world.run(28);
     assert_eq!(world.home(), home);
     world.run(14);
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (replica, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (replica, world.tick));
 
     world.run(40);
-    assert!(world.is_healthy(2));
+    assert!(world.is_healthy());
     let disk = &mut world.host(home).disk;
     assert_eq!(
         (disk.full_copies, disk.image("data").diverged.len()),
@@ -88,10 +90,7 @@ fn only_a_user_promotes_a_lagging_replica() {
     assert_eq!(world.home(), home);
 
     assert_eq!(fail_over(&mut world, home).unwrap().volumes, NAMES);
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (replica, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (replica, world.tick));
     assert_eq!(fail_over(&mut world, home), Err(FailoverError::Changed));
 }
 
@@ -101,10 +100,7 @@ fn a_stopped_daemon_keeps_its_tasks_reachable() {
     world.host(home).stopping = Some(LeaseAction::Suspend);
 
     world.run(48);
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (home, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (home, world.tick));
     assert!(!world.record().is_armed);
     world.run(20);
     assert!(world.record().is_armed);
@@ -117,26 +113,20 @@ fn a_shutdown_sends_all_writes_to_the_replica() {
 
     world.run(45);
     assert!(world.host(home).is_flushed);
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (replica, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (replica, world.tick));
 }
 
 #[test]
 fn a_drain_swaps_the_home_with_its_replica() {
     let (mut world, id, replica) = cluster("manual");
-    let node = world.state.node(&id).unwrap();
-    let (version, mut spec) = (node.meta.version, node.spec.clone());
-    spec.availability = Availability::Drain;
-    world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    world.set_availability(id, Availability::Drain);
 
     world.run(60);
     assert_eq!(
         (world.home(), world.host(replica).disk.full_copies),
         (replica, 2)
     );
-    assert!(world.is_healthy(2) && !world.record().replicas.contains_key(&id));
+    assert!(world.is_healthy() && !world.record().replicas.contains_key(&id));
     assert_eq!(world.host(id).disk.image("data").diverged.len(), 0);
 }
 
@@ -144,17 +134,14 @@ fn a_drain_swaps_the_home_with_its_replica() {
 fn a_move_to_a_full_disk_keeps_the_home() {
     let (mut world, home, replica) = cluster("manual");
     world.host(replica).full_until = FOREVER;
-    assert!(world.start_move(replica));
+    assert!(world.request("data", Action::Move, replica));
 
     world.run(30);
     assert_eq!(
         world.volume().body.failure.as_ref().unwrap().message,
         "disk full"
     );
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (home, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (home, world.tick));
 }
 
 #[test]
@@ -168,7 +155,7 @@ fn a_lost_replica_is_replaced_after_ten_minutes() {
         [(replica, ReplicaState::Behind)].into()
     );
     world.run(80);
-    assert!(world.is_healthy(2));
+    assert!(world.is_healthy());
     assert!(world.host(replica).disk.image("data").snapshots.is_empty());
 }
 
@@ -181,7 +168,7 @@ fn the_weekly_comparison_repairs_a_damaged_replica() {
 
     world.skipped = Duration::from_hours(7 * 24);
     world.run(30);
-    assert!(world.is_healthy(2));
+    assert!(world.is_healthy());
     let disk = &mut world.host(replica).disk;
     assert_eq!((disk.full_copies, disk.image("log").is_damaged), (4, false));
 }
@@ -195,23 +182,20 @@ fn a_task_with_net_admin_never_fails_over_automatically() {
         .container
         .cap_add
         .push("CAP_NET_ADMIN".to_owned());
-    world.update(service);
+    world.deploy(service);
     world.run(10);
     let obstacle = failover_obstacle(&world.state, world.volume());
     assert_eq!(obstacle.unwrap(), "service db has the capability NET_ADMIN");
 
     world.host(home).silent_until = FOREVER;
     world.run(100);
-    assert_eq!(
-        (world.home(), world.ledger.last_write()),
-        (home, world.tick)
-    );
+    assert_eq!((world.home(), world.last_write()), (home, world.tick));
 }
 
 #[test]
 fn one_copy_removes_the_replicas_and_their_snapshots() {
     let (mut world, ..) = cluster("auto");
-    world.update(spec(NAMES, 1, "manual"));
+    world.deploy(spec(NAMES, 1, "manual"));
 
     world.run(40);
     assert_eq!(world.volume().extensions.replication, None);
@@ -220,7 +204,7 @@ fn one_copy_removes_the_replicas_and_their_snapshots() {
         .values()
         .flat_map(|host| host.disk.images.values());
     assert!(images.all(|image| image.snapshots.is_empty()));
-    assert_eq!(world.ledger.last_write(), world.tick);
+    assert_eq!(world.last_write(), world.tick);
 }
 
 #[test]
@@ -229,7 +213,7 @@ fn replicas_outlive_a_loss_but_not_a_removal() {
     let mut service = spec(NAMES, 2, "manual");
     service.mode = shoal_types::spec::ServiceMode::Replicated { replicas: 0 };
     service.task.container.mounts.clear();
-    world.update(service);
+    world.deploy(service);
     world.run(10);
 
     world.host(home).disk.images.clear();
@@ -275,12 +259,8 @@ fn a_chosen_home_waits_for_the_former_lease() {
     // A restore has installed other data on the replica's node.
     let (id, previous) = (world.volume().id, world.volume().body.epoch);
     let epoch = previous + 1;
-    world.host(home).disk.image("data").live = Some(Live {
-        epoch,
-        data: 0,
-        was_sent: false,
-    });
-    world.ledger.allowed_loss = u32::MAX;
+    world.host(home).disk.image("data").live = Some(Live::new(epoch, 0));
+    world.ledger("data").allowed_loss = u32::MAX;
     let name = "data".to_owned();
     let claim = VolumeChange::Claim {
         id,
@@ -293,9 +273,9 @@ fn a_chosen_home_waits_for_the_former_lease() {
     assert!(world.commit(vec![Change::Volume(claim)]));
 
     world.run(25);
-    assert_eq!(world.host(home).task, None);
+    assert!(world.host(home).tasks.is_empty());
     world.run(15);
-    assert_eq!(world.ledger.last_write(), world.tick);
+    assert_eq!(world.last_write(), world.tick);
 }
 
 #[test]
@@ -319,7 +299,7 @@ fn losing_the_leader_with_the_replica_interrupts_no_write() {
 
     for _ in 0..40 {
         world.run(1);
-        assert_eq!(world.ledger.last_write(), world.tick);
+        assert_eq!(world.last_write(), world.tick);
     }
 }
 
@@ -328,9 +308,24 @@ fn a_replica_on_a_paused_node_is_no_successor() {
     let (mut world, _, id) = cluster("auto");
     assert!(has_successor(&world.state, world.volume()));
 
-    let node = world.state.node(&id).unwrap();
-    let (version, mut spec) = (node.meta.version, node.spec.clone());
-    spec.availability = Availability::Pause;
-    world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    world.set_availability(id, Availability::Pause);
     assert!(!has_successor(&world.state, world.volume()));
+}
+
+#[test]
+fn the_plan_knows_the_unprotected_volumes_of_a_group() {
+    let (mut world, ..) = cluster("auto");
+    world.edit_service("db", |spec| spec.extensions.compose = true);
+    let mut web = unprotected_spec("web", FILES);
+    web.extensions.compose = true;
+    web.extensions.group_with.extend(["db".to_owned()]);
+    world.deploy(web);
+
+    let plan = protection_notes(&world.state, &["db", "web"].map(str::to_owned)).join("\n");
+    assert!(
+        plan.contains("no automatic failover: its tasks also use the volume files"),
+        "{plan}"
+    );
+    world.run(10);
+    world.assert_promise_is_kept();
 }

@@ -2,38 +2,34 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    mem,
+    env, mem,
     time::Duration,
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    NodeId, RaftId, Timestamp, Version,
+    NodeId, RaftId, ServiceId, Timestamp, Version,
     format::FeatureLevel,
     object::{ManagerStatus, Replication, Volume},
-    spec::{Mount, MountKind, ServiceMode, ServiceSpec},
-    wire::{LeaseRequest, ReplicaRequest},
+    spec::{Availability, ServiceSpec},
+    wire::LeaseRequest,
 };
 
-use super::{agent::Host, ledger::Ledger};
+use super::{agent::Host, disk::Data, ledger::Ledger, points::Points, project::FILES};
 use crate::{
     planner::Planner,
     testing,
     volumes::{
-        self,
+        protection::forecast::failover_obstacles,
         replicas::{
-            jobs::{Answer, Call, Fault},
+            jobs::{Answer, Call},
             replicator::{Proposal, Replicator},
             request::{FailoverError, FailoverPlan},
             tracker::Now,
         },
     },
 };
-
-const MAX_LOSS: u32 = 20;
-/// The length of a lease on the slowest clock.
-const LONGEST_LEASE: u32 = 25;
 
 /// A lease request or its grant, on its way.
 pub(super) struct Message {
@@ -52,8 +48,8 @@ pub(super) struct Leader {
     pub(super) requests: Vec<Message>,
     planner: Planner,
     /// Proposals that have timed out, with the tick at which they are committed after all.
-    late: Vec<(u32, Proposal)>,
-    jobs: BTreeMap<u64, (VecDeque<Call>, Vec<Answer>)>,
+    pub(super) late: Vec<(u32, Proposal)>,
+    pub(super) jobs: BTreeMap<u64, (VecDeque<Call>, Vec<Answer>)>,
 }
 
 pub(super) struct World {
@@ -61,51 +57,29 @@ pub(super) struct World {
     pub(super) tick: u32,
     /// How far the wall clock was set forward.
     pub(super) skipped: Duration,
+    /// The volumes of the database.
     pub(super) names: &'static [&'static str],
+    /// The number of copies that later deployments request.
+    pub(super) copies: u8,
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) leader: Leader,
-    pub(super) ledger: Ledger,
+    pub(super) ledgers: BTreeMap<String, Ledger>,
+    /// The content of the backup target, by volume and ID.
+    pub(super) backups: BTreeMap<(String, String), Data>,
+    /// A user has overruled the managers, so copies may be left that only a user can clear up.
+    pub(super) has_overrides: bool,
+    /// When a user last chose the data of a single volume, which may not match the others.
+    pub(super) separated_at: Option<u32>,
+    /// The obstacles to automatic failover in the plan of the last deployment.
+    pub(super) promise: Option<BTreeMap<String, String>>,
+    pub(super) points: Points,
     pub(super) rng: StdRng,
     pub(super) has_faults: bool,
     pub(super) automatic_failovers: u32,
     pub(super) answer: Option<Result<FailoverPlan, FailoverError>>,
-    grants: Vec<Message>,
+    pub(super) grants: Vec<Message>,
     /// The calls that were under way when their jobs were cancelled.
-    strays: Vec<Call>,
-}
-
-/// Returns a service whose volumes have the options `copies` and `failover`.
-pub(super) fn spec(names: &[&str], copies: u8, failover: &str) -> ServiceSpec {
-    let mut options = vec![("copies", copies.to_string())];
-    if copies > 1 {
-        options.extend([
-            ("every", "5s".to_owned()),
-            ("failover", failover.to_owned()),
-        ]);
-    }
-    if failover == "auto" {
-        options.push(("max-loss", format!("{MAX_LOSS}s")));
-    }
-
-    let mut spec = testing::service_spec("db", ServiceMode::Replicated { replicas: 1 });
-    spec.task.restart.delay = Duration::ZERO;
-    for name in names {
-        let labels = options
-            .iter()
-            .map(|(key, value)| (format!("shoal.protect.{key}"), value.clone()));
-        spec.task.container.mounts.push(Mount {
-            kind: MountKind::Volume {
-                name: (*name).to_owned(),
-                no_copy: false,
-                labels: labels.collect(),
-                driver_options: BTreeMap::new(),
-                subpath: String::new(),
-            },
-            target: format!("/{name}").into(),
-            read_only: false,
-        });
-    }
-    spec
+    pub(super) strays: Vec<Call>,
 }
 
 impl World {
@@ -116,9 +90,15 @@ impl World {
             tick: 0,
             skipped: Duration::ZERO,
             names,
+            copies: 2,
             hosts: BTreeMap::new(),
             leader: Leader::default(),
-            ledger: Ledger::new(),
+            ledgers: BTreeMap::new(),
+            backups: BTreeMap::new(),
+            has_overrides: false,
+            separated_at: None,
+            promise: None,
+            points: Points::default(),
             rng: StdRng::seed_from_u64(seed),
             has_faults: false,
             automatic_failovers: 0,
@@ -138,11 +118,10 @@ impl World {
             world.hosts.insert(node.id, Host::default());
             changes.push(Change::CreateNode(Box::new(node)));
         }
-        let (id, spec) = (testing::service_id(1), Box::new(spec));
-        changes.push(Change::CreateService { id, spec });
         assert!(world.commit(changes));
 
         world.change_leader(0);
+        world.deploy(spec);
         world.run(15);
         world
     }
@@ -159,6 +138,21 @@ impl World {
         self.hosts.get_mut(&node).unwrap()
     }
 
+    pub(super) fn ledger(&mut self, name: &str) -> &mut Ledger {
+        self.ledgers
+            .entry(name.to_owned())
+            .or_insert_with(Ledger::new)
+    }
+
+    /// Returns the time of the database's last write.
+    pub(super) fn last_write(&self) -> u32 {
+        self.ledgers[self.names[0]].last_write()
+    }
+
+    pub(super) fn names_of(&self, service: &str) -> &'static [&'static str] {
+        if service == "db" { self.names } else { FILES }
+    }
+
     pub(super) fn volume(&self) -> &Volume {
         self.state.volume(self.names[0]).unwrap()
     }
@@ -171,12 +165,20 @@ impl World {
         self.volume().extensions.replication.as_ref().unwrap()
     }
 
+    pub(super) fn has_leader(&self) -> bool {
+        self.tick >= self.leader.since
+    }
+
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
         self.tick >= self.leader.since.max(self.hosts[&node].silent_until)
     }
 
     pub(super) fn happens(&mut self, probability: f64) -> bool {
         self.has_faults && self.rng.random_bool(probability)
+    }
+
+    pub(super) fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(0..choices.len())].clone()
     }
 
     /// Returns the current tick, or sometimes one that is up to `limit` later.
@@ -190,6 +192,12 @@ impl World {
     }
 
     pub(super) fn commit(&mut self, changes: Vec<Change>) -> bool {
+        if env::var_os("SHOAL_TRACE").is_some() {
+            for change in &changes {
+                println!("{} {change:?}", self.tick);
+            }
+        }
+
         let (version, at) = (Version(self.state.version().0 + 1), self.now().wall);
         let Ok((_, changed)) = self.state.apply(version, &Command { at, changes }) else {
             return false;
@@ -200,16 +208,61 @@ impl World {
         true
     }
 
-    pub(super) fn update(&mut self, spec: ServiceSpec) {
-        let service = self.state.service_named("db").unwrap();
-        let (id, version, spec) = (service.id, service.meta.version, Box::new(spec));
-        assert!(self.commit(vec![Change::UpdateServiceSpec { id, version, spec }]));
+    /// Creates or updates a service, and notes what the plan has promised.
+    pub(super) fn deploy(&mut self, spec: ServiceSpec) {
+        let spec = Box::new(spec);
+        let change = match self.state.service_named(&spec.name) {
+            Some(old) => Change::UpdateServiceSpec {
+                id: old.id,
+                version: old.meta.version,
+                spec,
+            },
+            None => Change::CreateService {
+                id: ServiceId::from_random(self.rng.random()),
+                spec,
+            },
+        };
+        assert!(self.commit(vec![change]));
+
+        let services = ["db", "web"].map(str::to_owned);
+        self.promise = Some(failover_obstacles(&self.state, &services));
     }
 
-    pub(super) fn start_move(&mut self, to: NodeId) -> bool {
-        let (id, now) = (self.volume().id, self.now().wall);
-        let changes = volumes::move_volume(&self.state, self.names[0], to, id, now);
-        changes.is_ok_and(|changes| self.commit(changes))
+    pub(super) fn edit_service(&mut self, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
+        let mut spec = self.state.service_named(name).unwrap().spec.clone();
+        edit(&mut spec);
+        self.deploy(spec);
+    }
+
+    pub(super) fn set_availability(&mut self, id: NodeId, availability: Availability) {
+        let node = self.state.node(&id).unwrap();
+        let (version, mut spec) = (node.meta.version, node.spec.clone());
+        spec.availability = availability;
+        self.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    }
+
+    /// Replaces the managers with those of a backup.
+    pub(super) fn restore_managers(&mut self, backup: State) {
+        (self.state, self.promise, self.has_overrides) = (backup, None, true);
+        self.change_leader(2);
+        self.strays.clear();
+    }
+
+    pub(super) fn force_new_cluster(&mut self) {
+        let mut cluster = Box::new((**self.state.cluster().unwrap()).clone());
+        cluster.epoch += 1;
+        let version = cluster.meta.version;
+        assert!(self.commit(vec![Change::UpdateCluster { version, cluster }]));
+        self.change_leader(2);
+    }
+
+    /// Notes that a user has chosen other data for the volume, and has stopped its former writer.
+    pub(super) fn give_up_data(&mut self, name: &str) {
+        self.ledger(name).allowed_loss = u32::MAX;
+        (self.has_overrides, self.separated_at) = (true, Some(self.tick));
+        for host in self.hosts.values_mut() {
+            host.kill_users_of(name);
+        }
     }
 
     pub(super) fn change_leader(&mut self, election: u32) {
@@ -231,9 +284,12 @@ impl World {
             }
 
             let strays = mem::take(&mut self.strays);
-            if self.tick >= self.leader.since {
+            if self.has_leader() {
                 self.replicate();
                 self.run_jobs();
+                self.run_transfers();
+                self.run_operations();
+                self.advance_project_restore();
                 self.plan();
             }
             for call in strays {
@@ -250,14 +306,7 @@ impl World {
         }
     }
 
-    fn plan(&mut self) {
-        for transfer in volumes::transfers(&self.state) {
-            assert!(transfer.volumes.iter().all(|volume| volume.is_replicated));
-            if !self.happens(0.5) {
-                self.commit(vec![transfer.succeeded()]);
-            }
-        }
-
+    pub(super) fn plan(&mut self) {
         let now = self.now().wall;
         let plan = self
             .leader
@@ -266,146 +315,5 @@ impl World {
         for command in plan.commands {
             assert!(self.commit(command.changes));
         }
-    }
-
-    /// Makes the same calls as a pass of the leader's loop.
-    fn replicate(&mut self) {
-        let (tick, now) = (self.tick, self.now());
-        let leader = &mut self.leader;
-        let mut requests: Vec<_> = leader.requests.extract_if(.., |r| r.due <= tick).collect();
-        requests.retain(|request| self.hosts[&request.node].run == request.run);
-        leader.replicator.observe(&self.state, now.steady);
-        for message in &requests {
-            leader
-                .replicator
-                .request_lease(message.node, &message.request, now.steady);
-        }
-
-        let plan = leader.replicator.decide(&self.state, now);
-        let jobs = plan.jobs.into_iter();
-        leader
-            .jobs
-            .extend(jobs.map(|(id, calls)| (id, (calls.into(), Vec::new()))));
-        for proposal in plan.proposals {
-            let due = self.delayed(6);
-            self.leader.late.push((due, proposal));
-        }
-        let due: Vec<_> = self
-            .leader
-            .late
-            .extract_if(.., |(due, _)| *due <= tick)
-            .collect();
-        for (_, proposal) in due {
-            self.commit_proposal(proposal);
-        }
-
-        self.leader.replicator.observe(&self.state, now.steady);
-        for mut message in requests {
-            let granted =
-                self.leader
-                    .replicator
-                    .grant(&self.state, message.node, &message.request, now);
-            if granted.len() == message.request.volumes.len() {
-                message.due = self.delayed(40);
-                self.grants.push(message);
-            }
-        }
-    }
-
-    fn commit_proposal(&mut self, proposal: Proposal) {
-        let is_committed = !proposal.changes.is_empty() && self.commit(proposal.changes);
-        if let (true, Some(Ok(plan))) = (is_committed, &proposal.failover) {
-            let (tick, host) = (self.tick, self.hosts.get_mut(&plan.from).unwrap());
-            let loss = match (proposal.request, host.is_flushed) {
-                (Some(_), _) => u32::MAX,
-                (None, true) => 0,
-                (None, false) => MAX_LOSS + LONGEST_LEASE,
-            };
-            self.ledger.allowed_loss = self.ledger.allowed_loss.max(loss);
-            self.automatic_failovers += u32::from(proposal.request.is_none());
-
-            // The command tells the user to do this.
-            if proposal.request.is_some() && !plan.is_fenced {
-                host.power_off(tick + 5);
-            }
-        }
-        if proposal.request.is_some() {
-            self.answer = proposal.failover;
-        }
-    }
-
-    fn run_jobs(&mut self) {
-        let now = self.now().steady;
-        'jobs: for (id, (mut calls, mut answers)) in mem::take(&mut self.leader.jobs) {
-            if self
-                .leader
-                .replicator
-                .pending()
-                .all(|pending| pending != id)
-            {
-                self.strays.extend(calls.pop_front());
-                continue;
-            }
-
-            while !self.happens(0.25) {
-                let outcome = match calls.pop_front().map(|call| self.call(&call)) {
-                    Some(Ok(answer)) => {
-                        answers.extend(answer);
-                        continue;
-                    }
-                    Some(Err(fault)) => Err(fault),
-                    None => Ok(answers),
-                };
-                self.leader.replicator.finish(id, outcome, now);
-                continue 'jobs;
-            }
-            self.leader.jobs.insert(id, (calls, answers));
-        }
-    }
-
-    fn call(&mut self, call: &Call) -> Result<Option<Answer>, Fault> {
-        match call {
-            Call::Ask(node, request) => self.ask(*node, request, None),
-            Call::Relay([(from, send), (to, receive)]) => {
-                self.ask(*from, send, None)?;
-                self.ask(*to, receive, Some(*from))
-            }
-            Call::Fetch(..) => Ok(None),
-        }
-    }
-
-    fn ask(
-        &mut self,
-        node: NodeId,
-        request: &ReplicaRequest,
-        sender: Option<NodeId>,
-    ) -> Result<Option<Answer>, Fault> {
-        let fault = |message: &str, is_reported| Fault {
-            node,
-            message: message.to_owned(),
-            is_reported,
-        };
-        if self.tick < self.hosts[&node].silent_until {
-            return Err(fault("unreachable", false));
-        }
-
-        let mut offered = BTreeMap::new();
-        if let (Some(sender), ReplicaRequest::Receive { name, .. }) = (sender, request) {
-            // Only the last volume fails, so that the replica has a part of the round.
-            if self.tick < self.hosts[&node].full_until && self.names.ends_with(&[name.as_str()]) {
-                return Err(fault("disk full", true));
-            }
-            offered.clone_from(&self.host(sender).disk.image(name).snapshots);
-        }
-
-        let now = self.now().wall;
-        let host = self.host(node);
-        let result = host
-            .disk
-            .execute(request, &offered, host.task.is_some(), now);
-        if self.happens(0.02) {
-            return Err(fault("the answer was lost", false));
-        }
-        result.map_err(|message| fault(message, true))
     }
 }

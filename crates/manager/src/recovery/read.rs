@@ -223,6 +223,38 @@ impl Run<'_> {
         Ok(rounds)
     }
 
+    /// Leaves out the restores of host directories that have files of unknown age, as on a disk
+    /// that has outlived its installation. In a drill, they may be production's shared storage.
+    pub(super) async fn spare_directories(
+        &self,
+        lost: &State,
+        planned: &mut [volumes::RecoveredVolume],
+    ) {
+        if self.request.at.is_some() && !self.request.is_drill {
+            return;
+        }
+
+        let state = self.control.store.state();
+        for volume in planned {
+            let path = lost
+                .volume(&volume.name)
+                .and_then(|old| old.extensions.host_path.as_ref());
+            let (Some(path), Some((_, node))) = (path, volume.backup()) else {
+                continue;
+            };
+
+            let path = path.display().to_string();
+            let has_started = state
+                .volume(&volume.name)
+                .is_some_and(|own| own.extensions.operation.is_some());
+            if !has_started && (self.has_files)(node, path.clone()).await {
+                volume.source = Err(format!(
+                    "{path} may already have newer files on its node. A restore replaces them, and a release keeps them"
+                ));
+            }
+        }
+    }
+
     /// One damaged repository does not prevent the recovery of everything else.
     pub(super) async fn list_volumes(&self, origin: &Origin) -> Result<Listings, ControlError> {
         let mut all = volumes::names(&origin.content);

@@ -149,19 +149,24 @@ fn is_old(state: &State, now: Timestamp) -> bool {
     !is_unfinished && last.is_some_and(|last| now.since(last) > DRILL_LIFETIME)
 }
 
+/// Asks a node whether a host path may have files.
+type HasFiles<'a> = &'a (dyn Fn(NodeId, String) -> BoxFuture<'static, bool> + Sync);
+
 impl Control {
     /// Fills this cluster from a backup, and starts the restores of its volumes. `node` is the
     /// leader's own node.
-    pub fn recover(
-        &self,
+    pub fn recover<'a>(
+        &'a self,
         node: NodeId,
         request: RecoveryRequest,
-    ) -> BoxFuture<'_, Result<RecoveryPlan, ControlError>> {
+        has_files: HasFiles<'a>,
+    ) -> BoxFuture<'a, Result<RecoveryPlan, ControlError>> {
         Box::pin(async move {
             let run = Run {
                 control: self,
                 node,
                 request,
+                has_files,
             };
             match run.execute().await {
                 // An election breaks the streams to the agent. The new leader gets the request again.
@@ -178,6 +183,7 @@ pub(super) struct Run<'a> {
     pub(super) control: &'a Control,
     pub(super) node: NodeId,
     pub(super) request: RecoveryRequest,
+    pub(super) has_files: HasFiles<'a>,
 }
 
 impl Run<'_> {
@@ -217,6 +223,8 @@ impl Run<'_> {
         let rounds = self.list_rounds(&store.state(), &listings).await?;
 
         let (mut plan, changes) = self.plan(&store.state(), &origin, &listings, &rounds)?;
+        self.spare_directories(&origin.content.state, &mut plan.volumes)
+            .await;
         plan.warnings.extend(origin.warnings);
         if state.recovery().is_some() {
             let text = "this continues an earlier run. To restore newer backups, use empty servers";

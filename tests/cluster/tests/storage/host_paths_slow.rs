@@ -46,6 +46,9 @@ fn a_data_directory_on_its_own_file_system_survives_the_loss_of_its_project_and_
     }
 
     old.wipe();
+    new.write("/srv/app/data/rows", "newer");
+    sh("shoal recover --yes --timeout 0 rec root@node2 2>&1 | grep 'newer files'");
+    assert_eq!(new.sh("cat /srv/app/data/rows; rm -r /srv/app"), "newer");
     sh("shoal recover --yes rec root@node2");
     assert_eq!(
         new.sh("cat /srv/app/data/rows; shoal exec shop_db cat /data/rows"),

@@ -177,6 +177,17 @@ pub(super) async fn survey(
     Ok(surveys.collect())
 }
 
+/// Returns `false` only if the node confirms that the path has no files.
+pub(super) async fn may_have_files(backend: Backend, node: NodeId, path: String) -> bool {
+    let request = wire::HostPathCheck { paths: vec![path] };
+    let answer = timeout(TIMEOUT, ask(&backend, node, &request)).await;
+    let content = answer
+        .ok()
+        .flatten()
+        .and_then(|own| own.into_values().next());
+    content.is_none_or(|content| content == Content::Files)
+}
+
 async fn ask(backend: &Backend, node: NodeId, check: &wire::HostPathCheck) -> Option<Answer> {
     let request = Request::post("/host-paths/check")
         .header(header::CONTENT_TYPE, "application/json")

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use axum::{Extension, response::Response};
+use futures_util::FutureExt as _;
 use shoal_manager::{RecoveryPlan, RecoveryRequest, RecoverySource, State};
 use shoal_types::{NodeId, format::FeatureLevel, object::RecoveryFile};
 
-use super::feature_gate;
+use super::{feature_gate, host_paths};
 use crate::{
     server::{
         backend::Backend,
@@ -51,7 +52,10 @@ pub(crate) async fn recover(
         is_dry_run: query.flag("dryRun"),
     };
 
-    let plan = manager.recover(node, request).await?;
+    let has_files = |node: NodeId, path: String| {
+        host_paths::may_have_files(backend.clone(), node, path).boxed()
+    };
+    let plan = manager.recover(node, request, &has_files).await?;
     Ok(Json(show(&manager.local_state(), plan)))
 }
 

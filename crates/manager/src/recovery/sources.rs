@@ -1,6 +1,6 @@
 //! Chooses the data of each volume: a surviving copy, its project's restore point, or a backup.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -11,6 +11,9 @@ use shoal_types::{
 
 use super::survivors::{Search, Survivor};
 use crate::volumes::sets;
+
+/// A volume whose backups keep failing must not set its project back by more than this.
+const MAX_SETBACK: Duration = Duration::from_hours(48);
 
 /// The backups of each volume, or why they could not be listed.
 pub(super) type Listings = BTreeMap<String, Result<Vec<Backup>, String>>;
@@ -131,9 +134,10 @@ impl<'a> Choice<'a> {
         // Beside newer data on a server, each volume's newest data leaves the smallest gap.
         let is_superseded = saved.iter().any(|(name, backup)| {
             self.survivor(name, Some(backup)).is_some()
-                || self
-                    .newest_backup(name)
-                    .is_some_and(|newest| newest.cluster != backup.cluster)
+                || self.newest_backup(name).is_some_and(|newest| {
+                    newest.cluster != backup.cluster
+                        || (self.at.is_none() && newest.time.since(backup.time) > MAX_SETBACK)
+                })
         });
         // A later run may have saved all volumes, but not the point itself.
         let mut times = saved

@@ -153,6 +153,24 @@ fn a_point_outranks_a_partial_backup_but_not_a_survivor() {
     };
     assert!(warnings::of_unused_data(&choice, state, &[planned])[0].contains("newer backup"));
 
+    let days_later = backup(1, 7, 50 * 3_600_000 * MILLISECOND);
+    let mut later = listings.clone();
+    later
+        .get_mut("data")
+        .unwrap()
+        .as_mut()
+        .unwrap()
+        .push(days_later.clone());
+    let outdated = Choice {
+        listings: &later,
+        search: None,
+        ..choice
+    };
+    assert_eq!(
+        outdated.sources(&[("app", &point)])["data"],
+        Ok(RecoverySource::Backup(days_later))
+    );
+
     let rounds = &replica(7, 15);
     choice.search = Some(Search {
         lost,

@@ -31,9 +31,10 @@ pub(crate) fn run() -> Result<()> {
         addresses: shoal_daemon::host_addresses(),
         ports_in_use,
         open_paths,
-        repository_failure: request
+        backups: request
             .repository
-            .and_then(|own| shoal_daemon::test_repository(&own).err()),
+            .as_ref()
+            .map_or(Ok(Vec::new()), shoal_daemon::list_backups),
     };
     serde_json::to_writer(io::stdout(), &response).context("failed to write the response")
 }

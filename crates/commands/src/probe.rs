@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use shoal_types::wire::backup::{Failure, Repository};
+use shoal_types::wire::backup::{Backup, Failure, Repository};
 
 /// The hidden command. It reads a [`Request`] from standard input and writes a [`Response`] to standard output.
 pub const COMMAND: &str = "node-probe";
@@ -23,7 +23,7 @@ pub struct Request {
     pub paths: Vec<Path>,
     /// A random number that identifies the datagrams of this test.
     pub nonce: u64,
-    /// A repository that must be readable and have a backup.
+    /// A repository whose backups are listed.
     pub repository: Option<Repository>,
 }
 
@@ -34,7 +34,7 @@ pub struct Response {
     pub ports_in_use: Vec<Port>,
     /// Indexes into [`Request::paths`]. The sender confirms a TCP path, and the receiver confirms a UDP path.
     pub open_paths: Vec<usize>,
-    pub repository_failure: Option<Failure>,
+    pub backups: Result<Vec<Backup>, Failure>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

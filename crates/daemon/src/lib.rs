@@ -52,7 +52,7 @@ use shoal_engine::{
     volumes::Volumes,
 };
 use shoal_engine_api as api;
-pub use shoal_node_agent::test_repository;
+pub use shoal_node_agent::list_backups;
 use shoal_node_agent::{Agent, AgentConfig, Serve, describe};
 use shoal_types::object::{Grant, NodeDescription};
 use tokio::{

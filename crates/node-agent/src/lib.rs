@@ -32,7 +32,7 @@ mod volumes;
 pub use shoal_engine::datapath;
 
 pub use agent::{Agent, AgentConfig, Diagnosis};
-pub use backups::test_repository;
+pub use backups::list_backups;
 pub use description::describe;
 pub use reply::Serve;
 pub use router::stop_router;

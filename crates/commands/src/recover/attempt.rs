@@ -1,6 +1,6 @@
 //! The request of a recovery, and the tests of its file.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 use shoal_api_types::{
     client::Client,
@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 use shoal_types::{
     object::{RecoveryFile, Sensitive},
-    wire::backup::Repository,
+    wire::backup::{Backup, Repository},
 };
 
 use crate::{
@@ -24,8 +24,6 @@ pub(crate) struct Attempt {
     /// Everything except the file.
     pub(crate) options: RecoveryRequest,
     pub(crate) confirmation: Confirmation,
-    /// Release 0.4.0 would ignore an option, or the data on a server.
-    pub(crate) needs_upgrade: Cell<bool>,
 }
 
 impl Attempt {
@@ -45,6 +43,16 @@ impl Attempt {
             path: "cluster".to_owned(),
             password: key,
         }
+    }
+
+    /// Returns whether `--at` and `--cluster` permit this backup of the cluster.
+    pub(crate) fn admits(&self, backup: &Backup) -> bool {
+        let at = self.options.at.and_then(|at| at.0);
+        at.is_none_or(|at| backup.time <= at)
+            && backup
+                .cluster
+                .as_str()
+                .starts_with(&self.options.cluster_id)
     }
 
     /// Switches to the environment's credentials, or else returns the target's `refusal`. The file
@@ -74,6 +82,9 @@ impl Attempt {
 
     /// Fails if the swarm is in use, or cannot read the backup.
     pub(crate) async fn check(&self, api: &Client) -> Result {
+        // Release 0.4.0 would ignore them.
+        let has_new_options = !self.options.cluster_id.is_empty() || !self.options.nodes.is_empty();
+
         output::note("Testing the recovery file");
         loop {
             let request = RecoveryRequest {
@@ -82,11 +93,11 @@ impl Attempt {
             };
             match retry(async |_| Ok(api.recover(&request, true).await?)).await {
                 Err(error) if error.code() == Some(ErrorCode::InvalidArgument) => {
-                    self.change_credentials(error)?
+                    self.change_credentials(error)?;
                 }
-                Ok(plan) if plan.cluster_id.is_empty() && self.needs_upgrade.get() => {
+                Ok(plan) if plan.cluster_id.is_empty() && has_new_options => {
                     return Err(CliError::message(
-                        "the servers' release is too old for this recovery. Upgrade them, and run the command again",
+                        "the servers' release is too old for --cluster and --node. Upgrade them, and run the command again",
                     ));
                 }
                 result => return result.map(drop),

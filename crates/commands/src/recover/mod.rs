@@ -103,7 +103,6 @@ pub(crate) async fn run(session: &Session, args: &RecoverArgs) -> Result {
         file: file.into(),
         options,
         confirmation: args.confirmation,
-        needs_upgrade: (args.cluster.is_some() || !args.node.is_empty()).into(),
     };
     let then = |api| recover(api, args, attempt).boxed_local();
     add::for_recovery(session, &args.servers, args.name.as_deref(), attempt, &then).await

@@ -14,7 +14,7 @@ use shoal_types::{
     text::{error_chain, without_error_numbers},
     wire::{
         VolumeFrame,
-        backup::{Event, Failure, Repository, Request},
+        backup::{Backup, Event, Failure, Repository, Request},
     },
 };
 use tokio::{
@@ -97,18 +97,15 @@ pub(crate) async fn open(engine: &Engine, repository: &Repository) -> Result<Res
     Ok(restic)
 }
 
-/// Fails unless the repository is readable and has a backup. It needs no daemon, and blocks.
-pub fn test_repository(repository: &Repository) -> Result<(), Failure> {
+/// Returns the backups in a repository. It needs no daemon, and blocks.
+pub fn list_backups(repository: &Repository) -> Result<Vec<Backup>, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     runtime.map_err(failed)?.block_on(async {
         // Only root can create the scratch directory there.
         let restic = Restic::open(repository, "/run".as_ref()).await?;
-        if restic.list().await?.is_empty() {
-            return Err(Failure::other("the repository has no backup"));
-        }
-        Ok(())
+        restic.list().await
     })
 }
 

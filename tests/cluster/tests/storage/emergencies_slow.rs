@@ -1,6 +1,9 @@
 //! The emergencies of `docs/recover.md`, on one, two and three servers.
 
-use cluster_tests::{S3, line::contains_all};
+use cluster_tests::{
+    S3,
+    line::{contains_all, refused},
+};
 
 use super::{
     emergencies::{logins, lose_the_only_manager, project},
@@ -17,7 +20,8 @@ fn two_workers_continue_with_their_newer_data() {
 #[ignore = "slow tier: tests/run.sh --full"]
 fn accidents_are_undone_on_any_number_of_servers() {
     for count in 1..=3 {
-        let project = project("", &format!("node.hostname==node{count}"));
+        let project =
+            project("", &format!("node.hostname==node{count}")) + "x-restore-points: all\n";
         let site = Site::deploy(count, &logins(1..=count), &project);
         site.append("saved");
         site.back_up();
@@ -32,7 +36,7 @@ fn accidents_are_undone_on_any_number_of_servers() {
         );
         site.append("migrated");
         site.sh("cd app; shoal deploy --rollback --with-data --yes");
-        assert_eq!(site.words()[0], "saved");
+        assert_eq!(site.words(), ["saved"; 2]);
     }
 }
 
@@ -67,7 +71,7 @@ fn a_witness_keeps_the_quorum_when_a_home_is_lost() {
         shoal node update --availability drain node3
         shoal node promote node2";
     lose_a_home(3, prepare, |site| {
-        assert_eq!(site.servers.server(2).sh("shoal ps -q"), "")
+        assert_eq!(site.servers.server(2).sh("shoal ps -q"), "");
     });
 }
 
@@ -93,8 +97,6 @@ fn two_servers_with_constraints_are_recovered_onto_one() {
     let site = Site::deploy(3, &logins(1..=2), &project);
     site.append("saved");
     site.back_up();
-    site.append("partial");
-    site.sh("shoal backup run app_files");
     site.servers.server(0).wipe();
     site.servers.server(1).wipe();
 
@@ -103,10 +105,7 @@ fn two_servers_with_constraints_are_recovered_onto_one() {
         r#"sed -i -E 's/("secret": *")/\1outdated/' rec
         {user}={id} {secret}={key} shoal recover -y --node node2=node3 rec root@node3 2>&1"#
     ));
-    contains_all(
-        &plan,
-        &["refuses the credentials", "app_files has a newer backup"],
-    );
+    contains_all(&plan, &["refuses the credentials"]);
     assert_eq!(site.words(), ["saved"; 2]);
 
     let plan = site.sh("cd app; shoal deploy --plan 2>&1");
@@ -129,6 +128,13 @@ fn an_earlier_time_recovers_the_deployment_of_the_data() {
     let at = site.sh("sleep 1; date -u +%FT%TZ");
     site.append("newer");
     site.wait_for_replica("newer");
+    site.servers.server(0).wipe();
+
+    let too_early = "shoal recover -y --at 2020-01-01 rec root@node2";
+    refused(&site.servers.try_sh(too_early), "none that --at");
+    site.sh("shoal recover -y rec root@node1");
+    let too_late = "shoal recover -y rec root@node1 root@node2";
+    refused(&site.servers.try_sh(too_late), "recovered without its data");
     site.servers.server(0).wipe();
 
     site.sh(&format!(

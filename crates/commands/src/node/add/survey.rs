@@ -81,6 +81,12 @@ impl Survey {
     pub(super) fn is_newer_than(&self, version: &str) -> bool {
         Build::parse(&self.version) > Build::parse(version)
     }
+
+    /// Returns whether a package keeps the server at an earlier version than this client's.
+    pub(super) fn stays_older(&self) -> bool {
+        let own = Build::parse(concat!("shoal ", env!("CARGO_PKG_VERSION")));
+        self.is_packaged() && Build::parse(&self.version).numbers < own.numbers
+    }
 }
 
 /// The position of a build in the project's history. The fields are compared in order.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use shoal_api_types::wire::SwarmInfo;
+use shoal_api_types::{client::Filters, wire::SwarmInfo};
 use shoal_types::wire::backup::FailureKind;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,7 +45,7 @@ pub(super) async fn release(
     for (server, state) in servers.iter().zip(states) {
         match plan::standing(state, nodes) {
             Standing::OtherSwarm if !state.control_available && !attempt.options.drill => {
-                workers.push((server, state))
+                workers.push((server, state));
             }
             // The caller refuses this server, so no other may be changed.
             Standing::OtherSwarm | Standing::Locked => return Ok(()),
@@ -63,6 +63,7 @@ pub(super) async fn release(
         .iter()
         .map(|(server, state)| check_stranded(session, server, state, &reused).boxed_local());
     all(checks.collect()).await?;
+    check_new_swarm(new, servers, first).await?;
     check_file(attempt, first).await?;
 
     for (server, _) in &workers {
@@ -75,7 +76,6 @@ pub(super) async fn release(
         .confirmation
         .ask("Are those managers off for good?", "No server was changed")?;
 
-    attempt.needs_upgrade.set(true);
     for (server, state) in workers {
         let left = server.api.leave_swarm(false).await;
         left.map_err(server.failed("leave the lost swarm"))?;
@@ -96,7 +96,7 @@ async fn check_stranded(
     let from = state
         .node_addr
         .parse()
-        .unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        .unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
     let managers = state.remote_managers.iter().flatten();
     let paths = managers
         .filter_map(|peer| peer.addr.parse::<SocketAddr>().ok())
@@ -138,6 +138,28 @@ async fn check_stranded(
     Err(server.error(ALIVE))
 }
 
+/// Fails if the new swarm would not use the data of `worker`.
+async fn check_new_swarm(new: Option<&Swarm>, servers: &[Server], worker: &Server) -> Result {
+    if let Some(server) = servers.iter().find(|own| own.survey.stays_older()) {
+        return Err(server.error(
+            "its package of Shoal is too old to keep a surviving server's data. Upgrade it",
+        ));
+    }
+    if let Some(swarm) = new
+        && !swarm
+            .api
+            .services(&Filters::default(), false)
+            .await?
+            .is_empty()
+    {
+        return Err(worker.error(
+            "the other servers were recovered without its data, which may be newer. To use that data, recover onto \
+             this server, alone or with empty ones. To go on without it, run \"shoal swarm leave\" on it",
+        ));
+    }
+    Ok(())
+}
+
 /// Tasks that still serve users must not be stopped for a recovery that cannot start.
 async fn check_file(attempt: &Attempt, server: &Server) -> Result {
     loop {
@@ -145,10 +167,14 @@ async fn check_file(attempt: &Attempt, server: &Server) -> Result {
             repository: Some(attempt.repository()),
             ..Request::default()
         };
-        // The installer adds a missing restic later.
-        let failure = server.probe(&request).await?.repository_failure;
-        let Some(failure) = failure.filter(|own| own.kind != FailureKind::Program) else {
-            return Ok(());
+        let failure = match server.probe(&request).await?.backups {
+            Ok(all) if all.iter().any(|backup| attempt.admits(backup)) => return Ok(()),
+            Ok(_) => return Err(server.error(
+                "the target has no backup of the cluster, or none that --at and --cluster select",
+            )),
+            // The installer adds a missing restic later.
+            Err(failure) if failure.kind == FailureKind::Program => return Ok(()),
+            Err(failure) => failure,
         };
 
         let error = server.error(&format!("failed to list the cluster's backups: {failure}"));

@@ -21,7 +21,7 @@ impl Control {
         &self,
         id: NodeId,
         version: Version,
-        spec: NodeSpec,
+        mut spec: NodeSpec,
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let node = state.existing_node(id)?;
@@ -36,6 +36,8 @@ impl Control {
                 self.check_demotion(manager.raft).await?;
             }
         }
+
+        crate::recovery::drop_overridden(&node.spec, &mut spec);
         self.propose(Change::UpdateNodeSpec { id, version, spec })
             .await
     }

@@ -23,7 +23,7 @@ mod warnings;
 
 pub(crate) use self::{
     archive::back_up, content::fingerprint, content::finished_tasks, hold::held_task,
-    import::finished_task,
+    import::finished_task, nodes::drop_overridden,
 };
 pub use self::{
     run::{RecoveryPlan, RecoveryRequest},

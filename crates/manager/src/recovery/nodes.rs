@@ -11,7 +11,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     object::{Node, NodeState},
-    spec::Constraint,
+    spec::{Constraint, NodeSpec},
 };
 
 use crate::control::ControlError;
@@ -141,6 +141,18 @@ pub(super) fn labels(state: &State, node: &Node, replaced: &[&Node]) -> Labels {
         }
     }
     new.spec.labels
+}
+
+/// Removes the inherited values of the role and the labels that a user changes in `new`.
+pub(crate) fn drop_overridden(old: &NodeSpec, new: &mut NodeSpec) {
+    let keys = old.labels.keys().chain(new.labels.keys());
+    let changed = keys.filter(|key| old.labels.get(*key) != new.labels.get(*key));
+    let mut keys: Vec<String> = changed.map(|key| format!("node.labels.{key}")).collect();
+    keys.extend((old.role != new.role).then(|| ROLE.to_owned()));
+
+    for key in keys {
+        new.labels.remove(&label(&key));
+    }
 }
 
 fn label(key: &str) -> String {

@@ -77,3 +77,21 @@ fn the_operator_can_choose_a_successor() {
     );
     assert!(resolve("typo".to_owned()).is_err());
 }
+
+#[test]
+fn removing_a_label_removes_its_inherited_values() {
+    let old = server(
+        5,
+        None,
+        &[&server(1, Some("db"), &[]), &server(2, None, &[])],
+    );
+    let mut new = old.clone();
+    new.spec.labels.remove("tier");
+
+    nodes::drop_overridden(&old.spec, &mut new.spec);
+    assert!(
+        !Constraint::parse("node.labels.tier==db")
+            .unwrap()
+            .matches(&new)
+    );
+}

@@ -69,15 +69,31 @@ pub(crate) fn of_project(state: &State, stack: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the project that uses the volume. Of several, it prefers the one in the volume's name.
+/// Returns the project that uses the volume. Of several, it prefers the one in the volume's name,
+/// and then the one that declares it or writes to it.
 pub(crate) fn project_of(state: &State, volume: &str) -> Option<String> {
     let is_named = |stack: &str| volume.starts_with(&format!("{stack}_"));
     state
         .services()
         .filter(|service| may_use(service, volume) && of_service(state, service).contains(volume))
-        .filter_map(|service| stack_of(&service.spec.labels))
-        .max_by_key(|stack| (is_named(stack), *stack))
-        .map(str::to_owned)
+        .filter_map(|service| {
+            let stack = stack_of(&service.spec.labels)?;
+            Some((is_named(stack), ownership(service, volume), stack))
+        })
+        .max()
+        .map(|(.., stack)| stack.to_owned())
+}
+
+/// Returns whether the service declares the volume rather than as external, and whether it writes.
+fn ownership(service: &Service, volume: &str) -> Option<(bool, bool)> {
+    let mounts = service.spec.task.container.mounts.iter();
+    let uses = mounts.filter_map(|mount| match &mount.kind {
+        MountKind::Volume { name, labels, .. } if name == volume => {
+            Some((stack_of(labels).is_some(), !mount.read_only))
+        }
+        _ => None,
+    });
+    uses.max()
 }
 
 /// Rules out most services without expanding their templates.

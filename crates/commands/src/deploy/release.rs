@@ -4,6 +4,7 @@ use std::mem::take;
 
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::DataEntry;
+use shoal_compose::restore_points::PointScope;
 
 use super::{
     Answer, DeployArgs, apply, completed, confirm, defaults, differences,
@@ -265,7 +266,8 @@ async fn deploy(
 
     let (mut plan, names) = plan(desired, &existing, &history, options);
     snapshots::add(&mut plan, &snapshot_volumes);
-    let can_capture = has_protected_data && notes.cluster.supports_changes;
+    let can_capture =
+        has_protected_data && (notes.cluster.supports_changes || scope != PointScope::Unset);
     snapshots::add_point(&mut plan, &existing, scope, can_capture, safety.safe);
     let has_changes = !plan.lines().is_empty();
 

@@ -143,7 +143,8 @@ pub(crate) fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
     renewals.into_iter().flatten().any(is_recent)
 }
 
-fn check_not_restoring(state: &State, stack: &str) -> Result<(), ControlError> {
+/// Fails while the data of `stack` is being replaced, or is from different moments.
+pub(crate) fn check_not_restoring(state: &State, stack: &str) -> Result<(), ControlError> {
     let problem = match state.restore_of(stack) {
         Some(restore) if restore.is_active() => "is being restored: try again when that has ended",
         Some(restore) if restore.is_mixed => {

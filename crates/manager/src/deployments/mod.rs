@@ -22,6 +22,6 @@ pub use self::{
     records::{record_of, records},
 };
 pub(crate) use self::{
-    lease::{decide, is_running, record_restore},
+    lease::{check_not_restoring, decide, is_running, record_restore},
     records::{images, maintenance},
 };

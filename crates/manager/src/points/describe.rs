@@ -9,17 +9,17 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     host_path::{self, is_data},
-    object::{File, NamedKind, Point, kind},
+    object::{File, NamedKind, kind},
     spec::{MountKind, ServiceSpec, stack_of},
 };
 
 use super::{project::is_current_in, restore::Started};
 use crate::volumes::{sets, volume_services};
 
-pub(super) fn lines(state: &State, stack: &str, point: &Point, started: &Started) -> Vec<String> {
+pub(super) fn lines(state: &State, stack: &str, started: &Started) -> Vec<String> {
     let forecast = &started.forecast;
     let mut lines = restored_data(state, stack, started);
-    lines.extend(other_data(state, stack, point, started));
+    lines.extend(other_data(state, stack, started));
     lines.extend(services(state, forecast, stack));
     lines.extend(files::<kind::Secret>(state, forecast, stack));
     lines.extend(files::<kind::Config>(state, forecast, stack));
@@ -84,7 +84,7 @@ fn directory<'a>(started: &'a Started, volume: &str) -> Option<&'a Path> {
 }
 
 /// Names the data that does not return to the point.
-fn other_data(state: &State, stack: &str, point: &Point, started: &Started) -> Vec<String> {
+fn other_data(state: &State, stack: &str, started: &Started) -> Vec<String> {
     let used = sets::of_project(&started.forecast, stack);
     let mut kept: BTreeSet<String> = used.iter().map(|name| format!("volume {name}")).collect();
     let is_restored = |path: &Path| {
@@ -113,11 +113,11 @@ fn other_data(state: &State, stack: &str, point: &Point, started: &Started) -> V
             _ => None,
         });
     }
-    for name in started.volumes.keys().chain(point.missing.keys()) {
+    for name in started.volumes.keys().chain(started.missing.keys()) {
         kept.remove(&format!("volume {name}"));
     }
 
-    let missing = point
+    let missing = started
         .missing
         .iter()
         .map(|(name, reason)| format!("WARNING: volume {name} is not restored: {reason}"));

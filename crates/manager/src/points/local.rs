@@ -9,11 +9,13 @@ use std::{
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp,
-    object::{LocalPoint, Point, PointCause, PointSource, PointState, VolumeCopy, kind},
+    object::{
+        LocalPoint, Point, PointCause, PointSource, PointState, SavedProject, VolumeCopy, kind,
+    },
     spec::{STACK_LABEL, stack_of},
 };
 
-use crate::volumes::sets;
+use crate::{deployments::check_not_restoring, stacks::is_down, volumes::sets};
 
 /// The number of a stack's newest points from before deployments that are kept.
 const DEPLOYMENTS_KEPT: usize = 3;
@@ -100,57 +102,93 @@ pub(crate) fn usable(state: &State, point: &Point) -> Point {
     let mut usable = point.clone();
     for (volume, source) in &point.volumes {
         let home = state.volume(volume).and_then(|record| record.body.home);
-        if let PointSource::Snapshot { node, .. } = source
-            && home.is_some_and(|home| home != *node)
-        {
-            let former = state
-                .node(node)
-                .map_or("a removed node", |node| &node.description.hostname);
-            usable.volumes.remove(volume);
-            usable.missing.insert(
-                volume.clone(),
-                format!("its snapshot is on its former home, {former}"),
-            );
-        }
+        let PointSource::Snapshot { node, .. } = source else {
+            continue;
+        };
+        let reason = match state.node(node).map(|node| &node.description.hostname) {
+            None => "the node with its snapshot was removed".to_owned(),
+            Some(name) if is_down(state, *node) => {
+                format!("its snapshot is on {name}, which is down")
+            }
+            Some(name) if home.is_some_and(|home| home != *node) => {
+                format!("its snapshot is on its former home, {name}")
+            }
+            Some(_) => continue,
+        };
+
+        usable.volumes.remove(volume);
+        usable.missing.insert(volume.clone(), reason);
     }
     usable
 }
 
+/// Returns whether the secrets and configs of the saved services still exist. A user can remove them.
+pub(super) fn has_files(state: &State, project: &SavedProject) -> bool {
+    let mut containers = project
+        .services
+        .iter()
+        .map(|service| &service.spec.task.container);
+    containers.all(|own| {
+        own.secrets.iter().all(|file| state.get(file.id).is_some())
+            && own.configs.iter().all(|file| state.get(file.id).is_some())
+    })
+}
+
 /// Returns the points to delete with their snapshots.
 pub(super) fn expired(state: &State, now: Timestamp) -> Vec<&LocalPoint> {
-    let mut points: Vec<&LocalPoint> = state.list().map(AsRef::as_ref).collect();
+    let mut stacks = BTreeMap::<&str, Vec<&LocalPoint>>::new();
+    for record in state.list::<kind::LocalPoint>() {
+        stacks
+            .entry(stack_of(&record.labels).unwrap_or_default())
+            .or_default()
+            .push(record);
+    }
+    stacks.retain(|stack, _| check_not_restoring(state, stack).is_ok());
+    stacks
+        .into_values()
+        .flat_map(|points| expired_of_stack(points, now))
+        .collect()
+}
+
+fn expired_of_stack(mut points: Vec<&LocalPoint>, now: Timestamp) -> Vec<&LocalPoint> {
     points.sort_by_key(|record| Reverse(record.meta.version));
+    let deployments = || {
+        points
+            .iter()
+            .copied()
+            .filter(|record| record.body.cause != PointCause::Restore)
+    };
 
-    let mut newer = BTreeMap::<&str, Vec<PointCause>>::new();
-    points.retain(|&record| {
-        let (stack, cause) = (
-            stack_of(&record.labels).unwrap_or_default(),
-            record.body.cause,
-        );
-        let age = now.since(record.meta.created_at);
-        if state
-            .restore_of(stack)
-            .is_some_and(|restore| restore.is_active() || restore.is_mixed)
-        {
-            return false;
-        }
-        if cause == PointCause::Restore {
-            return age > RESTORE_LIFETIME;
-        }
+    // Retries of a failed deployment must not displace the state from before its first attempt.
+    let number = |record: &LocalPoint| {
+        record
+            .body
+            .project
+            .deployment
+            .as_ref()
+            .map(|own| own.number)
+    };
+    let live = deployments().next().and_then(number);
+    let first_attempt = deployments().rfind(|record| number(record) == live);
+    let kept: Vec<_> = deployments()
+        .take(DEPLOYMENTS_KEPT)
+        .chain(first_attempt)
+        .map(|record| record.id)
+        .collect();
 
-        // Retries of a failed deployment must not displace the state from before its first attempt.
-        let newer = newer.entry(stack).or_default();
-        let is_last_sound = cause == PointCause::Deployment && !newer.contains(&cause);
-        newer.push(cause);
-        age > DEPLOYMENT_LIFETIME || (newer.len() > DEPLOYMENTS_KEPT && !is_last_sound)
-    });
+    points.retain(
+        |record| match (record.body.cause, now.since(record.meta.created_at)) {
+            (PointCause::Restore, age) => age > RESTORE_LIFETIME,
+            (_, age) => age > DEPLOYMENT_LIFETIME || !kept.contains(&record.id),
+        },
+    );
     points
 }
 
 #[cfg(test)]
 mod tests {
     use PointCause::{Deployment, Restore, Retry};
-    use shoal_types::object::SavedProject;
+    use shoal_types::object::DeploymentState;
 
     use super::*;
     use crate::draft::Draft;
@@ -159,16 +197,24 @@ mod tests {
     fn retries_and_further_restores_do_not_displace_the_original_state() {
         let mut state = State::default();
         for (number, cause) in (0..).zip([
-            Restore, Deployment, Deployment, Retry, Retry, Retry, Retry, Restore, Restore, Restore,
+            Restore, Deployment, Deployment, Deployment, Retry, Deployment, Retry, Restore,
+            Restore, Restore,
         ]) {
             let point = Point {
                 id: format!("{number}"),
                 ..Point::default()
             };
+            let deployment = Some(DeploymentState {
+                number: number.min(2).into(),
+                ..DeploymentState::default()
+            });
             let body = PointState {
                 point,
                 cause,
-                project: SavedProject::default(),
+                project: SavedProject {
+                    deployment,
+                    ..SavedProject::default()
+                },
             };
             let mut draft = Draft::new(state, Timestamp::EPOCH);
             draft

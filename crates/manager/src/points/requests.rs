@@ -1,6 +1,6 @@
 //! The requests that take, list and restore the points of a project.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
 use shoal_transport::clock;
@@ -22,7 +22,6 @@ use crate::{
     backups::{self, commit},
     control::{Control, ControlError, Unavailable},
     deployments, propose,
-    stacks::is_down,
     transfer::operations::call,
 };
 
@@ -71,6 +70,7 @@ impl Control {
             tokio::time::sleep(CAPTURE_RETRY * attempt).await;
             let state = self.state().await?;
             state.admit(FeatureLevel::CHANGES)?;
+            deployments::check_not_restoring(&state, stack)?;
             let Coverage { captured, omitted } = Coverage::of(&state, stack, copies_all);
             if captured.is_empty() {
                 return Ok(None);
@@ -87,7 +87,7 @@ impl Control {
             }
 
             // Nodes keep only a few of these snapshots, so the rest of a failed point would displace good ones.
-            problem = lacks(&point);
+            problem = lacks(&point.missing);
             super::run::delete_snapshots(&self.hub, &state, &point).await;
         }
         Err(ControlError::precondition(format!(
@@ -138,7 +138,7 @@ impl Control {
         state.admit(FeatureLevel::CHANGES)?;
         let mut listed = self.select_point(&state, request).await?;
         let loaded = self.load_point(&state, stack, &listed).await?;
-        listed.is_complete = loaded.point.is_complete();
+
         listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
 
         let current = state.get_by_name::<kind::ProjectRestore>(stack);
@@ -158,13 +158,6 @@ impl Control {
         if plan.restore.is_some() {
             return Ok(plan);
         }
-        if !plan.point.is_complete && !request.allows_partial {
-            return Err(ControlError::precondition(format!(
-                "restore point {} lacks {}. To restore the rest, which may not match that data, pass --partial",
-                plan.point.id,
-                lacks(&loaded.point)
-            )));
-        }
 
         let start = Start {
             stack,
@@ -174,7 +167,16 @@ impl Control {
             requester: request.requester.clone(),
         };
         let started = restore::start(&state, &start, clock::now(), &mut rand::rng())?;
-        plan.lines = describe::lines(&state, stack, &loaded.point, &started);
+        plan.point.is_complete = started.missing.is_empty();
+        if !plan.point.is_complete && !request.allows_partial {
+            return Err(ControlError::precondition(format!(
+                "restore point {} lacks {}. To restore the rest, which may not match that data, pass --partial",
+                plan.point.id,
+                lacks(&started.missing)
+            )));
+        }
+
+        plan.lines = describe::lines(&state, stack, &started);
         if request.is_dry_run {
             return Ok(plan);
         }
@@ -309,27 +311,23 @@ impl Control {
             let PointSource::Snapshot { node, name } = source else {
                 continue;
             };
-            let reason = if is_down(state, node) {
-                "the node with its snapshot is down"
-            } else {
-                let listed = call(
-                    &self.hub,
-                    node,
-                    SnapshotRequest::List {
-                        volume: volume.clone(),
-                    },
-                )
-                .await;
-                let snapshots = listed
-                    .map_err(|failure| ControlError::precondition(failure.describe(state)))?;
-                if snapshots.iter().any(|snapshot| snapshot.name == name) {
-                    continue;
-                }
-                "its snapshot was removed"
-            };
+            let listed = call(
+                &self.hub,
+                node,
+                SnapshotRequest::List {
+                    volume: volume.clone(),
+                },
+            )
+            .await;
+            let snapshots =
+                listed.map_err(|failure| ControlError::precondition(failure.describe(state)))?;
 
-            point.volumes.remove(&volume);
-            point.missing.insert(volume, reason.to_owned());
+            if snapshots.iter().all(|snapshot| snapshot.name != name) {
+                point.volumes.remove(&volume);
+                point
+                    .missing
+                    .insert(volume, "its snapshot was removed".to_owned());
+            }
         }
         Ok(point)
     }
@@ -342,9 +340,8 @@ impl Control {
     }
 }
 
-fn lacks(point: &Point) -> String {
-    let parts: Vec<_> = point
-        .missing
+fn lacks(missing: &BTreeMap<String, String>) -> String {
+    let parts: Vec<_> = missing
         .iter()
         .map(|(name, reason)| format!("volume {name} ({reason})"))
         .collect();

@@ -46,6 +46,8 @@ pub(crate) struct Started {
     pub(crate) changes: Vec<Change>,
     pub(crate) id: Id<kind::ProjectRestore>,
     pub(crate) volumes: BTreeMap<String, RestoredVolume>,
+    /// The volumes of the point that will not be restored, each with the reason.
+    pub(crate) missing: BTreeMap<String, String>,
     /// The state with the restored objects.
     pub(crate) forecast: State,
 }
@@ -69,9 +71,10 @@ pub(crate) fn start(
     // The restored services decide where a volume without a home goes, and whether it is an image.
     let mut forecast = Draft::new(draft.state.clone(), now);
     project::install(&mut forecast, stack, project, HistoryEntry::default(), rng)?;
-    let mut volumes = BTreeMap::new();
+    let (mut volumes, mut missing) = (BTreeMap::new(), request.point.missing.clone());
     for (name, source) in &request.point.volumes {
         if !local::may_replace(&forecast.state, stack, name) {
+            missing.insert(name.clone(), "it belongs to another project now".to_owned());
             continue;
         }
 
@@ -132,6 +135,7 @@ pub(crate) fn start(
         changes: draft.into_changes(),
         id,
         volumes,
+        missing,
         forecast: forecast.state,
     })
 }
@@ -255,7 +259,7 @@ pub(crate) fn advance(
 
     match progress.phase {
         RestorePhase::Staging if is_staged => vec![update(record, |body| {
-            body.progress.phase = RestorePhase::Stopping
+            body.progress.phase = RestorePhase::Stopping;
         })],
         RestorePhase::Stopping if has_stopped(state, &record.name) => {
             switch(state, record, now, rng)

@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_transport::clock::Utc;
 use shoal_types::{
     Timestamp,
-    object::{HistoryEntry, HistoryResult, PointCause, kind},
+    object::{HistoryEntry, PointCause, kind},
 };
 
 use super::local;
@@ -49,7 +49,8 @@ pub(super) fn list(state: &State, stack: &str, backups: Vec<SavedPoint>) -> Vec<
             id: record.body.point.id.clone(),
             at: record.body.point.at,
             cause: record.body.cause,
-            is_complete: local::usable(state, &record.body.point).is_complete(),
+            is_complete: local::usable(state, &record.body.point).is_complete()
+                && local::has_files(state, &record.body.project),
             deployment: record
                 .body
                 .project
@@ -103,12 +104,10 @@ impl<'a> View<'a> {
             Selector::Undo => points
                 .rfind(|point| point.cause == PointCause::Restore)
                 .ok_or_else(|| "has no restore to undo".to_owned()),
-            Selector::Rollback(Some(number)) => self
-                .end_of(Some(*number))
-                .ok_or_else(|| without_point(&format!("the end of deployment {number}"))),
-            Selector::Rollback(None) => self
-                .before_last_deployment()
-                .ok_or_else(|| without_point("before its last deployment")),
+            Selector::Rollback(Some(number)) => {
+                self.end_of(Some(*number), &format!("the end of deployment {number}"))
+            }
+            Selector::Rollback(None) => self.before_last_deployment(),
         }
     }
 
@@ -145,32 +144,44 @@ impl<'a> View<'a> {
         }
     }
 
-    fn of_deployments(&self) -> impl DoubleEndedIterator<Item = &'a Listed> + use<'a> {
-        self.points
+    /// Returns the point from before the attempt to replace the deployment `number`.
+    fn end_of(&self, number: Option<u64>, time: &str) -> Result<&'a Listed, String> {
+        let mut points = self
+            .points
             .iter()
-            .filter(|point| matches!(point.cause, PointCause::Deployment | PointCause::Retry))
+            .filter(|point| point.cause == PointCause::Deployment && point.deployment == number);
+        let first = points.next().ok_or_else(|| without_point(time))?;
+
+        // An attempt that was undone may have migrated the data, or may be long past.
+        match points.next_back() {
+            None => Ok(first),
+            Some(last) => Err(format!(
+                "had several attempts to deploy. Run shoal project restore with --point {} for the state \
+                 before the first, or with --point {} for the state before the last, which has more \
+                 writes but may be migrated",
+                first.id, last.id
+            )),
+        }
     }
 
-    /// Returns the last point of a deployment that no unfinished successor had touched.
-    fn end_of(&self, number: Option<u64>) -> Option<&'a Listed> {
-        self.of_deployments()
-            .rfind(|point| point.cause == PointCause::Deployment && point.deployment == number)
-    }
-
-    fn before_last_deployment(&self) -> Option<&'a Listed> {
-        let last = self.of_deployments().next_back()?;
+    fn before_last_deployment(&self) -> Result<&'a Listed, String> {
+        let time = "before its last deployment";
+        let last = self
+            .points
+            .iter()
+            .rfind(|point| matches!(point.cause, PointCause::Deployment | PointCause::Retry));
+        let last = last.ok_or_else(|| without_point(time))?;
 
         // Going back beyond a later deployment that took no point would lose more than the user
         // expects. A rollback without the data is only the first half of this request.
-        let live = self
+        let mut later = self
             .history
             .iter()
-            .rfind(|entry| entry.result == HistoryResult::Deployed);
-        let is_outdated = live.is_some_and(|live| {
-            live.started_at > last.at
-                && (live.restored.is_none() || live.restored != last.deployment)
-        });
-        self.end_of(last.deployment).filter(|_| !is_outdated)
+            .filter(|entry| entry.started_at > last.at);
+        if later.any(|entry| entry.restored.is_none() || entry.restored != last.deployment) {
+            return Err(without_point(time));
+        }
+        self.end_of(last.deployment, time)
     }
 }
 
@@ -184,6 +195,7 @@ fn without_point(time: &str) -> String {
 #[cfg(test)]
 mod tests {
     use PointCause::{Backup, Deployment, Restore, Retry};
+    use shoal_types::object::HistoryResult;
 
     use super::*;
 
@@ -265,6 +277,15 @@ mod tests {
             Some(21)
         );
         assert_eq!(after(deployed(40, 4)), None);
+        assert_eq!(
+            after(HistoryEntry {
+                result: HistoryResult::Undone,
+                ..deployed(40, 3)
+            }),
+            None
+        );
+        let undone = [point(11, Deployment, 1), point(21, Deployment, 1)];
+        assert_eq!(select(&undone, &[], &Selector::Rollback(None)), None);
         assert_eq!(select(&points, &[], &Selector::Rollback(Some(1))), Some(11));
     }
 }

@@ -20,6 +20,9 @@ use super::{
 };
 use crate::files::root::{kind, reopen};
 
+/// A replaced file whose writes the current one could not take. Updates leave it alone.
+const UNMERGED: &str = ".shoal-unmerged";
+
 impl Shipped {
     /// Keeps the current file as [`REPLACED`]. If the `earlier` one was shipped as `new`, that
     /// returns with its writes, because its task may still run. Returns whether it did.
@@ -48,7 +51,8 @@ impl Shipped {
     }
 
     /// Repeats the writes to the replaced file on the current one, as if the tasks had shared it:
-    /// appended text is appended, and otherwise the last writer wins.
+    /// appended text is appended, and otherwise the last writer wins. A binary file may be a
+    /// database that the new task has open, so it is never overwritten.
     pub(in crate::files) fn carry_writes(&mut self) -> io::Result<()> {
         let Some(before) = &self.manifest.replaced else {
             return Ok(());
@@ -68,6 +72,10 @@ impl Shipped {
             && (1..written.size).contains(&before.size)
             && start.finish().1.hex() == before.digest;
         let current = self.describe(SINGLE_FILE)?;
+        let is_text = current
+            .iter()
+            .chain([&written])
+            .all(|entry| entry.format == Format::Text);
         let is_last = is_same(current.as_ref(), self.manifest.files.get(SINGLE_FILE))
             || current.is_some_and(|current| current.modified <= written.modified);
 
@@ -75,12 +83,22 @@ impl Shipped {
             let mut to = self.open_file(SINGLE_FILE, OFlags::WRONLY | OFlags::APPEND)?;
             io::copy(&mut from.take(written.size - before.size), &mut to)?;
             to.sync_all()?;
-        } else if is_last {
+        } else if is_text && is_last {
+            tracing::warn!(
+                "an old task has rewritten a mounted file, and its version replaces the deployed one"
+            );
             let mut to = self.open_file(SINGLE_FILE, OFlags::WRONLY)?;
             from.rewind()?;
             let size = io::copy(&mut from.take(written.size), &mut to)?;
             to.set_len(size)?;
             to.sync_all()?;
+        } else {
+            let parent = self.files.find(b"")?;
+            remove(&parent, UNMERGED.as_bytes())?;
+            fs::linkat(&parent, REPLACED, &parent, UNMERGED, AtFlags::empty())?;
+            tracing::warn!(
+                "failed to merge an old task's mounted file; its volume has it as {UNMERGED}"
+            );
         }
 
         self.manifest.replaced = Some(written);

@@ -232,3 +232,16 @@ fn a_picture_conflicts_and_is_replaced_like_text() {
     assert_eq!(site.deploy("a.png=#2 b.png=#2", Update::Replace), "");
     assert_eq!(site.files(), "a.png=#2 b.png=#2");
 }
+
+#[test]
+fn the_old_tasks_database_is_kept_beside_the_new_tasks() {
+    let site = Site::new(".shoal-file=@1", "");
+    site.deploy(".shoal-file=@2", Update::Stop);
+    write(&site.path(""), ".shoal-file=@new .shoal-replaced=@old");
+
+    site.open().carry_writes().unwrap();
+    assert_eq!(
+        site.files(),
+        ".shoal-file=@new .shoal-replaced=@old .shoal-unmerged=@old"
+    );
+}

@@ -159,9 +159,14 @@ for shell in bash zsh fish; do run_binary completion "$shell" >"$pages/$shell"; 
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"
 
 # Distributions have old releases of restic, or none. A release has its own beside the binary.
-restic=$PREFIX/bin/shoal-restic
-if [ -f "$(dirname "$binary")/shoal-restic" ]; then
-    place 755 "$(dirname "$binary")/shoal-restic" "$restic"
+restic=$PREFIX/bin/shoal-restic shipped=$(dirname "$binary")/shoal-restic
+# In a directory such as /tmp, another user may have created that file.
+if [[ -f $shipped && $(stat -c %u "$shipped") = "$(stat -c %u "$binary")" ]]; then
+    place 755 "$shipped" "$restic"
+    if [ -z "$DESTDIR" ] && ! "$restic" version >/dev/null 2>&1; then
+        rm "$restic"
+        echo "warning: $shipped does not run on this machine, so backups use this system's restic" >&2
+    fi
 elif [[ -z $DESTDIR && $packages = yes && -f $here/restic.sh && $("$restic" version 2>&1) != "restic $(bash "$here/restic.sh" --version) "* ]]; then
     if bash "$here/restic.sh" "$(uname -m)" "$pages/restic" 2>"$pages/restic.log"; then
         place 755 "$pages/restic" "$restic"

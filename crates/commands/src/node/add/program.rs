@@ -70,7 +70,14 @@ impl Program {
             Source::File(program) => {
                 let paths =
                     [name.as_str(), "shoal-restic"].map(|name| program.with_file_name(name));
-                for path in paths.iter().filter(|path| path.is_file()) {
+                // In a directory such as /tmp, another user may have created the file.
+                let owner = |path: &Path| {
+                    Some(crate::platform::file_owner(&path.symlink_metadata().ok()?).0)
+                };
+                for path in paths
+                    .iter()
+                    .filter(|path| path.is_file() && owner(path) == owner(program))
+                {
                     found.push(fs::read(path).map_err(CliError::path(path))?);
                 }
             }

@@ -19,6 +19,7 @@ pub(crate) fn provide(
     container: ContainerId,
     ids: Option<&IdMap>,
 ) -> Result<Option<Volume>, StepError> {
+    volumes.refuse_torn(mount).map_err(StepError::transient)?;
     match &mount.source {
         MountSource::Tmpfs(_) | MountSource::Image(_) => Ok(None),
         MountSource::Bind(bind) => {

@@ -127,6 +127,25 @@ impl Volumes {
         self.resolve(path)
     }
 
+    /// Fails if the mount leads to a directory that has a mix of restored and previous files.
+    pub(crate) fn refuse_torn(&self, mount: &MountPoint) -> Result<(), VolumeError> {
+        let Some(path) = mount.host_path() else {
+            return Ok(());
+        };
+
+        let torn = self.list_named(|name| {
+            host_path::is_reserved(name)
+                && self.marker(name).exists()
+                && self.mount_test(name)(mount)
+        })?;
+        torn.first().map_or(Ok(()), |Volume { name, .. }| {
+            Err(unusable(
+                path,
+                &format!("is only partly restored; restore volume {name} again"),
+            ))
+        })
+    }
+
     fn marker(&self, name: &str) -> PathBuf {
         self.dir.join(name).join(OVERWRITING)
     }
@@ -181,9 +200,16 @@ impl Volumes {
                 labels: labels.clone(),
             },
         )?;
-        refuse_busy(name, is_used())?;
-        fs::create_dir_all(path).map_err(failed("create", path))?;
-        let directory = self.resolve(path)?;
+        let opened = refuse_busy(name, is_used()).and_then(|()| {
+            fs::create_dir_all(path).map_err(failed("create", path))?;
+            self.resolve(path)
+        });
+        if opened.is_err()
+            && let Some(begun) = json_file::read::<Overwriting>(&self.marker(name))?
+        {
+            self.keep_content(name, begun.epoch)?;
+        }
+        let directory = opened?;
         self.save_content(name, epoch, &directory)
             .inspect_err(|_| self.clear_data(name))?;
 
@@ -300,6 +326,20 @@ mod tests {
         volumes.save_content(NAME, 2, path).unwrap();
         fs::write(path.join("rows"), "torn").unwrap();
         assert!(volumes.readable(NAME).is_err());
+
+        let options = [("o", "bind"), ("device", path.to_str().unwrap())];
+        let options = options
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
+        let mount = MountPoint {
+            source: MountSource::Volume(VolumeUse {
+                options,
+                ..VolumeUse::default()
+            }),
+            target: "/data".into(),
+            read_only: false,
+        };
+        assert!(volumes.refuse_torn(&mount).is_err());
     }
 
     #[tokio::test]

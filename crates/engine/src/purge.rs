@@ -71,9 +71,11 @@ impl Engine {
     async fn purge_volume(&self, request: &PurgeRequest, volume: Volume, report: &mut PurgeReport) {
         let (name, has_plugin) = (volume.name, volume.plugin.is_some());
         let is_mounted = || {
-            self.records()
-                .iter()
-                .any(|record| record.blueprint.volumes().any(|used| used.name == name))
+            (shoal_types::host_path::is_reserved(&name) && self.runs_with_volume(&name))
+                || self
+                    .records()
+                    .iter()
+                    .any(|record| record.blueprint.volumes().any(|used| used.name == name))
         };
 
         let reason = match request.judge(&name, &volume.labels) {

@@ -72,6 +72,12 @@ impl Engine {
     /// Unmounts and removes a volume. Fails with a conflict if a container uses it. With `force`, the node forgets a volume whose
     /// plugin is unavailable.
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), EngineError> {
+        if shoal_types::host_path::is_reserved(name) && self.runs_with_volume(name) {
+            return Err(EngineError::Conflict(format!(
+                "remove {name}: volume is in use; stop the containers that mount its host path"
+            )));
+        }
+
         let mounted = &self.inner.tools.mounted;
         match mounted.release(name, || self.runs_with_volume(name)).await {
             // The removal sends `Unmount` again.

@@ -58,6 +58,7 @@ fn the_data_directory_of_a_project_is_saved_and_restored_without_its_source_code
         ],
     );
     let name = directory(host);
+    refused(&try_shoal(host, &format!("volume rm {name}")), "in use");
     write("data/rows", "saved");
     shoal(host, &format!("backup run {name}"));
     contains_all(
@@ -76,10 +77,8 @@ fn the_data_directory_of_a_project_is_saved_and_restored_without_its_source_code
 
     let snapshot = output.split_whitespace().last().unwrap();
     shoal(host, &format!("volume restore {name} --from {snapshot}"));
-    refused(
-        &try_shoal(host, &format!("run --rm -v {name}:/data busybox:1 true")),
-        "reserved",
-    );
+    let mounted = try_shoal(host, &format!("run --rm -v {name}:/data busybox:1 true"));
+    contains_all(&mounted.stderr, &["is reserved"]);
     shoal(host, "stack rm --volumes shop");
     assert_eq!(read("data/rows"), "later");
 }

@@ -15,7 +15,7 @@ use shoal_types::{
 };
 
 use super::rules::{backup_rules, has_target, written_paths};
-use crate::ControlError;
+use crate::{ControlError, volumes::directories};
 
 const MAX_RULES: usize = 1000;
 
@@ -39,6 +39,10 @@ pub(crate) fn set_rules(
         let selector = resolve(state, &known, name).map_err(invalid)?;
         if is_included == Some(true) {
             check_includable(state, &selector).map_err(invalid)?;
+        }
+
+        if let (Some(false), Selector::Path(path)) = (is_included, &selector) {
+            check_excludable(state, path).map_err(invalid)?;
         }
 
         rules.retain(|rule| rule.selector != selector);
@@ -140,4 +144,15 @@ fn check_includable(state: &State, selector: &Selector) -> Result<(), String> {
         _ => return Ok(()),
     };
     Err(format!("cannot include {selector}: {problem}"))
+}
+
+fn check_excludable(state: &State, path: &Path) -> Result<(), String> {
+    let writers = state
+        .services()
+        .filter(|service| written_paths(&service.spec.task).any(|own| own.starts_with(path)));
+    let mut saved = writers.filter_map(|service| directories::outermost(state, service, path));
+    saved.find(|above| *above != path).map_or(Ok(()), |above| {
+let (path, above) = (path.display(), above.display());
+Err(format!("cannot exclude {path}: {above} is saved as a whole; exclude that, or move the directory out of it"))
+})
 }

@@ -101,7 +101,7 @@ pub(crate) fn saved_paths<'a>(state: &State, service: &'a Service) -> Vec<&'a Pa
 }
 
 /// A backup of such a path would contain the earlier ones, and a restore would delete the later ones.
-pub(super) fn has_target(state: &State, path: &Path) -> bool {
+pub(crate) fn has_target(state: &State, path: &Path) -> bool {
     let target = state
         .backup_config()
         .map(|config| Path::new(&config.body.target.address));

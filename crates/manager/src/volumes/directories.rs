@@ -14,7 +14,7 @@ use shoal_types::{
 };
 
 use super::{error::VolumeError, mounts};
-use crate::coverage::rules::saved_paths;
+use crate::coverage::rules::{has_target, saved_paths, written_paths};
 
 pub(crate) fn all(state: &State) -> impl Iterator<Item = (&Volume, &Path)> {
     state
@@ -120,6 +120,10 @@ pub(crate) fn check_restore(state: &State, name: &str, node: NodeId) -> Result<(
     else {
         return Err(VolumeError::UnknownDirectory { name });
     };
+    if let Some(other) = foreign_content(state, &name, path, node) {
+        return Err(VolumeError::ForeignContent { name, other });
+    }
+
     let rival = all(state).find(|(other, own)| {
         let is_saved = !other.extensions.awaits_restore && !other.body.users.is_empty();
         other.name != name
@@ -131,4 +135,29 @@ pub(crate) fn check_restore(state: &State, name: &str, node: NodeId) -> Result<(
         let other = other.name.clone();
         Err(VolumeError::SameDirectory { name, other })
     })
+}
+
+/// Names something inside the directory that its restore must not replace.
+fn foreign_content(state: &State, name: &str, path: &Path, node: NodeId) -> Option<String> {
+    if has_target(state, path) {
+        return Some("the backup target".to_owned());
+    }
+
+    // A recovery restores the inner directories too.
+    let own = state
+        .volume(name)
+        .filter(|own| !(own.extensions.awaits_restore && own.body.has_data))?;
+    let foreign = state.services().find(|service| {
+        let is_own = own.body.users.contains_key(&service.spec.name)
+            || stack_of(&service.spec.labels)
+                .is_some_and(|stack| name.starts_with(&format!("{stack}_")));
+        !is_own
+            && written_paths(&service.spec.task)
+                .any(|inner| inner != path && inner.starts_with(path))
+            && (state
+                .tasks_of(service.id)
+                .any(|task| task.node == Some(node))
+                || of_service(state, service).any(|(volume, _)| volume.body.home == Some(node)))
+    })?;
+    Some(format!("the data of service {}", foreign.spec.name))
 }

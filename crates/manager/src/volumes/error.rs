@@ -76,6 +76,10 @@ pub enum VolumeError {
     )]
     SameDirectory { name: String, other: String },
     #[error(
+        "the host path of volume {name} also has {other}; restore the volume under another name, and copy the files that you need"
+    )]
+    ForeignContent { name: String, other: String },
+    #[error(
         "volume {name} is in use by service {service} on {node}; scale that service to 0 first"
     )]
     InUse {

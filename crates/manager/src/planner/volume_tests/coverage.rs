@@ -220,3 +220,20 @@ fn a_rule_that_is_ambiguous_or_would_have_no_effect_is_refused() {
         assert!(error.to_string().contains(message), "{error}");
     }
 }
+
+#[test]
+fn nested_data_is_neither_excluded_in_vain_nor_replaced_for_another_stack() {
+    let mut world = with_backups();
+    world.create(service("app_db", &[], &["/srv/data", "/srv/data/wal"]));
+    assert!(set_rules(&world.state, &["/srv/data/wal".to_owned()], Some(false)).is_err());
+
+    let mut other = service("other", &[], &["/srv/data/other"]);
+    other.labels.clear();
+    other.mode = ServiceMode::Global;
+    world.create(other);
+    let name = saved(&world).remove(0);
+    assert!(matches!(
+        restore(&mut world, &name),
+        Err(VolumeError::ForeignContent { .. })
+    ));
+}

@@ -79,7 +79,8 @@ pub(crate) fn preferred_node(state: &State, service: &Service) -> Option<NodeId>
     if !mounts::is_single(service.spec.mode) || saved_paths(state, service).is_empty() {
         return None;
     }
-    of_service(state, service).find_map(|(volume, _)| volume.body.home)
+    let (newest, _) = of_service(state, service).max_by_key(|(volume, _)| volume.body.since)?;
+    newest.body.home
 }
 
 /// Returns the volumes that `node` must keep for its directories.

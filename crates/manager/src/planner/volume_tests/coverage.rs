@@ -5,7 +5,7 @@ use shoal_types::{
     Id,
     coverage::{Selector, WrittenMount},
     host_path::DATA_PATHS_LABEL,
-    object::{BackupConfig, BackupSettings, Sensitive},
+    object::{BackupConfig, BackupSettings, NodeState, Sensitive},
     spec::{
         Bind, Mount, MountKind, Retention, STACK_LABEL, ServiceMode, ServiceSpec,
         VolumePolicy::{Any, Prefer},
@@ -236,4 +236,12 @@ fn nested_data_is_neither_excluded_in_vain_nor_replaced_for_another_stack() {
         restore(&mut world, &name),
         Err(VolumeError::ForeignContent { .. })
     ));
+}
+
+#[test]
+fn a_directory_stays_saved_when_an_outage_takes_its_task_elsewhere() {
+    let mut world = with_backups();
+    world.create(service("app_db", &[], &["/srv/data"]));
+    world.set_state(world.running("app_db")[0], NodeState::Down);
+    assert_eq!(saved(&world).len(), 2);
 }

@@ -17,6 +17,7 @@ use shoal_types::{
 
 use crate::{
     coverage::rules::written_paths,
+    schedule::Request,
     volumes::{
         directories,
         lifecycle::{claim_epoch, edited},
@@ -107,14 +108,17 @@ fn nodes_with(state: &State, service: &Service, path: &Path) -> BTreeSet<NodeId>
     });
     let mut nodes: BTreeSet<_> = writers.filter_map(|task| task.node).collect();
 
-    // The data outlasts a task, unless the service's only one continues on another node.
-    let is_stopped = nodes.is_empty();
-    if is_stopped || !mounts::is_single(service.spec.mode) {
-        let known = directories::of_service(state, service)
-            .filter(|(_, own)| host_path::overlap(own, path));
-        let homes = known.filter_map(|(volume, _)| volume.body.home);
-        nodes.extend(homes.filter(|home| is_stopped || state.node(home).is_some()));
-    }
+    // The data outlasts a task, unless the service now runs elsewhere and cannot return to it.
+    let (is_stopped, request) = (
+        nodes.is_empty(),
+        Request::of(&mounts::next_task(service, Slot(1))),
+    );
+    let known =
+        directories::of_service(state, service).filter(|(_, own)| host_path::overlap(own, path));
+    let homes = known.filter_map(|(volume, _)| volume.body.home);
+    nodes.extend(
+        homes.filter(|home| is_stopped || state.node(home).is_some_and(|node| request.suits(node))),
+    );
 
     if nodes.is_empty() {
         let key = (

@@ -51,7 +51,11 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
         let content = content(&volume);
         let copy = VolumeCopy {
             epoch: volume.epoch,
-            has_options: volume.has_options(),
+            // Like a volume with options, a single file of the host cannot be copied.
+            has_options: volume.has_options()
+                || volume
+                    .host_path()
+                    .is_some_and(|path| path.exists() && !path.is_dir()),
             is_image: volume.is_image,
             is_empty: content.are_empty,
             allows_overlap: content.allow_overlap,

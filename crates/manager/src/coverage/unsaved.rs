@@ -29,6 +29,7 @@ pub(crate) enum Reason {
     HostPath,
     /// The directory is to be saved, but its service is stopped and its node is unknown.
     NotLocated,
+    File,
     Plugin,
     Options,
     NoHome,
@@ -52,6 +53,7 @@ impl fmt::Display for Unsaved {
         let reason = match self.reason {
             Reason::HostPath => "is a host path",
             Reason::NotLocated => "is on no known node",
+            Reason::File => "is a single file",
             Reason::Plugin => "belongs to a plugin",
             Reason::Options => "has driver options",
             Reason::NoHome => "has no home",
@@ -217,6 +219,11 @@ fn of_path(state: &State, service: &Service, path: &Path) -> Option<Reason> {
         && directories::outermost(state, service, path).is_some();
     if !is_saved {
         return Some(Reason::HostPath);
+    }
+    if directories::all(state)
+        .any(|(volume, own)| own == path && directories::is_file(state, volume))
+    {
+        return Some(Reason::File);
     }
     (service.replicas() == Some(0) && !is_located(state, service, path))
         .then_some(Reason::NotLocated)

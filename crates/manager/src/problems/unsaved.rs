@@ -50,6 +50,7 @@ fn remedy(unsaved: &Unsaved, word: &str) -> String {
             quoted(name)
         ),
         (Reason::HostPath | Reason::NoHome, ..) => "Keep the data in a named volume".to_owned(),
+        (Reason::File, ..) => "Mount it read-only, or mount its directory".to_owned(),
         (Reason::NotLocated, ..) => "Start the service once".to_owned(),
         (Reason::Plugin | Reason::Options, ..) => "Back up its storage by other means".to_owned(),
         (Reason::OutsideHome, ..) => {

@@ -37,6 +37,11 @@ pub(crate) fn saved_on(state: &State, node: NodeId) -> impl Iterator<Item = (&Vo
     })
 }
 
+/// Returns whether the home has found something other than a directory at the volume's path.
+pub(crate) fn is_file(state: &State, volume: &Volume) -> bool {
+    mounts::is_remote(state, &volume.name)
+}
+
 /// Returns the directory that is saved for a written path. Nested paths share one only within a
 /// stack, so that restoring a project leaves the others as they are.
 pub(crate) fn outermost<'a>(

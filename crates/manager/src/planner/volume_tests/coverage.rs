@@ -245,3 +245,19 @@ fn a_directory_stays_saved_when_an_outage_takes_its_task_elsewhere() {
     world.set_state(world.running("app_db")[0], NodeState::Down);
     assert_eq!(saved(&world).len(), 2);
 }
+
+#[test]
+fn an_included_file_is_listed_instead_of_failing_every_point() {
+    let mut world = with_backups();
+    world.create(service("app_db", &[], &["/srv/a.yml"]));
+    set(&mut world, "/srv", Some(true));
+    let name = saved(&world).remove(0);
+    world.edit_copy(world.home(&name), &name, |copy| copy.has_options = true);
+    world.settle();
+
+    assert!(saved(&world).is_empty());
+    assert_eq!(
+        data_without_backup(&world.state),
+        ["/srv/a.yml of service app_db is a single file"]
+    );
+}

@@ -52,7 +52,10 @@ pub(crate) fn directory_records(state: &State, now: Timestamp, rng: &mut impl Rn
             .filter_map(|node| wanted.remove(&(node, path)))
             .flatten()
             .collect();
-        let users = users_of(&services);
+        let mut users = users_of(&services);
+        if directories::is_file(state, volume) {
+            users.clear();
+        }
         if volume.activity() == Activity::Idle && users != volume.body.users {
             changes.push(edited(volume, |volume| volume.body.users = users));
         }

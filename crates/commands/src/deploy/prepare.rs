@@ -167,7 +167,7 @@ pub(super) async fn run<'a>(
     let notes = Notes {
         changing: take(&mut loaded.report.plan_notes),
         standing: take(&mut loaded.report.standing_notes),
-        protection: protection.notes,
+        protection: forecast.protection.clone().unwrap_or(protection.notes),
         images: specs
             .map(|spec| (spec.name.clone(), spec.image().to_owned()))
             .collect(),

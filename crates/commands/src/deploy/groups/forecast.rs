@@ -49,6 +49,8 @@ pub(in crate::deploy) struct Forecast {
     pub(in crate::deploy) stranded: Vec<Stranded>,
     /// The plan's lines, by the name of their volume.
     pub(in crate::deploy) lines: BTreeMap<String, String>,
+    /// The lines about protected volumes, once the links of the groups are final.
+    pub(in crate::deploy) protection: Option<Vec<String>>,
 }
 
 impl Forecast {
@@ -87,6 +89,10 @@ impl Forecast {
             empty_volumes: verdict.empty_volumes.clone(),
             stranded,
             lines,
+            protection: verdict
+                .problems
+                .is_empty()
+                .then(|| verdict.protection_notes.clone()),
         }
     }
 }

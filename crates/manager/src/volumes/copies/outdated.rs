@@ -4,10 +4,10 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     format::FeatureLevel,
-    object::{MovePhase, Node, NodeState, Volume, VolumeCopy},
+    object::{MovePhase, Node, NodeState, Replication, Volume, VolumeCopy},
 };
 
-use super::replication::replica_nodes;
+use super::replication::{self, replica_nodes};
 use crate::volumes::nodes::{copy_on, node_name};
 
 /// Returns whether the home has sent its copy in a move that the record does not know. The home
@@ -178,6 +178,19 @@ pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option
     }
 
     let mut updated = volume.clone();
+    if let Some(stored) = &volume.extensions.replication {
+        // A failover may have interrupted a move, so even a sent copy can have writes of its own.
+        let mut record = Replication {
+            epoch: copy.epoch,
+            cluster_epoch: stored.cluster_epoch,
+            promotion: None,
+            handover: None,
+            ..replication::current(state, volume)
+        };
+        replication::disarm(&mut record);
+        updated.extensions.replication = Some(Box::new(record));
+        updated.fail_over(node.id, copy.epoch, now);
+    }
     updated.catch_up(node.id, copy.epoch, newest.epoch, now);
     Some(Change::update_named(volume.meta.version, updated.into()))
 }

@@ -113,3 +113,27 @@ fn an_unknown_promotion_stops_the_recorded_home() {
     world.run(20);
     assert!(world.hosts.values().all(|host| host.tasks.is_empty()));
 }
+
+#[test]
+fn restored_managers_keep_a_copy_whose_last_round_never_arrived() {
+    let (mut world, home, replica) = cluster("manual");
+    let epoch = world.volume().body.epoch;
+    world
+        .host(home)
+        .disk
+        .image("data")
+        .live
+        .as_mut()
+        .unwrap()
+        .mark_sent();
+    world.host(replica).disk.image("data").live = Some(Live {
+        has_task_data: true,
+        ..Live::new(epoch + 5000, 0)
+    });
+
+    world.report_volumes(home);
+    world.report_volumes(replica);
+    world.plan();
+    assert_eq!(world.home(), replica);
+    assert!(!world.volume().body.supersedes(epoch));
+}

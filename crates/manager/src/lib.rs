@@ -97,7 +97,7 @@ pub use volumes::merge::{Merge, MergeError, plan_merge};
 pub use volumes::replicas::{
     FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle,
 };
-pub use volumes::restore_points::RestorePoint;
+pub use volumes::sources::RestorePoint;
 pub use volumes::{
     check_volume_options, claimable_volumes,
     groups::{GroupForecast, bound_data_paths},

@@ -14,7 +14,7 @@ use super::subject::{self, Subject, past};
 use crate::{
     coverage::rules,
     deployments,
-    volumes::{restore_points::claimed_at, sets, strength::extended},
+    volumes::{sets, sources::claimed_at, strength::extended},
 };
 
 /// A lasting cause, such as a disk with room for only one copy, would fail every further attempt.

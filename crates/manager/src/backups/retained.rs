@@ -7,7 +7,7 @@ use shoal_transport::clock::Utc;
 use shoal_types::{Timestamp, spec::stack_of, wire::backup::Backup};
 
 use super::{project, repository, subject};
-use crate::volumes::restore_points::{claimed_at, origin};
+use crate::volumes::sources::{claimed_at, origin};
 
 /// For this long, a new volume may be the result of an accident.
 const DOUBT: Duration = Duration::from_hours(7 * 24);

@@ -17,7 +17,7 @@ use crate::{
     coverage::rules,
     volumes::{
         lifecycle::{self, Action},
-        restore_points::origin,
+        sources::origin,
     },
 };
 

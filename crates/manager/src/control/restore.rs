@@ -17,7 +17,7 @@ use crate::{
         self, Restore,
         lifecycle::{self, Action},
         operations::lost_node,
-        restore_points::{self, LATEST, RestorePoint},
+        sources::{self, LATEST, RestorePoint},
     },
 };
 
@@ -154,7 +154,7 @@ impl Control {
         let lacking = |snapshots: &Snapshots, what: &str| {
             let is_known = state.volume(name).is_some()
                 || state.backup_record(name).is_some()
-                || !restore_points::snapshot_nodes(state, name).is_empty();
+                || !sources::snapshot_nodes(state, name).is_empty();
             if !is_known {
                 return ControlError::precondition(format!(
                     "found no volume named {name}, and no {what} under that name; see shoal volume ls --cluster"
@@ -168,7 +168,7 @@ impl Control {
             let backups = self.backups_to_restore(state, name, node).await?;
             backups::check_latest(state, name, &backups, clock::now())
                 .map_err(|message| ControlError::invalid("From", message))?;
-            return restore_points::newest(&[], &backups, cluster, None)
+            return sources::newest(&[], &backups, cluster, None)
                 .ok_or_else(|| lacking(&Snapshots::default(), "backup"));
         }
 
@@ -179,10 +179,10 @@ impl Control {
         }
 
         let mut backups = Vec::new();
-        if request.at.is_some() || restore_points::is_backup_id(from) {
+        if request.at.is_some() || sources::is_backup_id(from) {
             backups = self.backups_to_restore(state, name, node).await?;
         }
-        if let Some(point) = restore_points::backup_by_id(&backups, from) {
+        if let Some(point) = sources::backup_by_id(&backups, from) {
             return Ok(point);
         }
         let at = request.at.ok_or_else(|| {
@@ -204,9 +204,9 @@ impl Control {
             )));
         }
         let mut own = snapshots.found.clone();
-        let claimed_at = state.volume(name).map(|v| restore_points::claimed_at(v));
+        let claimed_at = state.volume(name).map(|v| sources::claimed_at(v));
         own.retain(|(node, snapshot)| Some(*node) == home && Some(snapshot.created) >= claimed_at);
-        restore_points::newest(&own, &backups, cluster, Some(at)).ok_or_else(|| {
+        sources::newest(&own, &backups, cluster, Some(at)).ok_or_else(|| {
             lacking(
                 &snapshots,
                 &format!("snapshot or backup from before {}", Utc(at)),
@@ -262,7 +262,7 @@ fn check(state: &State, request: &RestoreRequest) -> Result<(), ControlError> {
 /// Checks a name that becomes part of a path, on a node or in the backup target.
 fn check_name(field: &str, name: &str) -> Result<(), ControlError> {
     // Nodes regard 64 hexadecimal digits as an anonymous volume, and do not report it.
-    let is_anonymous = name.len() == 64 && restore_points::is_backup_id(name);
+    let is_anonymous = name.len() == 64 && sources::is_backup_id(name);
     let is_valid = (2..=NAME_LIMIT).contains(&name.len())
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name

@@ -16,8 +16,8 @@ use crate::{
     volumes::{
         self, VolumeError,
         lifecycle::{self, Action},
-        restore_points::{LATEST, snapshot_nodes},
         sets::images_with,
+        sources::{LATEST, snapshot_nodes},
     },
 };
 

@@ -11,8 +11,8 @@ use shoal_types::{
 
 use super::nodes::is_same_server;
 use crate::volumes::{
-    restore_points::origin,
     sets::{self, members::ServiceGroup},
+    sources::origin,
 };
 
 /// The complete snapshots of each replica on the new servers, by node and volume.

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     usage::ClusterUsage,
-    volumes::{directories, restore_points::origin, sets},
+    volumes::{directories, sets, sources::origin},
 };
 
 /// `state` includes the imported objects.

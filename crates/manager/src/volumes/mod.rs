@@ -66,6 +66,6 @@ pub(crate) use self::{
     restore::{
         operations,
         request::{Restore, cancel_restore, restore_node, restored_labels, start_restore},
-        sources as restore_points,
+        sources,
     },
 };

@@ -12,6 +12,9 @@ write_files:
       # The URL of the binary for this machine's architecture, and its SHA-256.
       SHOAL_URL=https://FILL-IN/shoal
       SHOAL_SHA256=FILL-IN
+      # The same for the release's restic-linux-ARCH. Without it, backups need the system's restic.
+      RESTIC_URL=
+      RESTIC_SHA256=
       # The address or interface at which other nodes reach this one. Leave it empty if there is only one.
       ADVERTISE=
       # HOST:2377 of a manager and the token for managers; leave both empty on the first manager.
@@ -68,12 +71,15 @@ write_files:
       # Installs the binary, starts the daemon, and creates or joins the swarm. Safe to run again.
       set -eu
       . /etc/shoal/node.env
-      if [ ! -x /usr/local/bin/shoal ]; then
-          curl -fsSL --retry 10 --retry-connrefused -o /usr/local/bin/shoal.new "$SHOAL_URL"
-          echo "$SHOAL_SHA256  /usr/local/bin/shoal.new" | sha256sum --check --quiet
-          chmod 755 /usr/local/bin/shoal.new
-          mv /usr/local/bin/shoal.new /usr/local/bin/shoal
-      fi
+      download() {
+          [ ! -x "$1" ] || return 0
+          curl -fsSL --retry 10 --retry-connrefused -o "$1.new" "$2"
+          echo "$3  $1.new" | sha256sum --check --quiet
+          chmod 755 "$1.new"
+          mv "$1.new" "$1"
+      }
+      download /usr/local/bin/shoal "$SHOAL_URL" "$SHOAL_SHA256"
+      [ -z "${RESTIC_URL:-}" ] || download /usr/local/bin/shoal-restic "$RESTIC_URL" "$RESTIC_SHA256"
       getent group shoal >/dev/null || groupadd --system shoal
       systemctl daemon-reload
       systemctl enable --now shoal.service

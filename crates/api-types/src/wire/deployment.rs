@@ -21,6 +21,8 @@ object! {
         lease: Option<Lease> = "Lease" omitempty;
         /// The commit of the last successful deployment.
         commit: Option<super::DeploymentCommit> = "Commit" omitempty;
+        /// That deployment was the return to a restore point.
+        follows_restore: bool = "FollowsRestore" omitempty;
         /// Whether each existing volume of the stack and its records may have files.
         volumes: Option<std::collections::BTreeMap<String, bool>> = "Volumes";
         data: Vec<DataEntry> = "Data" omitempty;

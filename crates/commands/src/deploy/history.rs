@@ -37,6 +37,8 @@ pub(super) struct History {
     pub(super) unfinished: Option<Lease>,
     /// A node runs release 0.3.0; see [`configs`].
     pub(super) uses_configs: bool,
+    /// The newest record is the return to a restore point.
+    pub(super) follows_restore: bool,
 }
 
 impl History {
@@ -77,6 +79,7 @@ impl History {
             records: records.collect(),
             unfinished: deployments.lease.filter(|lease| lease.is_partial),
             uses_configs: false,
+            follows_restore: deployments.follows_restore,
             commit,
             storage: Storage {
                 volumes: deployments.volumes,
@@ -104,14 +107,16 @@ impl History {
         let found = match number {
             Some(number) => self.records.iter().find(|record| record.number == number),
             None if self.unfinished.is_none() && newest.services.iter().all(is_running) => {
-                older.last()
+                older.last().filter(|_| !self.follows_restore)
             }
             None => Some(newest),
         };
         found.ok_or_else(|| {
             let mut text = match number {
                 Some(number) => format!("there is no deployment {number}"),
-                None => "there is no earlier deployment".to_owned(),
+                None if self.follows_restore => "the project was restored, so its previous deployment is the one \
+                    that the restore replaced. Give --rollback a number, or run shoal project restore --undo".to_owned(),
+None => "there is no earlier deployment".to_owned(),
             };
             text.push_str(". The recorded deployments are:");
             for record in &self.records {

@@ -22,6 +22,8 @@ pub(super) const LEASE_BUDGET: usize = 64 << 10;
 
 /// The start of the cause that `shoal project env` reports.
 const VARIABLE_CAUSE: &str = "env ";
+/// The start of the cause of a restore, which the ID of its point follows.
+pub(crate) const RESTORE_CAUSE: &str = "restore ";
 
 /// What the client reports at the end of a deployment.
 #[derive(Debug, Clone, Default)]
@@ -70,6 +72,11 @@ pub(super) fn recorded(state: &State, stack: &str) -> Vec<HistoryEntry> {
     }
     entries.sort_by_key(position);
     entries
+}
+
+/// Returns whether the last successful deployment of `stack` was the return to a restore point.
+pub fn follows_restore(state: &State, stack: &str) -> bool {
+    last_success(&recorded(state, stack)).is_some_and(|live| live.cause.starts_with(RESTORE_CAUSE))
 }
 
 fn position(entry: &HistoryEntry) -> (u64, u64) {

@@ -16,12 +16,13 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-pub use self::{
-    history::{Report, history},
-    lease::{LeaseRequest, Outcome},
-    records::{record_of, records},
-};
 pub(crate) use self::{
+    history::RESTORE_CAUSE,
     lease::{check_not_restoring, decide, is_running, record_restore},
     records::{images, maintenance},
+};
+pub use self::{
+    history::{Report, follows_restore, history},
+    lease::{LeaseRequest, Outcome},
+    records::{record_of, records},
 };

@@ -327,7 +327,7 @@ fn switch(
         ended_at: Some(now),
         deployer: progress.requester.clone(),
         commit: project.commit.clone(),
-        cause: format!("restore {}", progress.point),
+        cause: format!("{}{}", deployments::RESTORE_CAUSE, progress.point),
         changes: lines.join("\n"),
         result: HistoryResult::Deployed,
         ..HistoryEntry::default()

@@ -255,9 +255,10 @@ pub(super) fn roll_back_with_data(cluster: Cluster) {
         &shop.run("project -p app history"),
         &["restore before-deploy-"],
     );
+    refused(&shop.try_deploy("--rollback"), "the project was restored");
     refused(
         &shop.try_deploy("--rollback --with-data"),
-        "no restore point from before its last",
+        "was changed again after its last restore point",
     );
 }
 

@@ -77,6 +77,7 @@ pub(crate) async fn list(
             .map(|entry| convert_entry!(entry => wire::DataEntry))
             .collect(),
         lease: show_lease(&state, stack),
+        follows_restore: deployments::follows_restore(&state, stack),
     }))
 }
 

@@ -172,12 +172,21 @@ impl Transaction<'_> {
         report.cause.replace(Some(error.to_string()));
         // Report it now, because the undo may take minutes.
         output::note(format!("\n{error}\n"));
+        let way_back = match self.plan.steps.first() {
+            Some(Step::Point { .. }) => {
+                "\nIf it has changed the data, run shoal deploy --rollback --with-data."
+            }
+            _ => "",
+        };
         let (outcome, result) = self.undo(api, &before).await.map_err(|error| {
-            let next = format!("\nCheck the services with: shoal stack ps {}", self.stack.0);
+            let next = format!(
+                "\nCheck the services with: shoal stack ps {}{way_back}",
+                self.stack.0
+            );
             error.wrap("failed to roll back: ", next)
         })?;
         let message = format!(
-            "The deployment failed. {result}\nFix the error above, and run {}.",
+            "The deployment failed. {result}{way_back}\nFix the error above, and run {}.",
             self.again()
         );
         Err(Failure(CliError::Message(message), outcome))

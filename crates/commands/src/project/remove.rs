@@ -45,7 +45,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
 
     let (rest, question) = if args.volumes {
         (
-            "delete its stored variables, logs and images",
+            "delete its stored variables, logs and images, and its restore points except for backups",
             purge::question(name),
         )
     } else {

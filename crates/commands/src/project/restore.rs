@@ -58,7 +58,7 @@ const COLUMNS: Columns = Columns {
         ("Deployment", "DEPLOYMENT"),
         ("Status", "STATUS"),
     ],
-    table: "{{.ID}}\t{{.Time}}\t{{.Age}}\t{{.Cause}}\t{{.Status}}",
+    table: "{{.ID}}\t{{.Time}}\t{{.Age}}\t{{.Cause}}\t{{.Deployment}}\t{{.Status}}",
 };
 
 pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
@@ -145,7 +145,13 @@ fn row(point: &RestorePoint) -> Row {
         .with("Time", point::local_time(point))
         .with("Age", human::ago(point.time.to_jiff(), Timestamp::now()))
         .with("Cause", &point.cause)
-        .with_value("Deployment", point.deployment)
+        .with(
+            "Deployment",
+            point
+                .deployment
+                .map(|number| number.to_string())
+                .unwrap_or_default(),
+        )
         .with(
             "Status",
             if point.is_complete {

@@ -239,8 +239,14 @@ impl<'a> Rollout<'a> {
         if point.id.is_empty() {
             return output::line("The project has no data for a restore point");
         }
+
+        let partial = if point.missing.is_empty() {
+            ""
+        } else {
+            " --partial"
+        };
         output::line(format!(
-            "Created restore point {}. To return to it: shoal deploy --rollback --with-data",
+            "Created restore point {}. An administrator can return to it with: shoal deploy --rollback --with-data{partial}",
             point.id
         ))
     }

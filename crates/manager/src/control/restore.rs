@@ -167,7 +167,7 @@ impl Control {
         if from == LATEST {
             let backups = self.backups_to_restore(state, name, node).await?;
             backups::check_latest(state, name, &backups, clock::now())
-                .map_err(|message| ControlError::invalid("From", message))?;
+                .map_err(ControlError::precondition)?;
             return sources::newest(&[], &backups, cluster, None)
                 .ok_or_else(|| lacking(&Snapshots::default(), "backup"));
         }

@@ -98,7 +98,9 @@ fn other_data(state: &State, stack: &str, started: &Started) -> Vec<String> {
     for mount in services
         .flat_map(|service| &service.spec.task.container.mounts)
         .filter(|mount| {
-            !mount.read_only && !host_path::of_mount(&mount.kind).is_some_and(is_restored)
+            // On a single node, the configuration files of a project are read-only host paths.
+            (!mount.read_only || matches!(mount.kind, MountKind::Bind(_)))
+                && !host_path::of_mount(&mount.kind).is_some_and(is_restored)
         })
     {
         kept.extend(match &mount.kind {
@@ -150,12 +152,12 @@ fn services(state: &State, forecast: &State, stack: &str) -> Vec<String> {
         .map(|name| format!("Remove service {name}"));
     let changed = new.iter().filter_map(|(name, spec)| match old.get(name) {
         None => Some(format!("Create service {name} with image {}", image(spec))),
-        Some(current) if image(current) != image(spec) => {
-            Some(format!("Return service {name} to image {}", image(spec)))
-        }
-        Some(current) => {
-            (current != spec).then(|| format!("Return service {name} to its earlier settings"))
-        }
+        Some(current) if image(current) != image(spec) => Some(format!(
+            "Return service {name} to image {}, with its settings and files",
+            image(spec)
+        )),
+        Some(current) => (current != spec)
+            .then(|| format!("Return service {name} to its earlier settings and files")),
     });
     removed.chain(changed).collect()
 }

@@ -111,7 +111,7 @@ pub(crate) fn usable(state: &State, point: &Point) -> Point {
                 format!("its snapshot is on {name}, which is down")
             }
             Some(name) if home.is_some_and(|home| home != *node) => {
-                format!("its snapshot is on its former home, {name}")
+                format!("its snapshot is on {name}; return it there with shoal volume move")
             }
             Some(_) => continue,
         };

@@ -179,7 +179,12 @@ impl<'a> View<'a> {
             .iter()
             .filter(|entry| entry.started_at > last.at);
         if later.any(|entry| entry.restored.is_none() || entry.restored != last.deployment) {
-            return Err(without_point(time));
+            return Err(format!(
+                "was changed again after its last restore point. To go back to {} all the same, run \
+                 shoal project restore --point {}",
+                Utc(last.at),
+                last.id
+            ));
         }
         self.end_of(last.deployment, time)
     }

@@ -17,24 +17,25 @@ pub(super) fn check(findings: &mut Findings<'_>) {
 fn check_restores(findings: &mut Findings<'_>) {
     for record in findings.state.list::<kind::ProjectRestore>() {
         let restore = &record.body.progress;
-        let Some(error) = restore.error.as_ref().filter(|_| restore.is_mixed) else {
-            continue;
+        let (kind, message, flag) = match &restore.error {
+            _ if !restore.stops_project() => continue,
+            None => (
+                ProblemKind::RestoreRunning,
+                "its services are stopped while it is restored".to_owned(),
+                "--list".to_owned(),
+            ),
+            Some(error) => (
+                ProblemKind::RestoreUnfinished,
+                format!(
+                    "it stays stopped, because it is only partly restored: {error}. Restore it \
+                     again, or go back with --undo"
+                ),
+                format!("--point {}", restore.point),
+            ),
         };
 
-        let message = format!(
-            "it stays stopped, because it is only partly restored: {error}. Restore it again, or go back with --undo"
-        );
-        let command = format!(
-            "shoal project -p {} restore --point {}",
-            quoted(&record.name),
-            restore.point
-        );
-        let finding = findings.add(
-            ProblemKind::RestoreUnfinished,
-            &record.name,
-            &message,
-            command,
-        );
+        let command = format!("shoal project -p {} restore {flag}", quoted(&record.name));
+        let finding = findings.add(kind, &record.name, &message, command);
         finding.problem.stack.clone_from(&record.name);
     }
 }

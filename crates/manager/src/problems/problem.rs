@@ -69,6 +69,7 @@ kinds! {
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;
     BackupPauseLong: "backup_pause_long", "backup", critical false;
     DataUnsaved: "data_unsaved", "data", critical false;
+    RestoreRunning: "restore_running", "stack", critical false;
     RestoreFailed: "restore_failed", "volume", critical false;
     VolumeFailedOver: "volume_failed_over", "volume", critical false;
     VolumeUnprotected: "volume_unprotected", "volume", critical false;

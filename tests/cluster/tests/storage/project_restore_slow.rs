@@ -108,6 +108,11 @@ fn a_cancelled_restore_restarts_the_project_as_it_was() {
         &shop.attempt("project -p app rm --volumes --yes"),
         "is being restored",
     );
+    wait_for(
+        "the problem",
+        || shop.attempt("status").stdout,
+        |text| text.contains("stopped while it is restored"),
+    );
     shop.restore("--cancel");
     release_holds(&shop);
 

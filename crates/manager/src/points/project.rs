@@ -44,8 +44,6 @@ pub(crate) fn save<'a>(
 
     let mut history = deployments::history(state, stack, state.clock()).into_iter();
     let live = history.rfind(|entry| entry.result == HistoryResult::Deployed);
-    let mut aliases = data::entries(state, stack);
-    aliases.retain(|entry| !entry.alias.is_empty());
 
     SavedProject {
         services: services()
@@ -73,7 +71,7 @@ pub(crate) fn save<'a>(
             .pop()
             .map(|record| record.body.clone()),
         commit: live.and_then(|entry| entry.commit),
-        aliases: serde_json::json!(aliases).to_string(),
+        data_entries: serde_json::json!(data::entries(state, stack)).to_string(),
     }
 }
 
@@ -158,8 +156,8 @@ pub(super) fn install(
         draft.push(Change::CreateTask(Box::new(Task { id, ..task })))?;
     }
 
-    let aliases: Vec<data::Entry> = serde_json::from_str(&project.aliases).unwrap_or_default();
-    let mut changes = data::update(&draft.state, stack, &aliases, Id::from_random(rng.random()));
+    let entries: Vec<data::Entry> = serde_json::from_str(&project.data_entries).unwrap_or_default();
+    let mut changes = data::update(&draft.state, stack, &entries, Id::from_random(rng.random()));
     if let Some(mut record) = project.deployment.clone() {
         record.services.0 = with_networks(&record.services.0, &networks);
         changes.extend(deployments::record_restore(

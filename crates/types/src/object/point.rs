@@ -73,8 +73,8 @@ pub struct SavedProject {
     pub deployment: Option<DeploymentState>,
     #[serde(with = "as_json")]
     pub commit: Option<SourceCommit>,
-    /// The volume names that stand for other volumes, as JSON.
-    pub aliases: String,
+    /// The data that deployments have detached or carried over to another name, as JSON.
+    pub data_entries: String,
 }
 
 // The only float is the failure ratio of an update, which the API limits to the range from 0 to 1.

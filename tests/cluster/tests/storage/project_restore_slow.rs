@@ -1,5 +1,7 @@
 //! Restores of projects on each size of cluster, and with a party killed in each phase.
 
+use std::fs;
+
 use cluster_tests::{
     Cluster,
     line::{create, refused},
@@ -117,4 +119,31 @@ fn a_cancelled_restore_restarts_the_project_as_it_was() {
     release_holds(&shop);
 
     assert_eq!(shop.view(), current);
+}
+
+#[test]
+fn an_undo_reports_detached_data_again() {
+    let shop = Shop::new(Cluster::formed(1, 0), "", "x-restore-points: all\n");
+    let wait_status = |is_reported: bool| {
+        let status = || shop.attempt("status").stdout;
+        wait_for("the status", status, |text| {
+            text.contains("detach:app_rows") == is_reported
+        });
+    };
+    shop.order("one");
+    let path = shop.cluster.host(0).path("app/compose.yaml");
+    fs::write(
+        &path,
+        fs::read_to_string(&path)
+            .unwrap()
+            .replace("rows:", "renamed:"),
+    )
+    .unwrap();
+    shop.release(1);
+    wait_status(true);
+
+    shop.restore("--yes");
+    wait_status(false);
+    shop.restore("--yes --undo");
+    wait_status(true);
 }

@@ -117,6 +117,7 @@ pub(crate) fn start(
         point: request.point.id.clone(),
         requester: request.requester.clone(),
         volumes: volumes.clone(),
+        skipped: missing.keys().cloned().collect(),
         is_mixed: failed.is_some(),
         undo: failed.and_then(|last| last.undo.clone()),
         ..RestoreProgress::default()
@@ -297,10 +298,18 @@ fn switch(
         let id = undo
             .insert(local::new_id(SnapshotKind::Restore.prefix(), now))
             .clone();
+        // Such a volume has no snapshot, and soon has later writes.
+        let skipped = |name: &String| {
+            (
+                name.clone(),
+                "the partial restore did not replace it".to_owned(),
+            )
+        };
         let mut body = PointState {
             point: Point {
                 id,
                 at: now,
+                missing: progress.skipped.iter().map(skipped).collect(),
                 ..Point::default()
             },
             cause: PointCause::Restore,

@@ -106,6 +106,8 @@ pub struct RestoreProgress {
     pub phase: RestorePhase,
     /// The volumes whose operations have not ended.
     pub volumes: BTreeMap<String, RestoredVolume>,
+    /// The volumes that a partial restore leaves as they are.
+    pub skipped: BTreeSet<String>,
     /// The ID of the point that has the replaced state.
     pub undo: Option<String>,
     /// The project may be partly restored, so it must not run, even if the restore has ended.

@@ -294,6 +294,10 @@ fn a_project_never_runs_partly_restored_unless_the_user_asks_for_it() {
     assert_eq!(shop.run("ps --format {{.Names}}"), "shell\n");
 
     shop.run("rm --force shell");
-    shop.restore("--yes --undo");
+    refused(
+        &shop.attempt("project -p app restore --yes --undo"),
+        "the partial restore did not replace it",
+    );
+    shop.restore("--yes --undo --partial");
     assert_eq!(shop.view(), second);
 }

@@ -7,7 +7,10 @@ use shoal_transport::clock::Utc;
 use shoal_types::{Timestamp, spec::stack_of, wire::backup::Backup};
 
 use super::{project, repository, subject};
-use crate::volumes::sources::{claimed_at, origin};
+use crate::{
+    deployments,
+    volumes::sources::{claimed_at, origin},
+};
 
 /// For this long, a new volume may be the result of an accident.
 const DOUBT: Duration = Duration::from_hours(7 * 24);
@@ -88,7 +91,8 @@ pub fn retained_notes(state: &State, services: &[String], empty: &[String]) -> V
         // Anonymous volumes get new names, so only the project's point leads to their data.
         let is_new = state
             .services_in_stack(stack)
-            .all(|own| own.meta.created_at > point.started_at);
+            .all(|own| own.meta.created_at > point.started_at)
+            && deployments::records(state, stack).is_empty();
         if !lines.is_empty() || (is_new && !empty.is_empty()) {
             lines.push(format!(
                 "Project {stack} has a restore point with its earlier data, variables and secrets"

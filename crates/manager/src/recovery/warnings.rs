@@ -173,7 +173,7 @@ pub(super) fn of_mismatches(lost: &State, volumes: &[RecoveredVolume]) -> BTreeS
             None => format!("{name} with all writes"),
         });
         warnings.insert(format!(
-            "the volumes of {owner} have data from different times ({}). If their data must match, use --at",
+            "the volumes of {owner} have data from different times ({}). If their data must match, use --at, or run shoal project restore afterwards",
             parts.collect::<Vec<_>>().join(", ")
         ));
     }

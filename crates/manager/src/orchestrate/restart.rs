@@ -53,7 +53,12 @@ pub(super) fn restart_ended(
         hand_over(view, &live, plan);
     }
     for task in live {
-        promote(view, slot, task, plan);
+        if replaced && task.desired == Desired::Ready {
+            // This successor is outdated, and would start together with the replacement.
+            plan.retire(task, Desired::Shutdown);
+        } else {
+            promote(view, slot, task, plan);
+        }
     }
     replaced
 }

@@ -164,7 +164,8 @@ impl World {
         }
         let is_new_session = mem::replace(&mut host.heard_at, tick) + 1 < tick;
         let is_stopping = host.stopping.is_some();
-        if is_new_session {
+        // A real daemon stops within 45 seconds, so it cannot stay ready with a stale report.
+        if is_new_session || is_stopping {
             self.report_volumes(node);
         }
         self.set_node_state(node, NodeState::Ready);

@@ -9,8 +9,8 @@
 use std::mem;
 
 use super::{
-    Move, MoveFailure, OperationOutcome, OperationSource, SnapshotId, Volume, VolumeOperation,
-    VolumeState,
+    Move, MoveFailure, OperationOutcome, OperationPhase, OperationSource, SnapshotId, Volume,
+    VolumeOperation, VolumeState,
 };
 use crate::{NodeId, Timestamp};
 
@@ -130,7 +130,17 @@ impl Volume {
     }
 
     /// Records a restore or conversion, and reserves its epoch.
-    pub fn begin_operation(&mut self, operation: VolumeOperation) {
+    pub fn begin_operation(&mut self, mut operation: VolumeOperation) {
+        operation.overridden = self.extensions.operation.take().and_then(|earlier| {
+            let is_undecided =
+                earlier.phase == OperationPhase::Installing && self.body.home == Some(earlier.node);
+            if is_undecided {
+                Some(earlier)
+            } else {
+                earlier.overridden
+            }
+        });
+
         self.body.last_epoch = operation.epoch;
         self.extensions.awaits_restore |= self.body.home.is_none();
         self.extensions.operation = Some(Box::new(operation));
@@ -151,8 +161,20 @@ impl Volume {
         self.continue_claim(node, epoch, now);
     }
 
+    /// Ends the operation with an error. An installation that it has overridden continues, because
+    /// the home may return with that epoch.
+    pub fn fail_operation(&mut self, error: String, at: Timestamp) {
+        let overridden = self
+            .extensions
+            .operation
+            .as_mut()
+            .and_then(|own| own.overridden.take());
+        self.end_operation(Some(error), at);
+        self.extensions.operation = overridden;
+    }
+
     /// Replaces the operation in progress, if any, with its outcome.
-    pub fn end_operation(&mut self, error: Option<String>, at: Timestamp) {
+    fn end_operation(&mut self, error: Option<String>, at: Timestamp) {
         if let Some(operation) = self.extensions.operation.take() {
             self.extensions.outcome = Some(Box::new(OperationOutcome {
                 epoch: operation.epoch,

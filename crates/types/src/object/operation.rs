@@ -21,6 +21,9 @@ pub struct VolumeOperation {
     /// The resulting copy is an image instead of a directory.
     pub is_image: bool,
     pub phase: OperationPhase,
+    /// The installation on the lost home that this operation overrides. It may have taken effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overridden: Option<Box<Self>>,
 }
 
 /// Where the data of an operation comes from.

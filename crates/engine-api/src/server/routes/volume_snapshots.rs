@@ -115,8 +115,11 @@ pub(crate) async fn restore_status(
         .ok_or_else(|| ApiError::not_found("volume", &name))?;
 
     let mut status = wire::RestoreStatus::default();
-    let Some(operation) = &volume.extensions.operation else {
-        let outcome = volume.extensions.outcome.as_deref();
+    // An overridden operation resumes when its successor fails, whose client needs the error.
+    let outcome = volume.extensions.outcome.as_deref();
+    let running = volume.extensions.operation.as_deref();
+    let Some(operation) = running.filter(|own| outcome.is_none_or(|last| last.epoch < own.epoch))
+    else {
         let outcome = outcome.ok_or_else(|| ApiError::not_found("restore", &name))?;
         status.epoch = outcome.epoch;
         status.error = outcome.error.clone().unwrap_or_default();

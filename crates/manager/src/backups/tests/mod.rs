@@ -339,6 +339,7 @@ fn a_stuck_operation_delays_a_requested_backup_only_briefly() {
             source: OperationSource::Conversion,
             is_image: true,
             phase: OperationPhase::Stopping,
+            overridden: None,
         }));
     });
     world.edit(|record| record.is_requested = true);

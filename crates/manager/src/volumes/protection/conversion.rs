@@ -98,6 +98,7 @@ fn conversion(
         source: OperationSource::Conversion,
         is_image: true,
         phase: OperationPhase::Staging,
+        overridden: None,
     };
     let change = edited(volume, |volume| volume.begin_operation(operation));
     let reason = format!("its volume {name}{}", TaskStatus::CONVERTING);

@@ -87,7 +87,7 @@ fn entered(volume: &Volume, phase: OperationPhase) -> Change {
 }
 
 pub(crate) fn failed(volume: &Volume, error: String, now: Timestamp) -> Change {
-    edited(volume, |volume| volume.end_operation(Some(error), now))
+    edited(volume, |volume| volume.fail_operation(error, now))
 }
 
 /// Returns the next step of the volume's operation that needs no work from its node.

@@ -74,6 +74,7 @@ pub(crate) fn start_restore(
             source: request.source.clone(),
             is_image,
             phase: OperationPhase::Staging,
+            overridden: None,
         };
         volume.begin_operation(operation);
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_types::{
-    object::{Activity, ReplicaState, Replication, UpdateState, Volume},
+    object::{Activity, FirstUse, ReplicaState, Replication, UpdateState, Volume},
     spec::{Availability, ServiceMode},
 };
 
@@ -109,7 +109,11 @@ impl World {
             let copies: BTreeSet<_> = copies.map(|(node, copy)| (copy.epoch, node.id)).collect();
             let home = volume.body.home.filter(|home| {
                 outdated(&self.state, &volume).is_none()
-                    && (!volume.body.has_data || copies.contains(&(volume.body.epoch, *home)))
+                    && match volume.body.first_use() {
+                        FirstUse::Create => true,
+                        FirstUse::Adopt => copies.iter().any(|(_, node)| node == home),
+                        FirstUse::Refuse => copies.contains(&(volume.body.epoch, *home)),
+                    }
             });
 
             match (volume.activity(), home, copies.last()) {

@@ -177,6 +177,15 @@ pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option
         return None;
     }
 
+    // A replica of a newer, unused copy would refuse every round. A user's choice gets a new epoch.
+    let skips_replica = state
+        .nodes()
+        .filter_map(|node| node.description.extensions.replicas.get(&volume.name))
+        .any(|replica| replica.epoch > copy.epoch && replica.epoch <= newest.epoch);
+    if skips_replica {
+        return None;
+    }
+
     let mut updated = volume.clone();
     if let Some(stored) = &volume.extensions.replication {
         // A failover may have interrupted a move, so even a sent copy can have writes of its own.

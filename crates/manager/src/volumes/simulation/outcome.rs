@@ -12,6 +12,7 @@ use crate::{
     testing::node_id,
     volumes::{
         copies::outdated::outdated, lifecycle::Action, mounts, replicas::unit::failover_obstacle,
+        sets::members::ServiceGroup,
     },
 };
 
@@ -83,6 +84,24 @@ impl World {
             .collect();
         let volumes: Vec<_> = self.state.volumes().collect();
         panic!("no recovery: {tasks:?}\n{volumes:?}\n{:?}", self.hosts);
+    }
+
+    /// Gives each group time to reach one node, which is the state that a plan describes. Its tasks
+    /// are healthy even while the move waits for a leader or a retry.
+    pub(super) fn gather_groups(&mut self) {
+        for _ in 0..600 {
+            let is_gathered = ServiceGroup::all(&self.state).iter().all(|group| {
+                let records = group.records(&self.state);
+                records
+                    .iter()
+                    .all(|volume| volume.body.home == records[0].body.home)
+            });
+            if is_gathered && self.is_healthy() {
+                return;
+            }
+            self.run(1);
+        }
+        assert!(self.is_healthy(), "no recovery while a group gathers");
     }
 
     /// Starts the stopped services, and repeats the updates that a failure has paused.

@@ -101,6 +101,7 @@ impl Run {
         }
 
         self.world.assert_recovery();
+        self.world.gather_groups();
         self.world.assert_all_writes_remain();
         self.world.assert_promise_is_kept();
         self

@@ -316,3 +316,12 @@ fn random_operations_never_break_the_volume_invariants() {
         );
     }
 }
+
+/// An overridden installation, a replica ahead of restored managers, and a reverted update during a
+/// move. The default seeds reach none of these.
+#[test]
+fn rare_interleavings_keep_the_invariants() {
+    for seed in [4982, 7423, 14_501] {
+        Run::new(seed).simulate();
+    }
+}

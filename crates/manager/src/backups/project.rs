@@ -179,7 +179,7 @@ fn generation(
 }
 
 /// Returns how long a run waits for a deployment or a restore, which may never end.
-pub(super) fn patience(is_requested: bool) -> Duration {
+pub(super) fn max_wait(is_requested: bool) -> Duration {
     Duration::from_mins(if is_requested { 2 } else { 10 })
 }
 
@@ -204,7 +204,7 @@ pub(super) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Tim
     held.map(|volume| volume.meta.updated_at)
         .chain(lease.map(|lease| lease.meta.created_at))
         .chain(restore.map(|restore| restore.meta.updated_at))
-        .any(|since| age(since) < patience(is_requested))
+        .any(|since| age(since) < max_wait(is_requested))
 }
 
 /// Returns whether the project's services have the same specs in both states.

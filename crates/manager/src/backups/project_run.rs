@@ -59,7 +59,7 @@ impl Worker<'_> {
         let state = store.state();
         let is_requested = run_id::is_requested(&run.id);
         let waited = clock::now().since(past(run.started_at, clock::now()));
-        let may_repeat = waited < project::patience(is_requested);
+        let may_repeat = waited < project::max_wait(is_requested);
         let is_disturbed = || {
             let (newest, now) = (store.state(), clock::now());
             project::must_wait(&newest, stack, is_requested, now)

@@ -69,7 +69,7 @@ impl TaskStatus {
     }
 }
 
-/// Why a node is disconnected or down.
+/// Why a node is disconnected, down or sick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeCause {
     /// The session ended without notice.
@@ -82,16 +82,19 @@ pub enum NodeCause {
     ShutDown,
     Left,
     HeartbeatFailure,
+    /// The node is ready, but has stopped acknowledging its assignments.
+    Lagging,
 }
 
 impl NodeCause {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Reconnecting,
         Self::Restarting,
         Self::RestartTimedOut,
         Self::ShutDown,
         Self::Left,
         Self::HeartbeatFailure,
+        Self::Lagging,
     ];
 
     /// Returns the status message, which users and the next leader read.
@@ -103,6 +106,7 @@ impl NodeCause {
             Self::ShutDown => "the machine was shut down",
             Self::Left => "the node has left the swarm",
             Self::HeartbeatFailure => "heartbeat failure",
+            Self::Lagging => "the node does not apply its assignments",
         }
     }
 }

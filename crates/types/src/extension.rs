@@ -174,6 +174,8 @@ extensions! {
         190 => written_mounts: std::collections::BTreeSet<crate::coverage::WrittenMount>, level BASE;
         /// What the kernel lacks for the images of volumes, such as "loop devices".
         191 => missing_kernel_feature: Option<String>, level BASE;
+        /// The results of the node's self-check, the most severe first.
+        210 => faults: Vec<crate::object::NodeFault>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

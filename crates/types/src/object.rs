@@ -4,6 +4,7 @@ pub(crate) mod alert;
 mod backup;
 pub(crate) mod certificate;
 pub(crate) mod deployment;
+mod fault;
 mod history;
 mod homes;
 mod lifecycle;
@@ -51,6 +52,7 @@ pub use backup::{
     BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup,
     PROJECT_BACKUP, RecoveryFile, Shrinkage,
 };
+pub use fault::{FaultKind, NodeFault};
 pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
 pub use lifecycle::Activity;
@@ -280,7 +282,7 @@ pub struct NodeResources {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub state: NodeState,
-    /// Why the node is not ready; empty if it is.
+    /// Why the node is not ready, or that it lags; otherwise empty.
     pub message: String,
     /// The address that the node connects from. In local mode the node chooses it.
     pub addr: String,

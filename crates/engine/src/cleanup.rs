@@ -66,7 +66,16 @@ mod tests {
 
     #[test]
     fn a_cleanup_starts_below_the_minimum_and_frees_a_margin() {
-        let target = |free, min| free_space_target(DiskSpace { total: 1000, free }, min);
+        let target = |free, min| {
+            free_space_target(
+                DiskSpace {
+                    total: 1000,
+                    free,
+                    ..DiskSpace::default()
+                },
+                min,
+            )
+        };
         assert_eq!(target(150, 15), None);
         assert_eq!(target(149, 15), Some(250));
         assert_eq!(target(0, 0), None);
@@ -75,13 +84,14 @@ mod tests {
                 DiskSpace {
                     total: 2 << 40,
                     free,
+                    ..DiskSpace::default()
                 },
                 15,
             )
         };
         assert_eq!(large(31 << 30), None);
         assert!(large(29 << 30).is_some_and(|target| target <= 50 << 30));
-        let unknown = DiskSpace { total: 0, free: 0 };
+        let unknown = DiskSpace::default();
         assert_eq!(free_space_target(unknown, 15), None);
     }
 

@@ -8,20 +8,26 @@ use rustix::fs as rfs;
 const CHECK_BYTES: u64 = 64 << 20;
 
 /// The size of a file system in bytes, without the blocks that are reserved for root.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskSpace {
     pub total: u64,
     pub free: u64,
+    /// The number of inodes; 0 if the file system has no fixed number, like btrfs.
+    pub inodes: u64,
+    pub free_inodes: u64,
 }
 
 impl DiskSpace {
-    pub(crate) fn of(path: &Path) -> io::Result<Self> {
+    /// Measures the file system that holds `path`.
+    pub fn of(path: &Path) -> io::Result<Self> {
         let stat = rfs::statvfs(path)?;
         let used = stat.f_blocks.saturating_sub(stat.f_bfree);
         let total = used.saturating_add(stat.f_bavail);
         Ok(Self {
             total: total.saturating_mul(stat.f_frsize),
             free: stat.f_bavail.saturating_mul(stat.f_frsize),
+            inodes: stat.f_files,
+            free_inodes: stat.f_favail,
         })
     }
 }

@@ -23,6 +23,8 @@ use crate::clock;
 const DISK: DiskSpace = DiskSpace {
     total: 100 << 30,
     free: 50 << 30,
+    inodes: 0,
+    free_inodes: 0,
 };
 
 fn task(number: u8, stack: &str, service: &str) -> Arc<Task> {

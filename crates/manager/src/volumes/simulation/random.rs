@@ -30,6 +30,9 @@ use crate::{
 
 /// The cells of the table that no run can reach. Only an image has replicas to promote.
 const IMPOSSIBLE: [(Activity, Action); 1] = [(Activity::Promoting, Action::Convert)];
+/// How many further seeds may run until every cell is reached. A promotion is so rare that any
+/// change of the model can move its last cell beyond the requested seeds.
+const EXTRA_SEEDS: u64 = 3000;
 /// The actions that give up data, and so switch some checks off.
 const OVERRIDES: [Action; 3] = [Action::Restore, Action::Home, Action::Release];
 
@@ -284,7 +287,14 @@ fn random_operations_never_break_the_volume_invariants() {
 
     let (mut failovers, mut restores) = (0, 0);
     let (mut cells, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in first..end {
+    // A few seeds only repeat a failure.
+    let is_complete = end - first >= 300;
+    let possible = ACTIVITIES.len() * ACTIONS.len() - IMPOSSIBLE.len();
+    for seed in first..end + EXTRA_SEEDS {
+        if seed >= end && (!is_complete || cells.len() >= possible) {
+            break;
+        }
+
         if let Ok(run) = panic::catch_unwind(|| Run::new(seed).simulate()) {
             failovers += u64::from(run.world.automatic_failovers);
             restores += u64::from(run.world.points.successes);
@@ -303,8 +313,7 @@ fn random_operations_never_break_the_volume_invariants() {
     );
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 
-    // A few seeds only repeat a failure.
-    if end - first >= 300 {
+    if is_complete {
         let all = ACTIVITIES
             .into_iter()
             .flat_map(|activity| ACTIONS.map(|action| (activity, action)));

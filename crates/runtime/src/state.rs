@@ -39,8 +39,11 @@ pub struct Started {
 pub struct ExitStatus {
     /// The program's exit code: 128 + n if signal n killed it, or 255 if the status is unknown.
     pub code: i32,
-    /// The kernel killed a process of the container because it reached its memory limit.
+    /// The kernel killed a process of the container for lack of memory.
     pub oom_killed: bool,
+    /// The memory that ran out was the node's, and not the container's own limit.
+    #[serde(default)]
+    pub node_ran_out: bool,
     /// When its program was started; `None` if it never started or the time was not recorded.
     #[serde(default)]
     pub started_at: Option<Timestamp>,

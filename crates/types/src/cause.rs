@@ -39,6 +39,8 @@ impl TaskCause {
 impl TaskStatus {
     /// The end of the error for [`TaskCause::OutOfMemory`].
     pub const OUT_OF_MEMORY: &str = ": out of memory";
+    /// The message for [`TaskCause::OutOfMemory`] if the task had not reached a limit of its own.
+    pub const NODE_OUT_OF_MEMORY: &str = "its node ran out of memory";
     /// The start of the error for [`TaskCause::Exited`].
     pub const EXITED: &str = "task: ";
     /// The error for [`TaskCause::LateExit`].
@@ -62,6 +64,10 @@ impl TaskStatus {
             None => TaskCause::from_text(&self.message),
             cause => cause,
         }
+    }
+
+    pub fn is_node_out_of_memory(&self) -> bool {
+        self.is_out_of_memory() && self.message == Self::NODE_OUT_OF_MEMORY
     }
 
     pub fn is_out_of_memory(&self) -> bool {

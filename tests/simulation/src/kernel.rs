@@ -46,6 +46,7 @@ impl Kernel {
             Some(Phase::Exited(code)) => Container::Exited {
                 code,
                 oom_killed: false,
+                node_ran_out: false,
             },
         }
     }

@@ -136,6 +136,7 @@ pub(crate) fn unknown_exit() -> ExitStatus {
     ExitStatus {
         code: 255,
         oom_killed: false,
+        node_ran_out: false,
         started_at: None,
         at: jiff::Timestamp::now(),
         reason: None,

@@ -113,7 +113,7 @@ fn check_failures(findings: &mut Findings<'_>, failures: &Failures, service: &Se
                 ProblemKind::OutOfMemory,
                 service,
                 &message,
-                more_memory(service),
+                remedy(service, task),
             )
             .since(task.meta.updated_at);
     }

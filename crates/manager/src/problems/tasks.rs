@@ -67,6 +67,9 @@ fn mebibytes(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20)
 }
 
+/// The remedy for a node that has run out of memory, where a higher limit would do harm.
+pub(super) const SHOW_MEMORY_USE: &str = "shoal top";
+
 /// Describes why a task failed.
 pub(super) fn cause(task: &Task) -> String {
     match task.spec.limits.memory_bytes {
@@ -76,6 +79,10 @@ pub(super) fn cause(task: &Task) -> String {
             error.replacen("dockerexec: ", "", 1)
         }
         0 => "out of memory (no limit is set, so its node ran out)".to_owned(),
+        limit if task.status.is_node_out_of_memory() => format!(
+            "its node ran out of memory (the task was below its limit of {} MiB)",
+            mebibytes(limit)
+        ),
         limit => format!("out of memory (limit {} MiB)", mebibytes(limit)),
     }
 }
@@ -84,6 +91,7 @@ pub(super) fn cause(task: &Task) -> String {
 pub(super) fn remedy(service: &Service, task: &Task) -> String {
     let name = &service.spec.name;
     match task.status.cause() {
+        _ if task.status.is_node_out_of_memory() => SHOW_MEMORY_USE.to_owned(),
         Some(TaskCause::OutOfMemory) => more_memory(service),
         Some(TaskCause::Exited) => format!("shoal service logs --tail 50 {name}"),
         // Other errors, such as a missing executable, come from the node and are not in the logs.

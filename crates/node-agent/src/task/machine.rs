@@ -19,6 +19,7 @@ pub enum Container {
     Exited {
         code: i32,
         oom_killed: bool,
+        node_ran_out: bool,
     },
 }
 
@@ -31,6 +32,7 @@ impl From<Option<&Phase>> for Container {
             Some(Phase::Exited(exit)) => Self::Exited {
                 code: exit.code,
                 oom_killed: exit.oom_killed,
+                node_ran_out: exit.node_ran_out,
             },
         }
     }
@@ -104,7 +106,11 @@ pub(crate) fn remove(desired: Desired, state: TaskState, container: Container) -
         Container::Running => Action::Stop,
         _ if state.is_terminal() => Action::Delete,
         _ if !desired.wants_run() => stop(container),
-        Container::Exited { code, oom_killed } => ended(code, oom_killed, false),
+        Container::Exited {
+            code,
+            oom_killed,
+            node_ran_out,
+        } => ended(code, oom_killed, node_ran_out, false),
         Container::Absent | Container::Created => {
             fail("starting", "the container was removed before it started")
         }
@@ -143,12 +149,20 @@ fn run(
                 Some(HealthStatus::Unhealthy) => Action::Stop,
             },
             Container::Absent => lost(),
-            Container::Exited { code, oom_killed } => ended(code, oom_killed, unhealthy),
+            Container::Exited {
+                code,
+                oom_killed,
+                node_ran_out,
+            } => ended(code, oom_killed, node_ran_out, unhealthy),
         },
         _ => match container {
             Container::Running if unhealthy => Action::Stop,
             Container::Running => Action::AwaitExit,
-            Container::Exited { code, oom_killed } => ended(code, oom_killed, unhealthy),
+            Container::Exited {
+                code,
+                oom_killed,
+                node_ran_out,
+            } => ended(code, oom_killed, node_ran_out, unhealthy),
             Container::Absent | Container::Created => lost(),
         },
     }
@@ -178,7 +192,7 @@ fn lost() -> Action {
 }
 
 /// Reports an exit with Docker's messages, which tools match. An unhealthy task fails whatever its exit code.
-fn ended(code: i32, oom_killed: bool, unhealthy: bool) -> Action {
+fn ended(code: i32, oom_killed: bool, node_ran_out: bool, unhealthy: bool) -> Action {
     if code == 0 && !unhealthy {
         return enter(TaskState::Complete, "finished");
     }
@@ -189,7 +203,11 @@ fn ended(code: i32, oom_killed: bool, unhealthy: bool) -> Action {
     };
     Action::Enter(Transition {
         state: TaskState::Failed,
-        message: "started",
+        message: if node_ran_out {
+            TaskStatus::NODE_OUT_OF_MEMORY
+        } else {
+            "started"
+        },
         err: format!("{}non-zero exit ({code}){why}", TaskStatus::EXITED),
         unhealthy,
     })
@@ -227,6 +245,7 @@ mod tests {
                 *container = Container::Exited {
                     code: 143,
                     oom_killed: false,
+                    node_ran_out: false,
                 }
             }
             Action::Delete => *container = Container::Absent,
@@ -277,6 +296,7 @@ mod tests {
             Container::Exited {
                 code: 137,
                 oom_killed: true,
+                node_ran_out: false,
             },
             None,
         );
@@ -296,7 +316,8 @@ mod tests {
                 TaskState::Running,
                 Container::Exited {
                     code: 0,
-                    oom_killed: false
+                    oom_killed: false,
+                    node_ran_out: false,
                 },
                 None
             ),
@@ -326,8 +347,11 @@ mod tests {
             Just(Container::Absent),
             Just(Container::Created),
             Just(Container::Running),
-            (0..256, any::<bool>())
-                .prop_map(|(code, oom_killed)| Container::Exited { code, oom_killed }),
+            (0..256, any::<bool>()).prop_map(|(code, oom_killed)| Container::Exited {
+                code,
+                oom_killed,
+                node_ran_out: false
+            }),
         ]
     }
 
@@ -358,6 +382,7 @@ mod tests {
             let exited = Container::Exited {
                 code,
                 oom_killed: false,
+                node_ran_out: false,
             };
             let unhealthy = Some(HealthStatus::Unhealthy);
             let action = decide(Desired::Running, TaskState::Running, exited, unhealthy);

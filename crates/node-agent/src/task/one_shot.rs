@@ -58,6 +58,7 @@ mod tests {
             let exit = ExitStatus {
                 code: 0,
                 oom_killed: false,
+                node_ran_out: false,
                 started_at: Some("2026-01-01T00:00:00Z".parse().unwrap()),
                 at: format!("2026-01-01T00:{end}Z").parse().unwrap(),
                 reason: None,

@@ -207,6 +207,19 @@ impl Files<'_> {
         }
     }
 
+    /// Returns `None` if the files are gone. Version 1 does not count the limit's OOM events, so
+    /// there a page cache that has filled the limit counts as well.
+    fn stayed_within_memory_limit(&self) -> Option<bool> {
+        /// The allocation that fails is not part of the peak.
+        const MARGIN: u64 = 1 << 20;
+
+        let value = |file| number(self.v1("memory", file));
+        Some(match value("memory.max_usage_in_bytes") {
+            Some(peak) => peak + MARGIN < value("memory.limit_in_bytes")?,
+            None => value_of(&self.0.read_v2("memory.events")?, "oom")? == 0,
+        })
+    }
+
     fn oom_kills(&self) -> u64 {
         let events = self.either("memory", "memory.oom_control", "memory.events");
         value_of(&events.unwrap_or_default(), "oom_kill").unwrap_or(0)
@@ -309,6 +322,13 @@ fn block_v2(text: &str, names: [(&str, &str); 3]) -> Vec<BlockStatistic> {
         }
     }
     all
+}
+
+impl Cgroup {
+    /// Returns whether the group's own memory limit is known not to have invoked the OOM killer.
+    pub(crate) fn stayed_within_memory_limit(&self) -> bool {
+        Files(self).stayed_within_memory_limit().unwrap_or(false)
+    }
 }
 
 #[cfg(test)]

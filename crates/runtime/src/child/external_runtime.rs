@@ -67,7 +67,12 @@ pub(crate) fn keep(mut setup: KeeperSetup<'_>) -> ! {
     let code = follow(first);
     // Record an OOM kill now, because deleting the container also removes its cgroups and their OOM counter.
     if setup.cgroup.oom_killed() {
-        let _ = fs::write(setup.paths.oom_killed(), "");
+        let cause = if setup.cgroup.stayed_within_memory_limit() {
+            "node"
+        } else {
+            ""
+        };
+        let _ = fs::write(setup.paths.oom_killed(), cause);
     }
     runtime.delete();
     remove_groups(&setup.group);

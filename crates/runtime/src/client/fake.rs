@@ -50,6 +50,7 @@ impl FakeSupervisor {
                 self.get(id)?.send_replace(Phase::Exited(ExitStatus {
                     code: 0,
                     oom_killed: false,
+                    node_ran_out: false,
                     started_at: None,
                     at: Timestamp::now(),
                     reason: None,

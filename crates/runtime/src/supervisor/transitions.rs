@@ -271,9 +271,14 @@ impl Server {
             .as_ref()
             .map(|failure| failure.message.clone())
             .or(reason);
+        let oom_killed = container.cgroup.oom_killed() || container.paths.oom_killed().exists();
         let status = ExitStatus {
             code,
-            oom_killed: container.cgroup.oom_killed() || container.paths.oom_killed().exists(),
+            oom_killed,
+            node_ran_out: oom_killed
+                && (container.cgroup.stayed_within_memory_limit()
+                    || std::fs::read(container.paths.oom_killed())
+                        .is_ok_and(|cause| !cause.is_empty())),
             started_at: container.record.started_at,
             at: Timestamp::now(),
             reason,

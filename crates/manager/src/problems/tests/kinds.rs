@@ -365,6 +365,30 @@ fn measured_problems_do_not_flap_at_their_thresholds() {
 }
 
 #[test]
+fn a_higher_limit_is_not_suggested_when_the_node_ran_out_of_memory() {
+    let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = 600 << 20);
+    let id = world.task(1, Running, "");
+    let status = shoal_types::TaskStatus {
+        state: shoal_types::TaskState::Failed,
+        message: shoal_types::TaskStatus::NODE_OUT_OF_MEMORY.into(),
+        err: OOM.to_owned(),
+        ..Default::default()
+    };
+    world.apply(Change::SetTaskStatus {
+        id,
+        reporter: None,
+        status,
+    });
+    world.task(1, Running, "");
+
+    assert_eq!(
+        world.only(),
+        "out_of_memory/web: a task was killed: its node ran out of memory (the task was below \
+         its limit of 600 MiB) $ shoal top"
+    );
+}
+
+#[test]
 fn a_killed_child_process_and_a_wrong_clock_are_listed() {
     let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = 16 << 20);
     let task = world.task(1, Running, "");

@@ -18,6 +18,8 @@ use crate::{
     text::without_login,
 };
 
+const NODE_RAN_OUT: &str = "The node ran out of memory, and builds are killed before applications. \
+    Use fewer parallel workers, or build on another machine.\n";
 /// The exit status of a process that the supervisor kills when the node runs out of memory.
 const KILLED: i32 = 137;
 /// The host name of steps in BuildKit. A fixed name keeps random bytes out of images.
@@ -191,10 +193,14 @@ impl Build {
             lines: active.lines,
         };
         match Box::pin(self.engine.run_step(step, &output)).await {
-            Ok(ran) if ran.code == 0 => Ok(ran),
+            // A shell can hide the loss of a worker, and the incomplete layer would be cached.
+            Ok(ran) if ran.code == 0 && !ran.node_ran_out => Ok(ran),
             Ok(ran) => {
                 let code = if ran.oom_killed {
                     output(2, b"the process was killed: out of memory\n");
+                    if ran.node_ran_out {
+                        output(2, NODE_RAN_OUT.as_bytes());
+                    }
                     KILLED
                 } else {
                     ran.code

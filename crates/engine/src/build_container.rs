@@ -64,6 +64,8 @@ pub type StepOutput<'a> = &'a (dyn Fn(u8, &[u8]) + Send + Sync);
 pub struct Ran {
     pub code: i32,
     pub oom_killed: bool,
+    /// The memory that ran out was the node's, and not a limit of the build.
+    pub node_ran_out: bool,
     guard: Guard,
 }
 
@@ -138,6 +140,8 @@ impl Engine {
             spec: ContainerSpec {
                 // Disable the default init process, which would leave its mount point in the layer.
                 init: Some(false),
+                // When the node runs out of memory, the kernel kills builds before applications.
+                oom_score_adj: 1000,
                 ..step.spec
             },
             mounts: step.mounts,
@@ -182,6 +186,7 @@ impl Engine {
         Ok(Ran {
             code: exit.code,
             oom_killed: exit.oom_killed,
+            node_ran_out: exit.node_ran_out,
             guard,
         })
     }

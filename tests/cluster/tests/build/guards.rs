@@ -25,6 +25,59 @@ pub(super) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
 }
 
 #[test]
+fn a_build_is_killed_before_a_larger_application_and_then_fails() {
+    let host = host();
+    let hold = |size: &str| {
+        format!(
+            "busybox dd if=/dev/zero bs={size} count=1 | {{ busybox head -c 1; echo full; sleep 60; }}"
+        )
+    };
+    host.shoal(&[
+        "run",
+        "-d",
+        "--name",
+        "db",
+        "busybox:1",
+        "sh",
+        "-c",
+        &hold("100M"),
+    ]);
+    cluster_tests::wait_for(
+        "the application's memory",
+        || shoal(&host, "logs db"),
+        |log| log.contains("full"),
+    );
+
+    // The cgroup of all containers stands for the node's memory.
+    for group in host.parent_cgroups() {
+        for (file, value) in [
+            ("memory.limit_in_bytes", "160M"),
+            ("memory.swappiness", "0"),
+            ("memory.max", "160M"),
+            ("memory.swap.max", "0"),
+        ] {
+            if group.join(file).exists() {
+                fs::write(group.join(file), value).unwrap();
+            }
+        }
+    }
+
+    let step = "RUN busybox dd if=/dev/zero of=/dev/null bs=80M count=1 & wait";
+    let app = context(&host, &format!("FROM busybox:1\n{step}\n"));
+    refused(
+        &try_shoal(&host, &format!("build {app}")),
+        "The node ran out of memory",
+    );
+    let processes = shoal(&host, "exec db busybox ps -o comm,args");
+    assert!(
+        processes
+            .lines()
+            .any(|line| line.starts_with("busybox") && line.contains("100M")),
+        "{processes}"
+    );
+}
+
+#[test]
 fn build_steps_need_permission_to_access_the_host() {
     let host = host();
     let step = "RUN --network=host busybox readlink /proc/self/ns/net >/seen";

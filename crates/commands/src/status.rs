@@ -102,6 +102,15 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         ));
     }
 
+    let listed = problems
+        .iter()
+        .filter(|problem| problem.kind == "token_expiring");
+    if counts.expiring_tokens > listed.count() as u64 && shows_hints {
+        output::note(format!(
+            "WARNING: {} will expire within 14 days. See: shoal token ls",
+            plural(counts.expiring_tokens, "access token")
+        ));
+    }
     let mut summary = format!("{prefix}{}", totals(&counts));
     if shows_hints && !overview.maintenance.is_empty() {
         for maintenance in &overview.maintenance {

@@ -239,6 +239,24 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
         .with("Expires", expires)
 }
 
+/// Tells the user of a token that it expires soon, because a CI job never sees `shoal status`.
+pub(crate) fn warn_of_expiry(caller: &shoal_api_types::wire::Identity) {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+
+    let notice = jiff::Timestamp::now() + shoal_types::object::TokenState::EXPIRY_NOTICE;
+    if let Some(end) = caller.expires_at
+        && end.to_jiff().is_some_and(|end| end <= notice)
+    {
+        WARNED.call_once(|| {
+            output::note(format!(
+                "WARNING: the token {} expires at {}",
+                caller.name,
+                output::human::utc(end)
+            ));
+        });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

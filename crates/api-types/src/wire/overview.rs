@@ -157,6 +157,8 @@ object! {
         volumes: u64 = "Volumes";
         /// The number of volumes that have a home, if backups have never been configured.
         volumes_without_backups: u64 = "VolumesWithoutBackups" omitempty;
+        /// The access tokens that expire within 14 days; 0 if a stack or service is selected.
+        expiring_tokens: u64 = "ExpiringTokens" omitempty;
         /// The sum over the tasks. Absent until a task has been measured.
         used: Option<Amount> = "Used" omitempty;
         /// The sum over the nodes that are ready.

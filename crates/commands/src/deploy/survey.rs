@@ -47,6 +47,9 @@ impl Survey {
             History::read(api, stack),
         );
 
+        if let Ok(caller) = &caller {
+            crate::token::warn_of_expiry(caller);
+        }
         Ok(Self {
             manager: manager?,
             nodes: nodes?,

@@ -24,6 +24,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod time;
+mod tokens;
 mod tracker;
 mod unsaved;
 mod volumes;

@@ -90,6 +90,7 @@ kinds! {
     RunMissed: "run_missed", "service", critical false;
     TimeZoneChanged: "time_zone_changed", "service", critical false;
     CertificateExpiring: "certificate_expiring", "certificate", critical false;
+    TokenExpiring: "token_expiring", "token", critical false;
     AlertFailing: "alert_failing", "alert", critical false;
 }
 

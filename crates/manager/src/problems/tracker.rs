@@ -74,6 +74,7 @@ impl Tracker {
         groups::check(&mut findings);
         deployments::check(&mut findings);
         super::stacks::check(&mut findings);
+        super::tokens::check(&mut findings);
         routes::check(&mut findings);
         // The client of a one-off command reports its failure.
         for service in state.services().filter(|s| !s.spec.is_one_off()) {

@@ -184,6 +184,17 @@ pub struct TokenState {
     pub expires_at: Option<Timestamp>,
 }
 
+impl TokenState {
+    /// How long before its expiry the users of a token are told.
+    pub const EXPIRY_NOTICE: std::time::Duration = std::time::Duration::from_hours(14 * 24);
+
+    /// Returns whether the token is valid, but for less than [`Self::EXPIRY_NOTICE`].
+    pub fn expires_soon(&self, now: Timestamp) -> bool {
+        self.expires_at
+            .is_some_and(|end| now < end && end <= now.after(Self::EXPIRY_NOTICE))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{AccessRole::*, InvalidGrant::*, *};

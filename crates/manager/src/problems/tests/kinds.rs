@@ -389,6 +389,37 @@ fn a_higher_limit_is_not_suggested_when_the_node_ran_out_of_memory() {
 }
 
 #[test]
+fn a_long_lived_token_is_listed_around_its_expiry() {
+    use shoal_types::object::{Grant, Token, TokenState};
+    const DAY: u64 = 24 * 60 * 60;
+
+    let mut world = World::new(0, |_| {});
+    for (name, days) in [("ci", 90_u8), ("visit", 1)] {
+        let body = TokenState {
+            digest: [days; 32],
+            grant: Grant::DISCOVER,
+            expires_at: Some(world.now.after(Duration::from_secs(u64::from(days) * DAY))),
+        };
+        world.apply(Change::create_named(Token::new(
+            Id::from_random([days; 17]),
+            name,
+            body,
+        )));
+    }
+
+    for days in [1, 74] {
+        world.wait(days * DAY);
+        world.assert_healthy();
+    }
+    world.wait(2 * DAY);
+    assert!(world.only().starts_with("token_expiring/ci: expires at"));
+    world.wait(14 * DAY);
+    assert!(world.only().starts_with("token_expiring/ci: expired at"));
+    world.wait(14 * DAY);
+    world.assert_healthy();
+}
+
+#[test]
 fn a_killed_child_process_and_a_wrong_clock_are_listed() {
     let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = 16 << 20);
     let task = world.task(1, Running, "");

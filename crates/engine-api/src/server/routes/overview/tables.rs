@@ -112,6 +112,12 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
         let with_home = state.volumes().filter(|volume| volume.body.home.is_some());
         counts.volumes_without_backups = with_home.count() as u64;
     }
+    if !scope.is_narrowed {
+        let tokens = scope.state.list::<shoal_types::object::kind::Token>();
+        counts.expiring_tokens = tokens
+            .filter(|token| token.body.expires_soon(now()))
+            .count() as u64;
+    }
     counts.capacity = total.unwrap_or_default();
     counts
 }

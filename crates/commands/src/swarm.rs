@@ -1,6 +1,7 @@
 //! `shoal swarm …`.
 
 mod ca;
+pub(crate) mod defaults;
 mod encryption;
 mod lock;
 
@@ -8,13 +9,12 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use shoal_api_types::{
     client::{Client, Editable},
-    convert::options,
     wire::{ADDRESS_LOST, InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
 };
-use shoal_types::spec::VolumePolicy;
 
 use self::{
     ca::{CaArgs, CaSettings, apply_ca, ca},
+    defaults::Defaults,
     lock::{UnlockKeyArgs, print_unlock_command, unlock, unlock_key},
 };
 use crate::{
@@ -53,9 +53,8 @@ pub(crate) enum SwarmCommand {
     Update {
         #[command(flatten)]
         settings: Settings,
-        /// Volume policy of services that set none: "prefer" (default), "follow", "stay" or "any"
-        #[arg(long, value_name = "string")]
-        volume_policy: Option<VolumePolicy>,
+        #[command(flatten)]
+        defaults: Defaults,
     },
 }
 
@@ -192,10 +191,7 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         SwarmCommand::ResetClock => reset_clock(session).await,
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
-        SwarmCommand::Update {
-            settings,
-            volume_policy,
-        } => update(session, &settings, volume_policy).await,
+        SwarmCommand::Update { settings, defaults } => update(session, &settings, defaults).await,
     }
 }
 
@@ -286,6 +282,9 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
         output::line("The daemon is rootless, so no other node can join this swarm.")?;
     } else {
         print_join_help(session, &node, args).await?;
+    }
+    if output::is_terminal() && !args.force_new_cluster {
+        output::note(defaults::OFFER);
     }
 
     if args.settings.autolock == Some(true) {
@@ -389,19 +388,13 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
     print_join_command(session, &node, role).await
 }
 
-async fn update(
-    session: &Session,
-    settings: &Settings,
-    volume_policy: Option<VolumePolicy>,
-) -> Result {
+async fn update(session: &Session, settings: &Settings, defaults: Defaults) -> Result {
     let before = change(&session.api, None, |swarm| {
         apply(&mut swarm.spec, settings, Some(&swarm.tls_info.trust_root));
-        if let Some(policy) = volume_policy {
-            let labels = swarm.spec.labels.get_or_insert_default();
-            labels.insert(options::VOLUMES.to_owned(), policy.to_string());
-        }
+        defaults.apply(&mut swarm.spec);
     })
     .await?;
+    defaults.verify(&session.api).await?;
     output::line("Swarm updated.")?;
     let was_locked = before.spec.encryption_config.auto_lock_managers;
     if settings.autolock == Some(true) && !was_locked {

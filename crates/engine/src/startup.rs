@@ -101,6 +101,7 @@ impl Engine {
             hostname: config.hostname,
             search: config.search,
             log: config.log,
+            log_limit: 0.into(),
             forwarding: forwarding.map_err(OpenError::Forwarding)?,
             defaults: RwLock::new(Arc::new(config.defaults)),
             stand_ins,

@@ -110,6 +110,8 @@ extensions! {
         190 => backup_rules: Vec<crate::coverage::BackupRule>, level CHANGES;
         /// The [salt](crate::object::Cluster::files_salt) of the cluster that wrote a backup.
         200 => files_salt: Option<crate::object::Sensitive>, level EXTENSIONS;
+        /// The size in bytes of a container's log if nothing else limits it, or 0.
+        201 => log_limit: u64, level CHANGES;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -328,6 +330,8 @@ extensions! {
         190 => directories: BTreeMap<String, crate::host_path::SavedDirectory>, level CHANGES;
         /// Backups are on, so the node reports [`NodeDescriptionExtensions::written_mounts`].
         191 => has_backups: bool, level CHANGES;
+        /// The value of [`ClusterExtensions::log_limit`].
+        192 => log_limit: u64, level CHANGES;
     }
 }
 

@@ -92,6 +92,9 @@ object! {
 
     TaskDefaults {
         log_driver: Option<DriverConfig> = "LogDriver" omitempty;
+        /// Shoal's extension: the size in bytes of each container log that has no `max-size`. 0 removes
+        /// the limit, and an update without the field keeps it.
+        log_limit: Option<u64> = "LogLimit" omitempty;
     }
 
     Encryption {

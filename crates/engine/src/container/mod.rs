@@ -221,6 +221,8 @@ impl Container {
             request.log.reserve = self.tools.defaults().logs.reserve_of(disk);
         }
 
+        self.tools.limit_log(&mut request.log);
+
         let driver = LogDriver::on(driver, &self.tools.log);
         let process = request.spec.process().as_ref();
         let command = process.and_then(|process| process.args().as_deref());

@@ -39,6 +39,8 @@ pub struct ClusterSettings {
     pub volume_policy: Option<VolumePolicy>,
     /// `None` keeps the current setting.
     pub encrypt_traffic: Option<bool>,
+    /// `None` keeps the current setting.
+    pub log_limit: Option<u64>,
     pub root: RootSettings,
 }
 
@@ -76,6 +78,9 @@ impl Control {
             ..(**cluster).clone()
         };
         cluster.extensions.volume_policy = settings.volume_policy;
+        if let Some(limit) = settings.log_limit {
+            cluster.extensions.log_limit = limit;
+        }
         if let Some(encrypt) = settings.encrypt_traffic {
             if encrypt && !state.encrypts_traffic() {
                 check_wireguard(&state)?;

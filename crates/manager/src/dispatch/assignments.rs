@@ -217,6 +217,9 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     }
     if own.is_some_and(|own| own.description.extensions.feature_level >= FeatureLevel::CHANGES) {
         extensions.directories = crate::volumes::directories::assigned(state, node);
+        extensions.log_limit = state
+            .cluster()
+            .map_or(0, |cluster| cluster.extensions.log_limit);
         extensions.has_backups = state
             .backup_config()
             .is_some_and(|config| config.body.is_enabled);

@@ -76,6 +76,7 @@ impl Inner {
             silent.mark_unchanged();
             let configs = network::per_node::configs(&set);
             self.engine.networks().set_swarm_configs(configs);
+            self.engine.set_log_limit(set.extensions.log_limit);
             let (effects, target) = self.plan(&set, &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {

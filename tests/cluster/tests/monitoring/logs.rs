@@ -377,3 +377,41 @@ fn log_files_stay_near_their_size_limit_during_bursts_of_output() {
     assert!((100_000..120_000).contains(&full), "{full}");
     assert_eq!(host.shoal(&["logs", "--tail", "1", "burst"]), "100000\n");
 }
+
+#[test]
+fn the_swarms_log_limit_applies_to_logs_without_their_own() {
+    let host = Host::local();
+    let tar = busybox_tar(host.dir()).unwrap();
+    host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
+    assert!(
+        !host
+            .try_shoal(&["swarm", "update", "--log-limit", "30"])
+            .status
+            .success()
+    );
+    host.shoal(&["swarm", "update", "--log-limit", "1m"]);
+    // Docker's client omits the field.
+    host.docker(&["swarm", "update", "--task-history-limit", "4"]);
+
+    let script = "busybox seq 30000; echo end; exec sleep 1000";
+    for (name, option, is_complete) in [
+        ("limited", "mode=blocking", false),
+        ("own", "max-size=50m", true),
+    ] {
+        let create = format!(
+            "service create -d --name {name} --log-driver json-file --log-opt {option} busybox sh -c"
+        );
+        host.shoal(&create.split(' ').chain([script]).collect::<Vec<_>>());
+        wait_for(
+            "the last line",
+            || {
+                host.try_shoal(&["service", "logs", "--raw", "-n1", name])
+                    .stdout
+            },
+            |log| log == "end\n",
+        );
+
+        let log = host.shoal(&["service", "logs", "--raw", name]);
+        assert_eq!(log.starts_with("1\n2\n"), is_complete, "{name}");
+    }
+}

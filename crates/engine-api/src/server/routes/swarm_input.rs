@@ -31,6 +31,8 @@ const SHORTEST_CERTIFICATE: Duration = Duration::from_hours(1);
 const HEARTBEAT_PERIODS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(1);
 
+const LOG_LIMITS: RangeInclusive<u64> = 1_000_000..=1_000_000_000_000;
+
 fn invalid_field(field: &str, why: impl std::fmt::Display) -> ApiError {
     ApiError::bad_request(format!("{why} ({field})")).with_field(field)
 }
@@ -40,6 +42,10 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
     if settings.volume_policy.is_some() {
         let why = "the label shoal.volumes cannot be set when a swarm is created: set it with a swarm update";
         return Err(invalid_field("Spec.Labels", why));
+    }
+    if settings.log_limit.is_some() {
+        let why = "the log limit cannot be set when a swarm is created: set it with a swarm update";
+        return Err(invalid_field("TaskDefaults.LogLimit", why));
     }
     if settings.root != RootSettings::default() {
         let why = "the root certificate cannot be set when a swarm is created: set it with `docker swarm ca --rotate`";
@@ -218,6 +224,14 @@ fn is_token(text: &str) -> bool {
         .is_some_and(|(digest, secret)| digits(digest) && digits(secret))
 }
 
+fn log_limit(bytes: u64) -> ApiResult<u64> {
+    if bytes != 0 && !LOG_LIMITS.contains(&bytes) {
+        let why = "the log limit must be from 1m to 1t, or 0 for no limit";
+        return Err(invalid_field("TaskDefaults.LogLimit", why));
+    }
+    Ok(bytes)
+}
+
 fn availability(text: &str) -> ApiResult<Availability> {
     match text {
         "" => Ok(Availability::Active),
@@ -246,6 +260,7 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
     }
     let labels = spec.labels.clone().unwrap_or_default();
     Ok(ClusterSettings {
+        log_limit: spec.task_defaults.log_limit.map(log_limit).transpose()?,
         volume_policy: convert::options::volume_policy(&labels)?,
         encrypt_traffic: spec.encryption_config.encrypt_traffic,
         labels,

@@ -1,0 +1,78 @@
+//! The two defaults that a production swarm changes: the volume policy and the size of logs.
+
+use clap::Args;
+use shoal_api_types::{client::Client, convert::options, wire::SwarmSpec};
+use shoal_types::{
+    spec::VolumePolicy,
+    units::{self, Base},
+};
+
+use crate::{
+    error::{CliError, Result},
+    output,
+};
+
+pub(super) const OFFER: &str = "For production, let tasks wait for their volumes, and limit the logs:\n    \
+    shoal swarm update --volume-policy follow --log-limit 30m";
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Defaults {
+    /// Size of each container's log if it has no "max-size" (e.g. "30m"; 0 for no limit)
+    #[arg(long, value_name = "bytes", value_parser = log_size)]
+    log_limit: Option<u64>,
+    /// Volume policy of services that set none: "prefer" (default), "follow", "stay" or "any"
+    #[arg(long, value_name = "string")]
+    volume_policy: Option<VolumePolicy>,
+}
+
+/// Suffixes are powers of 1000, as in `max-size`.
+fn log_size(text: &str) -> std::result::Result<u64, &'static str> {
+    units::size(text, Base::Decimal).map_err(|_| "expected a size such as 30m")
+}
+
+impl Defaults {
+    const PRODUCTION: Self = Self {
+        log_limit: Some(30_000_000),
+        volume_policy: Some(VolumePolicy::Follow),
+    };
+
+    pub(super) fn apply(self, spec: &mut SwarmSpec) {
+        spec.task_defaults.log_limit = self.log_limit.or(spec.task_defaults.log_limit);
+        if let Some(policy) = self.volume_policy {
+            let labels = spec.labels.get_or_insert_default();
+            labels.insert(options::VOLUMES.to_owned(), policy.to_string());
+        }
+    }
+
+    /// Fails if the manager has ignored the log limit, as Docker and earlier releases do.
+    pub(super) async fn verify(self, api: &Client) -> Result {
+        if self.log_limit > Some(0) && api.swarm().await?.spec.task_defaults.log_limit.is_none() {
+            return Err(CliError::message(
+                "--log-limit was not applied: upgrade all nodes to the release of this client",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Sets both defaults of a new swarm for a person at a terminal. A script may rely on the released
+/// defaults, so it gets only the command.
+pub(crate) async fn set_up(api: &Client) {
+    let apply = async {
+        super::change(api, None, |swarm| {
+            Defaults::PRODUCTION.apply(&mut swarm.spec);
+        })
+        .await?;
+        Defaults::PRODUCTION.verify(api).await
+    };
+
+    let is_interactive =
+        output::is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
+    if is_interactive && apply.await.is_ok() {
+        output::note(
+            "Tasks wait for their volumes, and each container keeps 30 MB of logs. To change that, see: shoal swarm update --help",
+        );
+    } else {
+        output::note(OFFER);
+    }
+}

@@ -114,10 +114,14 @@ impl PurgeRequest {
             None => self.data.adopted.contains(name),
         };
 
+        // The plan cannot see labels, so it has listed such a volume for deletion.
+        let only_has_prefix =
+            stack_of(labels).is_none() && name.starts_with(&format!("{}_", self.stack));
+
         if is_own {
             self.obstacle(name)
                 .map_or(PurgeVerdict::Delete, PurgeVerdict::Keep)
-        } else if self.data.declared.contains(name) {
+        } else if self.data.declared.contains(name) || only_has_prefix {
             PurgeVerdict::Keep("the stack did not create it")
         } else {
             PurgeVerdict::Unrelated
@@ -172,6 +176,9 @@ mod tests {
             },
             shared: set("a_shared a_slot-{{.Task.Slot}} {{.Node.ID}}"),
         };
+
+        let restored = request.judge("a_restored", &BTreeMap::new());
+        assert!(matches!(restored, PurgeVerdict::Keep(_)));
 
         for (name, owner, is_deleted) in [
             ("a_data", Some("a"), true),

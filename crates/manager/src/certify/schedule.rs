@@ -124,10 +124,14 @@ pub(super) fn challenge_with_provider(
     }
 }
 
-/// Returns the time at two thirds of a new certificate's life. A wrong clock cannot cause more than one order an hour.
+/// Returns the time at two thirds of a new certificate's life.
+///
+/// A wrong clock cannot cause more than one order an hour, unless the CA's certificates last less
+/// than two hours.
 pub(super) fn renew_at(validity: Validity, now: Timestamp) -> Timestamp {
     let life = validity.not_after.since(validity.not_before);
-    validity.not_after.before(life / 3).max(now.after(HOUR))
+    let pause = (life / 2).clamp(Duration::from_mins(1), HOUR);
+    validity.not_after.before(life / 3).max(now.after(pause))
 }
 
 /// Returns a random time in the CA's `window`, unless the stored time is already in it.
@@ -159,4 +163,23 @@ pub(super) fn keep_until(body: &CertificateState) -> Timestamp {
         body.order.as_ref().map(|order| order.created_at.after(DAY)),
     ];
     times.into_iter().flatten().max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_lived_certificate_is_renewed_before_it_expires() {
+        let minute = |count| Timestamp::EPOCH.after(Duration::from_mins(count));
+        let until = |end| Validity {
+            not_before: minute(0),
+            not_after: minute(end),
+        };
+
+        assert_eq!(renew_at(until(30), minute(0)), minute(20));
+        // The leader's clock is ahead.
+        assert_eq!(renew_at(until(30), minute(1000)), minute(1015));
+        assert_eq!(renew_at(until(600), minute(1000)), minute(1060));
+    }
 }

@@ -37,7 +37,8 @@ impl Host {
         if let Some((switch, number)) = &self.plug {
             switch.unplug(*number).expect("unplug the host");
         }
-        let cgroups = self.parent_cgroups();
+        let mut cgroups = self.parent_cgroups();
+        cgroups.extend(self.server_cgroup().filter(|cgroup| cgroup.exists()));
         let mut daemon = self.daemon.take();
         let everyone = || {
             let mut pids = self.own_processes();

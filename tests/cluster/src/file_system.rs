@@ -50,7 +50,7 @@ impl Host {
     pub fn with_volatile_disk(self, gibibytes: u64) -> Result<Self> {
         let image = self.path(VOLATILE_IMAGE);
         fs::File::create(&image)?.set_len(gibibytes << 30)?;
-        ok(tool("mkfs.ext4")?.args(["-m0", "-Elazy_journal_init", &image]))?;
+        ok(tool("mkfs.ext4")?.args(["-m0", "-eremount-ro", "-Elazy_journal_init", &image]))?;
 
         fs::create_dir(self.path("disk"))?;
         self.mount_volatile_disk()?;
@@ -103,7 +103,7 @@ pub fn release_other_mounts() -> Result<()> {
     ok(Command::new("sh").args(["-c", script]))
 }
 
-fn tool(name: &str) -> Result<Command> {
+pub(crate) fn tool(name: &str) -> Result<Command> {
     let unpacked = cache()?.join("file-systems");
     let path = format!("{0}/sbin:{0}/usr/sbin:/usr/sbin:/sbin", unpacked.display());
     let mut command = Command::new(name);

@@ -42,6 +42,8 @@ pub struct Host {
     /// The daemon's environment variables.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) unprivileged: Option<Unprivileged>,
+    /// The memory of a small server.
+    pub(crate) memory_mebibytes: Option<u32>,
 }
 
 impl Host {
@@ -88,6 +90,7 @@ impl Host {
             binary: binary(),
             env: Vec::new(),
             unprivileged: None,
+            memory_mebibytes: None,
         })
     }
 
@@ -321,8 +324,9 @@ impl Host {
         let mut command = self.in_network("unshare");
         command
             .args(["--uts", "--", "sh", "-c", "hostname \"$0\" && exec \"$@\""])
-            .arg(hostname)
-            .arg(&self.binary);
+            .arg(hostname);
+        self.add_server_launcher(&mut command);
+        command.arg(&self.binary);
         command
     }
 
@@ -501,6 +505,11 @@ impl Host {
 
     /// Stops the daemon and removes everything that it created.
     pub fn purge(&mut self) -> Result<()> {
+        // The command would see neither the mounts nor the cgroups of a small server.
+        if self.server_cgroup().is_some_and(|cgroup| cgroup.exists()) {
+            self.cut_power();
+        }
+
         self.resume();
         self.restore_network()?;
         if let Some(mut daemon) = self.daemon.take() {

@@ -155,6 +155,8 @@ impl Switch {
         let ip = |words: &str| ok(network.command("ip").args(words.split(' ')));
         // No spanning tree and no delay: a port forwards as soon as it is up.
         ip("link add hosts type bridge stp_state 0 forward_delay 0 mcast_snooping 0")?;
+        // The bridge would take a port's MAC address, and lose it when that host is unplugged.
+        ip("link set hosts address 02:00:00:07:ff:ff")?;
         ip(&format!("address add {}/24 dev hosts", router()))?;
         let router6 = with_v6(router());
         ip(&format!("address add {router6}/64 dev hosts nodad"))?;
@@ -177,9 +179,11 @@ impl Switch {
     /// Gives the host with this number its port, address and default route.
     pub(crate) fn plug(&self, number: usize, host: &Network) -> Result<()> {
         let port = port(number);
+        // A machine keeps its MAC address across a reboot, so its neighbours' caches stay valid.
+        let mac = format!("02:00:00:07:00:{number:02x}");
         ok(self.network.command("ip").args([
             "link", "add", &port, "mtu", MTU, "type", "veth", "peer", "name", "eth0", "mtu", MTU,
-            "netns", &host.name,
+            "address", &mac, "netns", &host.name,
         ]))?;
         ok(self
             .network

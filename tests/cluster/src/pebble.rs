@@ -40,6 +40,23 @@ impl Pebble {
     /// Like [`Self::start`]. The CA requires EAB if `eab` is set, and queries the DNS server at `dns_port` of `addr`.
     #[track_caller]
     pub fn start_with(network: &Network, addr: Ipv4Addr, eab: bool, dns_port: u16) -> Self {
+        Self::launch(network, addr, eab, dns_port, None)
+    }
+
+    /// Like [`Self::start`], with certificates that expire after `seconds`.
+    #[track_caller]
+    pub fn with_lifetime(network: &Network, addr: Ipv4Addr, seconds: u32) -> Self {
+        Self::launch(network, addr, false, 8053, Some(seconds))
+    }
+
+    #[track_caller]
+    fn launch(
+        network: &Network,
+        addr: Ipv4Addr,
+        eab: bool,
+        dns_port: u16,
+        lifetime: Option<u32>,
+    ) -> Self {
         let mut pebble = Self {
             netns: network.name().to_owned(),
             addr,
@@ -60,6 +77,7 @@ impl Pebble {
             "privateKey": "tls.key",
             "httpPort": 80,
             "tlsPort": 443,
+            "certificateValidityPeriod": lifetime,
             "externalAccountBindingRequired": eab,
             "externalAccountMACKeys": { Self::EAB_KEY_ID: Self::EAB_KEY },
         }});

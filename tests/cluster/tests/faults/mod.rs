@@ -15,3 +15,4 @@ mod service_crashes;
 mod slow_disk_slow;
 mod soak_slow;
 mod under_load;
+mod year_slow;

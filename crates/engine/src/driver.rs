@@ -69,6 +69,11 @@ pub trait Workload: Send {
         None
     }
 
+    /// Returns whether only the health check keeps requests from the container. The check then runs early.
+    fn awaits_health(&self) -> bool {
+        false
+    }
+
     /// Publishes a new health check result.
     fn set_health(&mut self, _health: &Health) {}
 
@@ -267,6 +272,12 @@ impl<W: Workload> Driver<'_, W> {
             }
             Some(_) => {}
         }
+        if let Some(monitor) = &self.monitor
+            && self.workload.awaits_health()
+        {
+            monitor.hurry();
+        }
+
         let Some(health) = health.filter(|health| self.health.as_ref() != Some(health)) else {
             return;
         };

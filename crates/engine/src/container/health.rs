@@ -29,6 +29,20 @@ const MAX_LOG_ENTRIES: usize = 5;
 /// The delay before retrying a probe that could not run because of a problem of the node.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The shortest pause between early probes, each of which starts a process.
+const MIN_EARLY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns the pause between the probes of a program that has been awaited for `waited`. It adds
+/// at most 5 % to the wait, and stays short during the minute in which a client may be waiting too.
+pub fn startup_pause(waited: Duration) -> Duration {
+    let longest = if waited < Duration::from_mins(1) {
+        Duration::from_millis(200)
+    } else {
+        Duration::from_secs(1)
+    };
+    (waited / 20).clamp(Duration::from_millis(10), longest)
+}
+
 /// A health check with all defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
@@ -176,6 +190,7 @@ impl Health {
 /// Probes one container until it is dropped.
 pub(crate) struct Monitor {
     health: watch::Receiver<Health>,
+    is_awaited: watch::Sender<bool>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -185,21 +200,51 @@ impl Monitor {
         container: ContainerId,
         check: Check,
         process: Started,
-        mut health: Health,
+        health: Health,
     ) -> Self {
         let age = jiff::Timestamp::now().duration_since(process.started_at);
         let age = Duration::try_from(age).unwrap_or_default();
         let started = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+        Self::spawn(container, check, started, health, move |check| {
+            let runtime = runtime.clone();
+            async move { probe(&runtime, container, &check).await }
+        })
+    }
+
+    fn spawn<F: Future<Output = Option<Probe>> + Send + 'static>(
+        container: ContainerId,
+        check: Check,
+        started: Instant,
+        mut health: Health,
+        run: impl Fn(Check) -> F + Send + Sync + 'static,
+    ) -> Self {
         let (sender, receiver) = watch::channel(health.clone());
+        let (is_awaited, mut awaited) = watch::channel(false);
         let work = async move {
-            let mut pause = health.pause(&check, started.elapsed());
+            let mut due = Box::pin(time::sleep(health.pause(&check, started.elapsed())));
+            let mut early_pause = Duration::ZERO;
             loop {
-                time::sleep(pause).await;
+                let early = async {
+                    time::sleep(early_pause).await;
+                    awaited.wait_for(|is_awaited| *is_awaited).await.is_ok()
+                };
+                let is_early = tokio::select! {
+                    biased;
+                    () = &mut due => false,
+                    true = early, if health.status == HealthStatus::Starting => true,
+                };
+
                 let age = started.elapsed();
-                let Some(probe) = probe(&runtime, container, &check).await else {
-                    pause = RETRY_DELAY.min(check.interval);
+                let probe = run(check.clone()).await;
+                early_pause = startup_pause(age).max(MIN_EARLY_PAUSE);
+                if is_early && probe.as_ref().is_none_or(|probe| probe.exit_code != 0) {
+                    continue;
+                }
+                let Some(probe) = probe else {
+                    due.set(time::sleep(RETRY_DELAY.min(check.interval)));
                     continue;
                 };
+
                 let before = health.status;
                 health.probed(&check, age, probe);
                 if health.status != before {
@@ -208,13 +253,19 @@ impl Monitor {
                 if sender.send(health.clone()).is_err() {
                     return;
                 }
-                pause = health.pause(&check, started.elapsed());
+                due.set(time::sleep(health.pause(&check, started.elapsed())));
             }
         };
         Self {
             health: receiver,
+            is_awaited,
             _task: AbortOnDropHandle::new(tokio::spawn(work)),
         }
+    }
+
+    /// Adds early probes until the first success. Their failures do not count.
+    pub(crate) fn hurry(&self) {
+        self.is_awaited.send_replace(true);
     }
 
     pub(crate) fn latest(&mut self) -> Health {
@@ -373,6 +424,35 @@ mod tests {
         };
         let check = Check::merge(None, &with_shell).expect("a check");
         assert_eq!(check.command, words(&["/bin/bash", "-xc", "curl x"]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn early_probes_find_the_first_success_and_never_count_as_failures() {
+        use HealthStatus::{Healthy, Starting, Unhealthy};
+
+        // When the check begins to pass, and when the status changes, in virtual seconds.
+        for (is_awaited, passes_at, status, changes_at) in [
+            (false, 0, Healthy, 30),
+            (true, 0, Healthy, 0),
+            (true, 25, Healthy, 25),
+            (true, 100, Unhealthy, 90),
+        ] {
+            let check = Check::of(Some(&service(&["CMD", "x"])), None).expect("a check");
+            let (id, started) = ("a".repeat(64).parse().expect("an ID"), Instant::now());
+            let run = move |_| async move {
+                Some(probe(i32::from(started.elapsed().as_secs() < passes_at)))
+            };
+            let mut monitor = Monitor::spawn(id, check, started, Health::new(false), run);
+            if is_awaited {
+                monitor.hurry();
+            }
+
+            while monitor.latest().status == Starting {
+                monitor.changed().await;
+            }
+            assert_eq!(monitor.latest().status, status);
+            assert_eq!(started.elapsed().as_millis() / 250, changes_at * 4);
+        }
     }
 
     #[test]

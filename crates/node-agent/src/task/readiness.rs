@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::{container::health::HealthStatus, sockets};
+use shoal_engine::{
+    container::health::{HealthStatus, startup_pause},
+    sockets,
+};
 use shoal_types::spec::TaskRoute;
 use tokio::{
     sync::watch,
@@ -22,8 +25,6 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most programs need a moment to start, so earlier failures are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
-const MIN_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// The most listening addresses that a message names.
 const MAX_LISTED: usize = 5;
 
@@ -134,8 +135,7 @@ async fn repeat<F>(
         if waited >= REPORT_AFTER && *sender.borrow() != waiting {
             sender.send_replace(waiting);
         }
-        // The interval adds at most 5 % to the program's start time.
-        time::sleep((waited / 20).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+        time::sleep(startup_pause(waited)).await;
     };
     sender.send_replace(last);
 }

@@ -307,6 +307,10 @@ impl Workload for Worker {
         Some((check, Health::new(self.local().was_healthy)))
     }
 
+    fn awaits_health(&self) -> bool {
+        self.needs_probe() && self.readiness() == Readiness::Ready
+    }
+
     fn set_health(&mut self, health: &Health) {
         if self.local().health_status() == Some(health.status) {
             // Only a change of status needs to wake the agent.

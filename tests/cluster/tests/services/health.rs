@@ -204,3 +204,17 @@ fn a_service_inherits_the_healthcheck_of_its_image_by_default() {
     }
     assert!(host.task_pids("checked").is_empty());
 }
+
+#[test]
+fn a_routed_task_does_not_wait_for_the_interval_of_its_health_check() {
+    let host = host();
+    let mut args = vec!["service", "create", "--detach", "--stop-grace-period", "0s"];
+    args.extend(["--route", "http://web.test:80", "--health-interval", "1h"]);
+    // The first run fails, which must not count.
+    args.extend(["--health-cmd", "! mkdir /checked", "--health-retries", "1"]);
+    args.extend(["busybox", "sh", "-c", SERVE]);
+    host.shoal(&args);
+
+    host.network()
+        .wait_routed([127, 0, 0, 1], &["http://web.test/"]);
+}

@@ -17,7 +17,7 @@ impl Worker {
     }
 
     /// A task that a previous agent saw running is not probed again, because a failure would stop a task that serves.
-    fn needs_probe(&self) -> bool {
+    pub(super) fn needs_probe(&self) -> bool {
         let local = self.local();
         local.status.state == TaskState::Starting
             && !self.ran_before

@@ -21,7 +21,8 @@ pub mod table;
 mod tests;
 mod timer;
 pub mod traffic;
+mod watchdog;
 
 pub use limits::Limits;
-pub use probe::probe;
+pub use probe::{ping, probe};
 pub use router::{Config, Router};

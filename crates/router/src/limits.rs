@@ -45,6 +45,8 @@ pub struct Limits {
     pub hold: Duration,
     /// The most requests that wait for a backend of one route.
     pub held: usize,
+    /// How often the router looks for backends that have stopped answering.
+    pub silence: Duration,
 }
 
 impl Default for Limits {
@@ -57,6 +59,7 @@ impl Default for Limits {
             stall: Duration::from_mins(1),
             hold: Duration::from_secs(30),
             held: 1000,
+            silence: Duration::from_secs(1),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! One HTTP request to a backend, for readiness checks.
+//! One HTTP request to a backend, to check that it is ready or alive.
 
 use std::io;
 use std::pin::pin;
 
 use bytes::BytesMut;
 use futures_util::future::{Either, select};
-use http::{HeaderValue, Request, Uri};
+use http::{HeaderValue, Method, Request, Uri};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -27,6 +27,23 @@ pub async fn probe(
     h2c: bool,
     use_tls: bool,
 ) -> io::Result<u16> {
+    send(socket, Method::GET, host, path, h2c, use_tls).await
+}
+
+/// Sends `OPTIONS *`, which concerns no resource (RFC 9110, section 9.3.7). Returns when the server
+/// reacts in any way, even by closing the connection. The caller applies a timeout.
+pub async fn ping(socket: TcpStream, host: &str, h2c: bool, use_tls: bool) {
+    let _ = send(socket, Method::OPTIONS, host, "*", h2c, use_tls).await;
+}
+
+async fn send(
+    socket: TcpStream,
+    method: Method,
+    host: &str,
+    path: &str,
+    h2c: bool,
+    use_tls: bool,
+) -> io::Result<u16> {
     let forwarded_host = HeaderValue::from_str(host).map_err(io::Error::other)?;
     let scheme = if use_tls { "https" } else { "http" };
     let uri = Uri::builder().scheme(scheme).authority(host);
@@ -38,11 +55,11 @@ pub async fn probe(
         Stream::Left(socket)
     };
     if h2c {
-        return probe_http2(stream, uri, forwarded_host).await;
+        return probe_http2(stream, method, uri, forwarded_host).await;
     }
 
     let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-host: {host}\r\n\
+        "{method} {path} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-host: {host}\r\n\
          x-forwarded-proto: https\r\nconnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
@@ -60,11 +77,17 @@ pub async fn probe(
 }
 
 /// The router's HTTP/2 client is not `Send`, so it runs on a blocking thread until the caller leaves.
-async fn probe_http2(stream: Stream, uri: Uri, host: HeaderValue) -> io::Result<u16> {
+async fn probe_http2(
+    stream: Stream,
+    method: Method,
+    uri: Uri,
+    host: HeaderValue,
+) -> io::Result<u16> {
     let (_waiting, cancelled) = oneshot::channel::<()>();
     let status = spawn_blocking(move || {
         let exchange = pin!(async {
             let mut request = Request::new(Reader::default());
+            *request.method_mut() = method;
             *request.uri_mut() = uri;
             let headers = request.headers_mut();
             headers.insert("x-forwarded-host", host);

@@ -15,6 +15,7 @@ use crate::serve::thread;
 use crate::shared::Shared;
 use crate::table::{Status, Table};
 use crate::traffic::{Counts, RouteKey};
+use crate::watchdog;
 
 /// The settings that do not change while a router runs.
 pub struct Config {
@@ -81,6 +82,8 @@ impl Router {
                 connections: Arc::default(),
             });
         }
+        runtimes[0].spawn(watchdog::run(router.shared.clone()));
+
         // One thread accepts, so that a new connection does not wake all of them.
         let _context = runtimes[0].enter();
         for (sockets, tls) in [(config.http, false), (config.https, true)] {

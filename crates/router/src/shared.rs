@@ -72,17 +72,30 @@ impl Shared {
         self.status_changed.notify_one();
     }
 
+    /// Advances the time of every backend's silence, and returns whether one is silent.
+    pub(crate) fn end_round(&self) -> bool {
+        let mut has_silent = false;
+        for target in self.targets.lock().values() {
+            target.silence.end_round();
+            has_silent |= target.silence.is_silent();
+        }
+        has_silent
+    }
+
     pub(crate) fn status(&self) -> Status {
         let mut status = Status::default();
         for target in self.targets.lock().values() {
             if target.is_removed() && target.open_requests() > 0 {
                 status.busy.push(target.backend.id.clone());
             }
+            if !target.is_removed() && target.silence.is_silent() {
+                status.silent.push(target.backend.id.clone());
+            }
         }
         for held in self.held.lock().values() {
             status.wanted.extend_from_slice(&held.wanted);
         }
-        for list in [&mut status.busy, &mut status.wanted] {
+        for list in [&mut status.busy, &mut status.wanted, &mut status.silent] {
             list.sort_unstable();
             list.dedup();
         }

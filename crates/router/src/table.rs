@@ -184,7 +184,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The state that a router reports to its owner. Both lists are sorted and have no duplicates.
+/// The state that a router reports to its owner. All lists are sorted and have no duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
@@ -193,4 +193,6 @@ pub struct Status {
     pub busy: Vec<String>,
     /// The IDs of routes that hold requests because they have no backend.
     pub wanted: Vec<String>,
+    /// The IDs of backends that answer neither requests nor pings.
+    pub silent: Vec<String>,
 }

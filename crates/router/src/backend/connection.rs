@@ -71,7 +71,7 @@ async fn connect_tcp(target: &Target) -> Result<TcpStream, Failure> {
 }
 
 /// Returns whether the router itself has run out of descriptors, ports or memory.
-fn is_local(error: &std::io::Error) -> bool {
+pub(crate) fn is_local(error: &std::io::Error) -> bool {
     use nix::errno::Errno::{self, EADDRNOTAVAIL, EMFILE, ENFILE, ENOMEM};
     let errno = error.raw_os_error().map(Errno::from_raw);
     matches!(errno, Some(EADDRNOTAVAIL | EMFILE | ENFILE | ENOMEM))

@@ -123,7 +123,8 @@ impl Group {
     }
 
     /// Chooses the backend that the sticky cookie names. Otherwise it chooses a route by weight,
-    /// and the less busy of two random backends. `avoid` is chosen only if no other is available.
+    /// and the less busy of two random backends. `avoid` is chosen only if no other is available,
+    /// and a backend that has stopped answering only after that.
     pub(crate) fn choose(
         &self,
         headers: &HeaderMap,
@@ -131,18 +132,40 @@ impl Group {
         now: Instant,
         rng: &mut impl Rng,
     ) -> Option<Choice<'_>> {
-        let usable = |endpoint: &&Endpoint| {
-            Some(endpoint.target.serial) != avoid && endpoint.target.backoff(now).is_none()
-        };
+        let preferences = [(avoid, false), (None, false), (avoid, true), (None, true)];
+        preferences.into_iter().find_map(|(avoid, admits_silent)| {
+            let admits = |target: &Target, has_session: bool| {
+                let answers = if has_session {
+                    target.silence.keeps_sessions()
+                } else {
+                    !target.silence.is_avoided()
+                };
+                (answers || admits_silent)
+                    && Some(target.serial) != avoid
+                    && target.backoff(now).is_none()
+            };
+            self.choose_among(headers, admits, rng)
+        })
+    }
+
+    /// The second argument of `admits` tells whether the request's cookie names the backend.
+    fn choose_among(
+        &self,
+        headers: &HeaderMap,
+        admits: impl Fn(&Target, bool) -> bool,
+        rng: &mut impl Rng,
+    ) -> Option<Choice<'_>> {
+        let usable = |endpoint: &&Endpoint| admits(&endpoint.target, false);
         let mut chosen = None;
         let mut total_weight = 0;
         for member in self.members.iter().filter(|member| member.weight() > 0) {
-            let mut endpoints = member.endpoints.iter().filter(usable);
             if member.route.sticky {
                 for value in sticky_cookies(headers).take(8) {
                     let named =
                         |e: &&Endpoint| e.cookie.as_ref().is_some_and(|c| c.as_bytes() == value);
-                    if let Some(endpoint) = endpoints.clone().find(named) {
+                    if let Some(endpoint) = member.endpoints.iter().find(named)
+                        && admits(&endpoint.target, true)
+                    {
                         return Some(Choice {
                             member,
                             endpoint,
@@ -151,16 +174,14 @@ impl Group {
                     }
                 }
             }
-            if endpoints.next().is_some() {
+            if member.endpoints.iter().any(|endpoint| usable(&endpoint)) {
                 total_weight += member.weight();
                 if chosen.is_none() || rng.random_range(0..total_weight) < member.weight() {
                     chosen = Some(member);
                 }
             }
         }
-        let Some(member) = chosen else {
-            return avoid.and_then(|_| self.choose(headers, None, now, rng));
-        };
+        let member = chosen?;
         let endpoint = if let [only] = &member.endpoints[..] {
             only
         } else {
@@ -321,6 +342,22 @@ mod tests {
             assert_eq!(shares(&group, Some(second.serial), just_before), [0, 1000]);
             assert_eq!(shares(&group, Some(second.serial), now), [1000, 0]);
         }
+    }
+
+    #[test]
+    fn silent_backends_are_avoided_unless_all_are_silent() {
+        let group = group(&[(1, 1), (1, 1)]);
+        let silence = |member: usize| {
+            let silence = &group.members[member].endpoints[0].target.silence;
+            silence.record_loss(1.0);
+            while !silence.is_silent() {
+                silence.end_round();
+            }
+            shares(&group, None, Instant::now())
+        };
+
+        assert_eq!(silence(0), [0, 1000]);
+        assert!(silence(1).iter().all(|&share| share > 400));
     }
 
     #[test]

@@ -8,5 +8,6 @@ pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod path;
 pub(crate) mod rate;
+pub(crate) mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod target;

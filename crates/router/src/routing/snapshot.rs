@@ -128,6 +128,11 @@ impl Snapshot {
         snapshot
     }
 
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
+        let groups = self.exact.values().chain(self.wildcards.values()).flatten();
+        groups.flat_map(|group| &group.members)
+    }
+
     fn inherit_activity(&mut self, id: &str, previous: &Self) -> Activity {
         let inherited = previous.activity.get(id).cloned().unwrap_or_default();
         self.activity

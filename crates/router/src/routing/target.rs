@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::silence::Silence;
 use crate::backend::reuse::Reuse;
 use crate::table::Backend;
 
@@ -17,6 +18,7 @@ pub(crate) struct Target {
     /// Unique within the process, unlike the address, which a later backend may reuse.
     pub(crate) serial: u64,
     pub(crate) reuse: Reuse,
+    pub(crate) silence: Silence,
     open: AtomicUsize,
     removed: AtomicBool,
     failures: AtomicU32,
@@ -33,6 +35,7 @@ impl Target {
             backend,
             serial: SERIAL.fetch_add(1, Relaxed),
             reuse: Reuse::default(),
+            silence: Silence::default(),
             open: AtomicUsize::new(0),
             removed: AtomicBool::new(false),
             failures: AtomicU32::new(0),

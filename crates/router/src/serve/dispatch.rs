@@ -33,6 +33,26 @@ pub(super) enum Step {
     Again,
 }
 
+/// Records the result of an attempt when it ends, which includes that its client leaves.
+struct Awaited<'a> {
+    target: &'a Target,
+    upload: &'a Upload,
+    since: Instant,
+    round: Duration,
+    is_answered: bool,
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        if self.is_answered {
+            self.target.silence.record_response();
+        } else if self.upload.is_finished() {
+            let rounds = self.since.elapsed().div_duration_f32(self.round);
+            self.target.silence.record_loss(rounds);
+        }
+    }
+}
+
 /// The attempts of one request.
 #[derive(Default)]
 pub(super) struct Dispatch {
@@ -85,11 +105,22 @@ impl Dispatch {
         } else {
             request
         };
+
+        target.silence.record_request();
+        let mut awaited = Awaited {
+            target,
+            upload,
+            since: now,
+            round: local.shared.limits.silence,
+            is_answered: false,
+        };
         let result = if member.route.h2c {
             Box::pin(send_http2(local, &choice, &request, upload)).await
         } else {
             send_http1(session, &choice, &request, upload, now).await
         };
+        awaited.is_answered = result.is_ok();
+        drop(awaited);
 
         match result {
             Ok(mut reply) => {

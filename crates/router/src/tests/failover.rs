@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::harness::{
-    Manual, OK, Proxy, SHORT, echo, get, refusing, route, soon, table, with_body,
+    Manual, OK, Proxy, SHORT, echo, get, refusing, route, serve_echo, soon, table, with_body,
 };
 use crate::table::{Backend, Route};
 
@@ -72,6 +72,57 @@ async fn a_post_is_retried_if_an_http2_backend_has_not_processed_it() {
         assert_eq!(response.status(), status, "{frame:?}");
         assert!(status != 200 || response.echoed().body == "message");
     }
+}
+
+#[tokio::test]
+async fn a_backend_that_answers_nothing_is_avoided_until_it_answers() {
+    for h2c in [false, true] {
+        let (server, hung) = Manual::new("hung").await;
+        let routes = |backends: &[&Backend]| {
+            table(vec![Route {
+                h2c,
+                ..route("", backends)
+            }])
+        };
+        let proxy = Proxy::with(routes(&[&hung]), |config| {
+            config.threads = 2;
+            config.limits.silence = SHORT;
+        });
+        let post = with_body("POST", "body");
+        let waiting = [proxy.send(&post).await, proxy.send(&post).await];
+        proxy.until(|status| status.silent == ["hung"]).await;
+
+        proxy.router.set_table(routes(&[&hung, &echo("b").await]));
+        for _ in 0..30 {
+            assert_eq!(proxy.get("/", "").await.header("backend"), Some("b"));
+        }
+
+        serve_echo(server, "hung");
+        for mut client in waiting {
+            assert_eq!(client.receive().await.header("backend"), Some("hung"));
+        }
+        proxy.until(|status| status.silent.is_empty()).await;
+    }
+}
+
+#[tokio::test]
+async fn any_answer_to_a_ping_clears_a_backend_with_slow_requests() {
+    let (server, backend) = Manual::new("a").await;
+    let routes = table(vec![route("", &[&backend])]);
+    let proxy = Proxy::with(routes, |config| config.limits.silence = SHORT);
+    let poll = get("/poll", "");
+    let _first = (proxy.send(&poll).await, server.request().await);
+    let _second = (proxy.send(&poll).await, server.request().await);
+    proxy.until(|status| status.silent == ["a"]).await;
+
+    let mut ping = server.accept().await;
+    let head = ping.head().await.head;
+    assert!(
+        head.starts_with("OPTIONS * HTTP/1.1\r\nhost: a.test\r\n"),
+        "{head}"
+    );
+    ping.send("HTTP/1.1 501 Not Implemented\r\n\r\n").await;
+    proxy.until(|status| status.silent.is_empty()).await;
 }
 
 #[tokio::test]

@@ -61,7 +61,11 @@ impl Proxy {
             http: vec![bind()],
             https: vec![bind()],
             threads: 1,
-            limits: Limits::default(),
+            limits: Limits {
+                // A manual backend would mistake a ping for the test's next request.
+                silence: Duration::from_hours(1),
+                ..Limits::default()
+            },
             access_log: None,
         };
         configure(&mut config);
@@ -249,7 +253,12 @@ pub(super) fn refusing() -> (TcpSocket, Backend) {
 
 /// Starts a backend that returns each request as text, over HTTP/1.1 or HTTP/2.
 pub(super) async fn echo(id: &'static str) -> Backend {
-    let (Manual(listener), backend) = Manual::new(id).await;
+    let (server, backend) = Manual::new(id).await;
+    serve_echo(server, id);
+    backend
+}
+
+pub(super) fn serve_echo(Manual(listener): Manual, id: &'static str) {
     tokio::spawn(async move {
         while let Ok((stream, peer)) = listener.accept().await {
             let service = hyper::service::service_fn(move |request| describe(request, id, peer));
@@ -259,7 +268,6 @@ pub(super) async fn echo(id: &'static str) -> Backend {
             });
         }
     });
-    backend
 }
 
 async fn describe(

@@ -85,7 +85,7 @@ pub use one_off::{OneOffCommand, one_off_job, undeployed_job};
 pub use orchestrate::{is_earlier_failure, is_outdated};
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 pub use recovery::{RecoveredVolume, RecoveryPlan, RecoveryRequest, RecoverySource, Survivor};
-pub use routing::maintenance_of;
+pub use routing::{RunningTasks, maintenance_of};
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,

@@ -210,7 +210,12 @@ impl Agent {
             describing.describe(|node| &mut node.plugins, plugins);
         };
         let describing = inner.clone();
+        let silent = Box::new(move |tasks| {
+            describing.describe(|node| &mut node.extensions.silent_tasks, tasks)
+        });
+        let describing = inner.clone();
         let reports = router::Reports {
+            silent,
             applied: inner.applied.clone(),
             wanted: inner.wanted.clone(),
             status: Box::new(move |status| {

@@ -27,7 +27,7 @@ use shoal_router::{
     table::Table,
 };
 use shoal_types::{
-    ServiceId,
+    ServiceId, TaskId,
     spec::Route,
     text::error_chain,
     wire::{RouterAssignment, RouterStatus},
@@ -49,6 +49,8 @@ const FIRST_RETRY: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
 /// How often requests for services with an `idle` route are reported.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
+/// The most unresponsive tasks that a node reports.
+const MAX_SILENT: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 enum RouterError {
@@ -70,6 +72,8 @@ pub(crate) struct Reports {
     pub(crate) wanted: watch::Sender<Vec<ServiceId>>,
     /// Sets the status in the node's description.
     pub(crate) status: Box<dyn Fn(Option<RouterStatus>) + Send + Sync>,
+    /// Sets the tasks that do not answer in the node's description.
+    pub(crate) silent: Box<dyn Fn(BTreeSet<TaskId>) + Send + Sync>,
 }
 
 pub(crate) struct Router {
@@ -143,6 +147,8 @@ impl Router {
                 }
             }
             self.acknowledge(&target);
+            let silent = self.processes.statuses().flat_map(|status| &status.silent);
+            (self.reports.silent)(parse_ids(silent.take(MAX_SILENT)));
             let sleepers = target.sleepers();
             self.report_wanted(&sleepers, &active);
             // Every branch is cancel-safe.

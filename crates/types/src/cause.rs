@@ -75,6 +75,36 @@ impl TaskStatus {
     }
 }
 
+/// Why a running task is no longer ready for requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unready {
+    /// A route's probe fails, but the program reacts. The fault may be in a service that it needs.
+    Failing,
+    /// None of its routed ports reacts.
+    Hung,
+    Paused,
+}
+
+impl Unready {
+    /// Returns the start of the task's error.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Failing => "the task is no longer ready: ",
+            Self::Hung => "the task has stopped answering: ",
+            Self::Paused => "the task is paused: ",
+        }
+    }
+}
+
+impl TaskStatus {
+    /// Returns why the task is not ready, if it is running.
+    pub fn unready(&self) -> Option<Unready> {
+        [Unready::Failing, Unready::Hung, Unready::Paused]
+            .into_iter()
+            .find(|kind| self.state == TaskState::Running && self.err.starts_with(kind.prefix()))
+    }
+}
+
 /// Why a node is disconnected, down or sick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeCause {

@@ -178,6 +178,8 @@ extensions! {
         191 => missing_kernel_feature: Option<String>, level BASE;
         /// The results of the node's self-check, the most severe first.
         210 => faults: Vec<crate::object::NodeFault>, level BASE;
+        /// The tasks, on any node, that do not answer this node's router.
+        230 => silent_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -332,6 +334,8 @@ extensions! {
         191 => has_backups: bool, level CHANGES;
         /// The value of [`ClusterExtensions::log_limit`].
         192 => log_limit: u64, level CHANGES;
+        /// If set, the node keeps probing its routed tasks. Holds those that do not answer a router.
+        230 => silent_tasks: Option<std::collections::BTreeSet<crate::TaskId>>, level ROUTES;
     }
 }
 

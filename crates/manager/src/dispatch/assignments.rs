@@ -1,10 +1,13 @@
 //! Computes a node's assignments from the state.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Generation, Id, NetworkId, NodeId, TaskState,
+    Generation, Id, NetworkId, NodeId, TaskId, TaskState,
     extension::AssignmentsExtensions,
     format::FeatureLevel,
     object::{Named, NamedKind, Network, Node, NodeState, Task},
@@ -44,6 +47,8 @@ struct NodeList {
     /// Includes nodes that are down, because their containers and connections may outlive their daemon.
     peers: Vec<DataPeer>,
     all_proxy_ipv6: bool,
+    /// The tasks that do not answer some router, or `None` if a node is too old to probe them.
+    silent_tasks: Option<BTreeSet<TaskId>>,
 }
 
 impl NodeList {
@@ -56,11 +61,25 @@ impl NodeList {
                 key: node.description.extensions.tunnel_key,
             })
         };
+        let connected = state
+            .nodes()
+            .filter(|node| node.status.state == NodeState::Ready);
+        let silent = connected.flat_map(|node| &node.description.extensions.silent_tasks);
         Self {
             managers: managers(state),
             peers: state.nodes().filter_map(peer).collect(),
             all_proxy_ipv6: state.supports(FeatureLevel::NETWORKS),
+            silent_tasks: state
+                .supports(FeatureLevel::CHANGES)
+                .then(|| silent.copied().collect()),
         }
+    }
+
+    fn silent_among(&self, tasks: &[Arc<Task>]) -> Option<BTreeSet<TaskId>> {
+        let has_routes = tasks.iter().any(|task| !task.extensions.routes.is_empty());
+        let silent = self.silent_tasks.as_ref().filter(|_| has_routes)?;
+        let ids = tasks.iter().map(|task| task.id);
+        Some(ids.filter(|id| silent.contains(id)).collect())
     }
 
     /// Returns the data path addresses of the nodes other than `node`. Keys are sent only `with_keys`, because release 0.1.0
@@ -225,6 +244,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
             .is_some_and(|config| config.body.is_enabled);
     }
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
+    extensions.silent_tasks = nodes.silent_among(&tasks);
     extensions.is_drill = state.is_drill();
     Assignments {
         generation: generation(state),

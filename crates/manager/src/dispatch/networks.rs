@@ -37,6 +37,7 @@ fn is_fallback(state: &State, task: &Task, node: NodeId) -> bool {
 
 pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
     let mut fallbacks: BTreeMap<ServiceId, Vec<Ipv4Addr>> = BTreeMap::new();
+    let mut unready: BTreeMap<ServiceId, Vec<Ipv4Addr>> = BTreeMap::new();
     let mut endpoints = Vec::new();
     // Services without a task or an address are included, so that their names stay reserved.
     let mut services: BTreeMap<ServiceId, NetworkService> = state
@@ -89,7 +90,10 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
                         .entry(service.id)
                         .or_insert_with(|| network_service(network, service));
                     if is_backend(state, task, node) {
-                        entry.backends.push(addr);
+                        match task.status.unready() {
+                            None => entry.backends.push(addr),
+                            Some(_) => unready.entry(service.id).or_default().push(addr),
+                        }
                     } else if !network.spec.ingress && is_fallback(state, task, node) {
                         fallbacks.entry(service.id).or_default().push(addr);
                     }
@@ -99,7 +103,10 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
     }
 
     for service in services.values_mut().filter(|s| s.backends.is_empty()) {
-        service.backends = fallbacks.remove(&service.id).unwrap_or_default();
+        let running = unready.remove(&service.id);
+        service.backends = running
+            .or_else(|| fallbacks.remove(&service.id))
+            .unwrap_or_default();
     }
 
     NetworkAssignment {

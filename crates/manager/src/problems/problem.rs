@@ -53,6 +53,7 @@ kinds! {
     CrashLoop: "crash_loop", "service", critical true;
     ReplicasMissing: "replicas_missing", "service", critical true;
     RunFailed: "run_failed", "service", critical true;
+    ServiceUnready: "service_unready", "service", critical true;
     RouteUnavailable: "route_unavailable", "route", critical true;
     CertificateMissing: "certificate_missing", "certificate", critical true;
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
@@ -80,6 +81,7 @@ kinds! {
     LimitIgnored: "limit_ignored", "node", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;
+    TaskUnready: "task_unready", "service", critical false;
     TaskEnded: "task_ended", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;

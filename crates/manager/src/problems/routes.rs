@@ -14,11 +14,11 @@ use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
     responses,
-    tasks::{is_running, obstacle},
+    tasks::{is_running, list_tasks, obstacle},
 };
 use crate::{
     certify::{default_certificate, issued_certificate, own_certificate_expiry},
-    routing::{Releases, maintenance_of},
+    routing::{Releases, RunningTasks, maintenance_of},
 };
 
 /// The time that a route may take to get its first task or certificate.
@@ -48,6 +48,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             Some(releases) => responses::check(findings, releases, service),
             None => check_rates(findings, service),
         }
+        check_readiness(findings, service);
         let mut tasks = state.tasks_of(service.id);
         let answers = service.extensions.asleep
             || maintenance_of(state, service).is_some()
@@ -80,6 +81,21 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     if let Some(secret) = default_certificate(state) {
         check_own(findings, None, "default", &secret.name);
+    }
+}
+
+/// Needs no delay, because a node reports only a failure that has lasted.
+fn check_readiness(findings: &mut Findings<'_>, service: &Service) {
+    let running = RunningTasks::of(findings.state, service.id);
+    if let Some(message) = running.describe_unready()
+        && maintenance_of(findings.state, service).is_none()
+    {
+        let kind = if running.ready.is_empty() {
+            ProblemKind::ServiceUnready
+        } else {
+            ProblemKind::TaskUnready
+        };
+        findings.add_service(kind, service, &message, list_tasks(service));
     }
 }
 

@@ -5,17 +5,11 @@ use std::collections::BTreeMap;
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskCause, TaskState, TaskStatus,
-    object::{NodeState, Service, Task, TaskSlot},
+    object::{Service, Task, TaskSlot},
     project_files::HOST_PATHS_LABEL,
 };
 
-pub(super) fn is_running(state: &State, task: &Task) -> bool {
-    let is_up = || {
-        let node = task.node.and_then(|id| state.node(&id));
-        node.is_some_and(|node| node.status.state != NodeState::Down)
-    };
-    task.status.state == TaskState::Running && task.desired.wants_run() && is_up()
-}
+pub(super) use crate::routing::is_running;
 
 /// Returns the newest task of each slot in which a task has ended by itself.
 fn newest_in_ended_slots<'a>(

@@ -5,13 +5,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use shoal_acme::ANY_HOST;
 use shoal_raft_store::State;
 use shoal_types::{
-    TaskState,
-    object::{NodeState, Secret, Sensitive, Service, Task, kind},
+    object::{Secret, Sensitive, Service, Task, kind},
     spec::{Route, pages},
     wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate},
 };
 
-use super::{maintenance::maintenance_of, release::Releases};
+use super::{maintenance::maintenance_of, readiness::RunningTasks, release::Releases};
 use crate::certify;
 
 /// Returns the assignment without addresses. Entries that equal those of `previous` share their allocation, so that each
@@ -77,9 +76,11 @@ fn secret<'a>(state: &'a State, name: &str) -> Option<&'a Secret> {
 }
 
 fn routed_service(state: &State, service: &Service, release: u64) -> RoutedService {
+    let running = RunningTasks::of(state, service.id);
     let assign = |route: &Route| {
-        let tasks = state
-            .tasks_of(service.id)
+        let tasks = running
+            .serving()
+            .iter()
             .filter(|_| route.redirect.is_none());
         let users = route.auth.as_ref().map(|name| {
             let data = secret(state, name).map(|secret| &*secret.body.data);
@@ -88,9 +89,7 @@ fn routed_service(state: &State, service: &Service, release: u64) -> RoutedServi
         RouteAssignment {
             route: route.clone(),
             users,
-            backends: tasks
-                .filter_map(|task| backend(state, route, task))
-                .collect(),
+            backends: tasks.filter_map(|task| backend(route, task)).collect(),
         }
     };
     RoutedService {
@@ -107,21 +106,16 @@ fn routed_service(state: &State, service: &Service, release: u64) -> RoutedServi
     }
 }
 
-/// Returns `task` as a backend of `route`, if it takes new requests.
-fn backend(state: &State, route: &Route, task: &Task) -> Option<RouteBackend> {
-    if !task.desired.wants_run() || task.status.state != TaskState::Running {
-        return None;
-    }
-    let node = state.node(&task.node?)?;
+fn backend(route: &Route, task: &Task) -> Option<RouteBackend> {
     let attachment = task.attachments.first()?;
     let own = task
         .extensions
         .routes
         .iter()
         .find(|own| own.name == route.name);
-    (node.status.state != NodeState::Down).then(|| RouteBackend {
+    Some(RouteBackend {
         task: task.id,
-        node: node.id,
+        node: task.node?,
         network: attachment.network,
         addr: attachment.addr,
         port: own.map_or(route.port, |own| own.port),

@@ -3,11 +3,13 @@
 mod assignment;
 mod idle;
 mod maintenance;
+mod readiness;
 mod release;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::{
-    assignment::router_assignment, maintenance::end_orphaned_maintenance, release::Releases,
+    assignment::router_assignment, maintenance::end_orphaned_maintenance, readiness::is_running,
+    release::Releases,
 };
-pub use self::{idle::IdleServices, maintenance::maintenance_of};
+pub use self::{idle::IdleServices, maintenance::maintenance_of, readiness::RunningTasks};

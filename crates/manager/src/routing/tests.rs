@@ -3,7 +3,7 @@ use std::time::Duration;
 use rand::{SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_types::{
-    Desired, SecretId, TaskId, TaskState, TaskStatus, Timestamp, Version,
+    Desired, SecretId, TaskId, TaskState, TaskStatus, Timestamp, Unready, Version,
     format::FeatureLevel,
     object::{AnyNamed, File, Secret, kind},
     spec::{
@@ -493,4 +493,49 @@ fn forward_auth_needs_a_service_with_a_route_to_the_port() {
     cluster.write(2, spec("login", &[])).unwrap();
     cluster.write(1, spec("web", &[])).unwrap();
     cluster.write(1, web()).unwrap();
+}
+
+#[test]
+fn a_task_that_is_not_ready_leaves_the_route_and_the_virtual_ip_unless_all_would() {
+    let mut cluster = Cluster::new(1);
+    let mut web = spec("web", &["a.test:80"]);
+    web.mode = ServiceMode::Replicated { replicas: 2 };
+    cluster.write(1, web).unwrap();
+    cluster.report(Desired::Running, TaskState::Running);
+    let all = cluster.backends();
+
+    for (id, expected) in [(all[0].0, &all[1..]), (all[1].0, &all[..])] {
+        let status = TaskStatus {
+            state: TaskState::Running,
+            err: Unready::Failing.prefix().to_owned(),
+            ..TaskStatus::default()
+        };
+        let reporter = None;
+        cluster
+            .commit(vec![Change::SetTaskStatus {
+                id,
+                reporter,
+                status,
+            }])
+            .unwrap();
+
+        assert_eq!(cluster.backends(), expected);
+        let set = assignments(&cluster.state, node_id(1));
+        let network = set.networks.iter().find(|n| n.id == network_id(3)).unwrap();
+        assert_eq!(network.services[0].backends.len(), expected.len());
+    }
+}
+
+#[test]
+fn running_tasks_are_probed_only_if_all_nodes_support_it() {
+    for (level, is_probed) in [
+        (FeatureLevel::WORKFLOWS, false),
+        (FeatureLevel::CHANGES, true),
+    ] {
+        let mut cluster = Cluster::with_level(1, level);
+        cluster.write(1, spec("web", &["a.test:80"])).unwrap();
+
+        let set = assignments(&cluster.state, node_id(1));
+        assert_eq!(set.extensions.silent_tasks.is_some(), is_probed);
+    }
 }

@@ -13,6 +13,7 @@ pub(crate) mod payload;
 pub(crate) mod ports;
 pub(crate) mod pull_progress;
 pub(crate) mod readiness;
+mod recheck;
 pub(crate) mod requests;
 pub(crate) mod resources;
 pub(crate) mod shared_network;

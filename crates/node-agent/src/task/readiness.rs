@@ -13,8 +13,9 @@ use shoal_engine::{
     container::health::{HealthStatus, startup_pause},
     sockets,
 };
-use shoal_types::spec::TaskRoute;
+use shoal_types::{Unready, spec::TaskRoute};
 use tokio::{
+    net::TcpStream,
     sync::watch,
     time::{self, Instant},
 };
@@ -22,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// A task that is not ready within this time fails, unless its health check has a longer start period.
 const TIMEOUT: Duration = Duration::from_mins(5);
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most programs need a moment to start, so earlier failures are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The most listening addresses that a message names.
@@ -35,6 +36,8 @@ pub(crate) enum Readiness {
     Ready,
     /// Holds the error with which the task fails.
     TimedOut(String),
+    /// The task is running, but fails its [later probes](super::recheck) with this error.
+    Lapsed(Unready, String),
 }
 
 impl Readiness {
@@ -45,12 +48,12 @@ impl Readiness {
                 Some(HealthStatus::Unhealthy)
             }
             (Self::Waiting(_), _) => Some(HealthStatus::Starting),
-            (Self::Ready, health) => health,
+            (Self::Ready | Self::Lapsed(..), health) => health,
         }
     }
 }
 
-/// Probes one container until it is ready, the timeout expires, or this value is dropped.
+/// Probes one container. Dropping it ends the probes.
 pub(crate) struct Probe {
     pub(crate) routes: Vec<TaskRoute>,
     readiness: watch::Receiver<Readiness>,
@@ -58,14 +61,13 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Connects to `addr` from the network namespace of the process `pid`, so it also works on nodes without a router.
+    /// Probes a starting container until it is ready, or the timeout expires.
     pub(crate) fn start(
         pid: u32,
         addr: Ipv4Addr,
         routes: Vec<TaskRoute>,
         start_period: Duration,
     ) -> Self {
-        let (sender, readiness) = watch::channel(Readiness::Waiting(String::new()));
         let probed: Arc<[TaskRoute]> = routes.clone().into();
         let attempt = move || {
             let routes = probed.clone();
@@ -76,10 +78,22 @@ impl Probe {
                 Ok(())
             }
         };
+        let waiting = Readiness::Waiting(String::new());
+        Self::spawn(routes, waiting, |sender| {
+            repeat(attempt, start_period, sender)
+        })
+    }
+
+    pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+        routes: Vec<TaskRoute>,
+        initial: Readiness,
+        run: impl FnOnce(watch::Sender<Readiness>) -> F,
+    ) -> Self {
+        let (sender, readiness) = watch::channel(initial);
         Self {
             routes,
             readiness,
-            _task: AbortOnDropHandle::new(tokio::spawn(repeat(attempt, start_period, sender))),
+            _task: AbortOnDropHandle::new(tokio::spawn(run(sender))),
         }
     }
 
@@ -96,7 +110,7 @@ impl Probe {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum NotReady {
+pub(super) enum NotReady {
     #[error("port {port} of its route refuses connections; {}", advice(*port, listening))]
     Refused {
         port: u16,
@@ -140,11 +154,16 @@ async fn repeat<F>(
     sender.send_replace(last);
 }
 
-async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotReady> {
+/// Connects from the network namespace of the process `pid`, so it also works on nodes without a router.
+pub(super) async fn connect(pid: u32, addr: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
+    let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+    sockets::connect(namespace.into(), (addr, port).into()).await
+}
+
+pub(super) async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotReady> {
     let port = route.port;
     let request = async {
-        let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-        let stream = sockets::connect(namespace.into(), (addr, port).into()).await?;
+        let stream = connect(pid, addr, port).await?;
         let Some(path) = &route.ready else {
             return Ok(None);
         };

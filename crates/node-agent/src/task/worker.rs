@@ -26,7 +26,7 @@ use shoal_engine::{
     runtime::{ExitStatus, StartError},
 };
 use shoal_types::{
-    Desired, TaskId, TaskState, TaskStatus,
+    Desired, TaskId, TaskState, TaskStatus, Unready,
     object::{NodeDescription, Task},
     text::error_chain,
     wire::Assignments,
@@ -329,10 +329,18 @@ impl Workload for Worker {
             let (set, _) = self.context.newest();
             let unpublished = network::unpublished(&self.task(), &set, &self.taken.borrow());
             let unhealthy = match self.readiness() {
+                Readiness::Lapsed(kind, cause) => {
+                    let kind = if observed.paused {
+                        Unready::Paused
+                    } else {
+                        kind
+                    };
+                    Some(format!("{}{cause}", kind.prefix()))
+                }
+                _ if !unpublished.is_empty() => None,
                 Readiness::Waiting(cause) if !cause.is_empty() => Some(cause),
                 _ => self.local().health_error(),
             };
-            let unhealthy = unhealthy.filter(|_| unpublished.is_empty());
             self.set_error(unhealthy.unwrap_or(unpublished));
         } else {
             self.set_start_error(String::new());

@@ -4,6 +4,7 @@ pub(crate) mod acme;
 mod acme_slow;
 mod clients_slow;
 mod commands;
+mod health;
 mod lifecycle;
 mod load;
 mod load_balancers;

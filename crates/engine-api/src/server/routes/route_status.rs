@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use shoal_manager::{State, default_certificate, issued_certificate, own_certificate_expiry};
+use shoal_manager::{
+    RunningTasks, State, default_certificate, issued_certificate, own_certificate_expiry,
+};
 use shoal_types::{
     TaskState, Timestamp,
     object::{Node, NodeState, Service, is_local_host, kind},
@@ -40,8 +42,11 @@ pub(super) fn route(
             .and_then(|certificate| certificate_problem(route, certificate, now)),
     );
     let is_asleep = forwards && service.extensions.asleep;
-    let lacks_tasks = forwards && !is_asleep && counts.running_tasks == 0;
-    if lacks_tasks && counts.desired_tasks == 0 {
+    let running = RunningTasks::of(state, service.id);
+    let lacks_tasks = forwards && !is_asleep && running.ready.is_empty();
+    if let Some(reason) = running.describe_unready().filter(|_| forwards) {
+        reasons.push(reason);
+    } else if lacks_tasks && counts.desired_tasks == 0 {
         reasons.push(format!("service {} has no tasks", service.spec.name));
     } else if lacks_tasks {
         reasons.push(task_problem(state, service, route));
@@ -70,7 +75,7 @@ pub(super) fn route(
             RouteState::Ready
         },
         maintenance: shoal_manager::maintenance_of(state, service).is_some(),
-        ready_tasks: counts.running_tasks,
+        ready_tasks: running.ready.len() as u64,
         desired_tasks: counts.desired_tasks,
         certificate,
         reasons,

@@ -1,6 +1,6 @@
 use shoal_raft_store::Change;
 use shoal_types::{
-    Id, TaskState,
+    Id, TaskState, Unready,
     format::FeatureLevel,
     object::{Deployment, DeploymentState, Maintenance, MaintenanceState, Sensitive},
     spec::Route,
@@ -125,4 +125,13 @@ fn maintenance_needs_no_tasks_and_ends_with_its_stack() {
     let id = world.service().id;
     world.apply(Change::RemoveService { id });
     assert_eq!(end_orphaned_maintenance(&world.state).len(), 1);
+}
+
+#[test]
+fn a_hung_task_is_reported_at_once_and_is_critical_if_no_other_is_ready() {
+    for (ready, key) in [(0, "service_unready/web"), (1, "task_unready/web")] {
+        let mut world = routed(ready);
+        world.task(2, TaskState::Running, Unready::Hung.prefix());
+        assert_eq!(world.keys(), [key]);
+    }
 }

@@ -1,11 +1,16 @@
-//! Runs the [readiness probe](crate::task::readiness) while a task with routes is starting.
+//! Runs the [readiness probe](crate::task::readiness) of a task with routes, and then its [later probes](recheck).
+
+use std::net::Ipv4Addr;
 
 use shoal_engine::driver::Workload as _;
 use shoal_types::{TaskState, text::error_chain};
 use tracing::warn;
 
 use super::Worker;
-use crate::task::readiness::{Probe, Readiness};
+use crate::task::{
+    readiness::{Probe, Readiness},
+    recheck,
+};
 
 impl Worker {
     pub(super) fn readiness(&self) -> Readiness {
@@ -16,12 +21,14 @@ impl Worker {
         }
     }
 
-    /// A task that a previous agent saw running is not probed again, because a failure would stop a task that serves.
+    /// A task that a previous agent saw running need not become ready again, because a failure would stop a task that serves.
     pub(super) fn needs_probe(&self) -> bool {
+        self.state() == TaskState::Starting && !self.ran_before && self.can_probe()
+    }
+
+    fn can_probe(&self) -> bool {
         let local = self.local();
-        local.status.state == TaskState::Starting
-            && !self.ran_before
-            && !local.task.extensions.routes.is_empty()
+        !local.task.extensions.routes.is_empty()
             && !local.task.attachments.is_empty()
             && !self.context.engine.runtime().is_fake()
     }
@@ -30,12 +37,18 @@ impl Worker {
     pub(super) fn update_probe(&mut self, pid: u32) {
         let task = self.task();
         let routes = &task.extensions.routes;
-        match task.attachments.first().filter(|_| self.needs_probe()) {
+        let is_serving = self.state() == TaskState::Running && self.can_probe();
+        match task
+            .attachments
+            .first()
+            .filter(|_| is_serving || self.needs_probe())
+        {
             Some(_)
                 if self
                     .probe
                     .as_ref()
                     .is_some_and(|probe| probe.routes == *routes) => {}
+            Some(first) if is_serving => self.probe = Some(self.recheck(pid, first.addr)),
             Some(first) => {
                 let start_period = self.health_check().map(|(check, _)| check.start_period);
                 self.probe = Some(Probe::start(
@@ -50,6 +63,27 @@ impl Worker {
         if self.state() == TaskState::Running && !routes.is_empty() {
             self.mark_healthy();
         }
+    }
+
+    fn recheck(&self, pid: u32, addr: Ipv4Addr) -> Probe {
+        let (id, assignments) = (self.id, self.assignments.clone());
+        if self.ran_before {
+            // The saved assignments do not show whether the previous agent reported a failure.
+            let status = self.local().status.clone();
+            self.context.outbox.put(id, status);
+        }
+
+        let routes = self.task().extensions.routes.clone();
+        recheck::start(pid, addr, routes, move || {
+            let set = assignments.borrow();
+            Some(
+                set.as_ref()?
+                    .extensions
+                    .silent_tasks
+                    .as_ref()?
+                    .contains(&id),
+            )
+        })
     }
 
     /// Records that the task may keep its traffic when the agent restarts.

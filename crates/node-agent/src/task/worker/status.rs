@@ -14,6 +14,10 @@ impl Worker {
         match self.readiness() {
             Readiness::TimedOut(error) if transition.unhealthy => transition.err = error,
             _ if transition.unhealthy => transition.err += &self.local().check_output(),
+            // The task's history shows why it was replaced.
+            Readiness::Lapsed(..) if transition.state == TaskState::Shutdown => {
+                transition.err.clone_from(&self.local().status.err);
+            }
             _ => {}
         }
         self.probe = None;

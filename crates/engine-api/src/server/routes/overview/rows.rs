@@ -113,6 +113,7 @@ pub(super) fn task_state(scope: &Scope<'_>, task: &Task) -> (&'static str, Condi
         _ if status.has_failed() => Condition::Failing,
         state if state.is_terminal() => Condition::Idle,
         _ if is_lost() => return ("lost", Condition::Failing),
+        _ if status.unready().is_some() => Condition::Warning,
         TaskState::Running if task.desired.wants_run() => Condition::Healthy,
         _ if status.err.is_empty() => Condition::Changing,
         _ => Condition::Warning,

@@ -592,5 +592,6 @@ fn affects_service(before: Option<&Task>, after: Option<&Task>) -> bool {
     };
     before.desired != after.desired
         || before.node != after.node
+        || before.status.unready() != after.status.unready()
         || (before.status.state != after.status.state && after.status.state >= threshold)
 }

@@ -13,6 +13,7 @@ mod reap;
 mod replicated;
 mod restart;
 mod slot;
+mod unready;
 mod update;
 mod view;
 
@@ -105,6 +106,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
         };
         plan.create(slot, desired);
     }
+    unready::decide(view, &selection.kept, &mut plan);
     reap::decide(view, &selection.kept, &mut plan);
     plan
 }

@@ -4,6 +4,7 @@ mod cron;
 mod drain;
 mod prepare;
 mod restart;
+mod unready;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -7,6 +7,7 @@
 mod channel;
 mod confine;
 mod directory;
+mod scheduling;
 mod spawn;
 mod user_namespace;
 
@@ -14,6 +15,7 @@ pub use self::{
     channel::{Channel, Frame, receive_with_fds, send_with_fds, stream, unexpected},
     confine::{Hooks, Resources, confine},
     directory::{Directory, SocketWatch, empty_root},
+    scheduling::set_time_slice,
     spawn::{Inherited, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn},
     user_namespace::{is_in_user_namespace, mapped_groups},
 };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use shoal_process::{Hooks, confine, empty_root, unexpected};
+use shoal_process::{Hooks, confine, empty_root, set_time_slice, unexpected};
 use tokio::net::UnixListener;
 use tokio::time::{self, Instant};
 
@@ -23,6 +23,9 @@ const MEMORY_PER_CONNECTION: u64 = 128 << 10;
 const RETIREMENT: Duration = Duration::from_hours(24);
 /// Every thread costs idle memory and has its own connection pool.
 const MAX_THREADS: usize = 16;
+/// With the default slice, a thread that shares its CPU with an application can wait for a whole
+/// timer tick, and all its connections wait with it.
+const TIME_SLICE: Duration = Duration::from_micros(100);
 /// The pause after accepting a control connection has failed, for example for lack of descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The size limit for the counters in one message. The daemon kills a worker that sends more than 4 MiB.
@@ -57,6 +60,8 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
 
 fn start(directory: &Path, hooks: Hooks, sockets: &Sockets, table: Vec<u8>) -> io::Result<Router> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
+    // Best effort, because a container may forbid the call.
+    let _ = set_time_slice(TIME_SLICE);
     let resources = confine(&empty_root(directory), ID, hooks)?;
     let connections = max_connections(resources.memory, resources.files);
     let config = Config {

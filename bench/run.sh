@@ -62,7 +62,7 @@ wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) fals
 echo "bench/run.sh: downloading the peers" >&2
 peers=(docker.io docker-cli docker-buildx docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
-! wants router || peers+=(nginx haproxy nghttp2-client)
+! { wants router || wants latency; } || peers+=(nginx haproxy nghttp2-client)
 ! { wants forward || wants deploy; } || peers+=(openssh-server openssh-client)
 ! wants bodies || peers+=(nginx nghttp2-client)
 unpack_peers "$work/tools" "${peers[@]}"

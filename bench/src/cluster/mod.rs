@@ -76,6 +76,8 @@ pub(crate) enum Case {
     Pauses,
     /// The router, compared with nginx, HAProxy, Caddy and Traefik.
     Router,
+    /// The router's 99th percentile on all CPUs, compared with nginx and HAProxy.
+    Latency,
     /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
     Bodies,
     /// Deployments and daily commands through a link with a round trip of 100 ms.
@@ -252,6 +254,7 @@ impl Taken {
 async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
     let measurement = match case {
         Case::Router => router::measure(plan, side, report).boxed_local(),
+        Case::Latency => router::latency::measure(plan, side, report).boxed_local(),
         Case::Bodies => router::measure_bodies(plan, side, report).boxed_local(),
         Case::Deploy => deploy::measure(plan, side, report).boxed_local(),
         Case::Distance => distance::measure(plan, side, report).boxed_local(),
@@ -365,6 +368,7 @@ async fn one_swarm(
             | Case::Migrate
             | Case::Overview
             | Case::Router
+            | Case::Latency
             | Case::Bodies
             | Case::Pauses
             | Case::Storage => continue,

@@ -17,7 +17,11 @@ use crate::{
 const CASE: &str = "router: p99 latency with TLS on all CPUs, 32 clients";
 const REQUESTS: u32 = 16_000;
 
-pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+pub(in crate::cluster) async fn measure(
+    plan: &Plan,
+    side: &Side,
+    report: &mut Report,
+) -> Result<()> {
     let cpus = thread::available_parallelism()?.get();
     let mut site = Site::start(plan, side, "latency", 1).await?;
     site.router_cpus = format!("0-{}", cpus - 1);

@@ -3,7 +3,7 @@
 //! Every proxy runs on one CPU. It receives requests over loopback, and reaches the same backend through the same overlay network.
 
 mod compression;
-mod latency;
+pub(super) mod latency;
 mod peers;
 mod updates;
 mod uploads;
@@ -248,9 +248,7 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
         &updates::measure(&mut site.machines, trials).await?,
         &[],
     );
-    drop(site);
-
-    latency::measure(plan, side, report).await
+    Ok(())
 }
 
 /// Compares the routers of two builds, which run at the same time on one node each.

@@ -46,7 +46,8 @@ impl Planner {
             }
             self.create(draft, task);
         }
-        std::mem::take(&mut self.predecessors).restore(&mut self.index);
+        self.predecessors = Predecessors::default();
+        self.index.count_again(&draft.state);
     }
 
     /// Adds a new task. Its addresses cannot conflict with others, because the allocator never returns an address twice in one

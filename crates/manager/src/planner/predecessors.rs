@@ -1,16 +1,15 @@
-//! Placement during stop-first updates, in which a successor is prepared while its predecessor still runs.
+//! Placement beside the tasks that are being replaced.
 //!
-//! The two tasks never run together, so the successor may share its predecessor's resources and host ports.
+//! A slot counts once in the ranks, so that an update keeps the replicas spread. In a stop-first
+//! update, the successor may also share its predecessor's resources and host ports.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskState,
-    object::{Task, TaskSlot},
+    format::FeatureLevel,
+    object::{Service, Task, TaskSlot},
     spec::UpdateOrder,
 };
 
@@ -19,53 +18,84 @@ use crate::{
     schedule::{NodeIndex, Placer},
 };
 
-/// The running tasks that will stop before their successors start. Kept only while tasks are being placed.
+/// The tasks that have a successor. Kept only while tasks are being placed.
 #[derive(Debug, Default)]
-pub(super) struct Predecessors(BTreeMap<(ServiceId, TaskSlot), Arc<Task>>);
+pub(super) struct Predecessors {
+    /// The running tasks that will stop before their successors start.
+    stopping_first: BTreeMap<(ServiceId, TaskSlot), Arc<Task>>,
+}
 
 impl Predecessors {
-    /// Finds the predecessors in the services of the `unplaced` tasks, and excludes them from the ranks of their nodes.
-    /// Call [`Self::restore`] after the placement.
+    /// Finds the predecessors in the services of the `unplaced` tasks, and excludes them from the
+    /// ranks of their nodes. Call [`NodeIndex::count_again`] after the placement.
     pub(super) fn discount<'a>(
-        state: &State,
+        state: &'a State,
         index: &mut NodeIndex,
         unplaced: impl Iterator<Item = &'a Task>,
     ) -> Self {
-        let mut slots: BTreeMap<ServiceId, BTreeSet<&TaskSlot>> = BTreeMap::new();
-        for task in unplaced.filter(|task| task.desired == Desired::Ready) {
-            slots.entry(task.service).or_default().insert(&task.slot);
+        let mut services: BTreeMap<ServiceId, Vec<&Task>> = BTreeMap::new();
+        for task in unplaced {
+            services.entry(task.service).or_default().push(task);
         }
-        let mut found = BTreeMap::new();
-        for (id, new_slots) in slots {
-            let order = state
-                .service(&id)
-                .map(|service| update_order(state, service));
-            if order != Some(UpdateOrder::StopFirst) {
-                continue;
-            }
-            let prepared = state.tasks_of(id).filter(|t| t.desired == Desired::Ready);
-            let prepared: BTreeSet<&TaskSlot> = prepared.map(|task| &task.slot).collect();
-            for task in state.tasks_of(id) {
-                if task.desired == Desired::Running
-                    && task.status.state == TaskState::Running
-                    && (new_slots.contains(&task.slot) || prepared.contains(&task.slot))
-                {
-                    discount(index, task);
-                    found.insert((id, task.slot.clone()), Arc::clone(task));
-                }
+
+        let mut found = Self::default();
+        for (id, unplaced) in services {
+            // Scaling replaces no task, so it need not read the service's other tasks.
+            let is_waiting = unplaced.iter().any(|task| task.desired == Desired::Ready);
+            if let Some(service) = state.service(&id)
+                && (is_waiting || service.update.is_some())
+            {
+                found.add(state, index, service, &unplaced);
             }
         }
-        Self(found)
+        found
     }
 
-    /// Returns the node of the predecessor of `task`.
+    fn add(&mut self, state: &State, index: &mut NodeIndex, service: &Service, unplaced: &[&Task]) {
+        let stops_first = update_order(state, service) == UpdateOrder::StopFirst;
+        let is_spread = service.replicas() > Some(1) && state.supports(FeatureLevel::CHANGES);
+
+        let mut placed: Vec<&Arc<Task>> = state.tasks_of(service.id).collect();
+        placed.retain(|task| {
+            task.node.is_some() && task.desired.wants_run() && !task.status.state.is_terminal()
+        });
+        placed.sort_by_key(|task| task.meta.created_at);
+        let all = placed
+            .iter()
+            .copied()
+            .map(Arc::as_ref)
+            .chain(unplaced.iter().copied());
+        let newest: BTreeMap<&TaskSlot, &Task> = all.map(|task| (&task.slot, task)).collect();
+
+        for task in placed
+            .iter()
+            .copied()
+            .filter(|task| newest[&task.slot].id != task.id)
+        {
+            let slot = (service.id, task.slot.clone());
+            if stops_first
+                && newest[&task.slot].desired == Desired::Ready
+                && task.desired == Desired::Running
+                && task.status.state == TaskState::Running
+            {
+                index.discount(task);
+                self.stopping_first.insert(slot, Arc::clone(task));
+            } else if is_spread {
+                index.discount(task);
+            }
+        }
+    }
+
+    /// Returns the node of the predecessor that stops before `task` starts.
     pub(super) fn node_of(&self, task: &Task) -> Option<NodeId> {
-        self.0.get(&(task.service, task.slot.clone()))?.node
+        self.stopping_first
+            .get(&(task.service, task.slot.clone()))?
+            .node
     }
 
     /// Places `task` on its predecessor's node, if it fits there once the predecessor has stopped.
     pub(super) fn take_over(&self, index: &mut NodeIndex, task: &mut Task) -> bool {
-        let Some(predecessor) = self.0.get(&(task.service, task.slot.clone())) else {
+        let Some(predecessor) = self.stopping_first.get(&(task.service, task.slot.clone())) else {
             return false;
         };
         let Some(node) = predecessor.node else {
@@ -73,24 +103,7 @@ impl Predecessors {
         };
         index.remove_task(predecessor.id);
         let is_placed = Placer::place_on(index, task, node).is_ok();
-        discount(index, predecessor);
+        index.discount(predecessor);
         is_placed
     }
-
-    /// Counts the predecessors in the ranks again.
-    pub(super) fn restore(self, index: &mut NodeIndex) {
-        for task in self.0.values() {
-            index.set_task(task);
-        }
-    }
-}
-
-/// Indexes `task` as stopping: it holds its resources, but does not count in its node's rank. With a limit of replicas per
-/// node it still counts, because it keeps running if its own successor fails.
-fn discount(index: &mut NodeIndex, task: &Task) {
-    let mut task = task.clone();
-    if task.spec.placement.max_replicas_per_node == 0 {
-        task.desired = Desired::Shutdown;
-    }
-    index.set_task(&task);
 }

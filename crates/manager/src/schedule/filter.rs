@@ -123,7 +123,8 @@ impl Request {
             Filter::Devices => self.has_devices(node),
             Filter::HostPorts => !self.ports.iter().any(|port| info.uses_port(*port)),
             Filter::MaxReplicas => {
-                self.max_replicas == 0 || index.count_of(self.service, node.id) < self.max_replicas
+                self.max_replicas == 0
+                    || index.replicas_on(self.service, node.id) < self.max_replicas
             }
             Filter::Encryption => !self.networks.iter().any(|id| index.is_cut_off(*id, info)),
         }

@@ -10,7 +10,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NetworkId, NodeId, ServiceId, TaskId, TaskState, Timestamp, Version,
+    Desired, NetworkId, NodeId, ServiceId, TaskId, TaskState, Timestamp, Version,
     object::{Network, Node, NodeState, Task},
     spec::{Availability, GenericResource, PortConfig, Protocol, PublishMode},
 };
@@ -33,6 +33,8 @@ pub(crate) struct NodeIndex {
     /// together adjacent, and avoids a hash map's resizing: moving a million claims at once takes
     /// as long as many placements.
     claims: BTreeMap<TaskId, Claim>,
+    /// The tasks that are left out of the ranks while their successors are placed.
+    outgoing: BTreeMap<(ServiceId, NodeId), BTreeSet<TaskId>>,
     failures: IdMap<(ServiceId, Version), Vec<Failure>>,
     encrypted: BTreeSet<NetworkId>,
     pub(crate) encrypts_all: bool,
@@ -84,7 +86,7 @@ pub(crate) struct Rank {
     /// Recent failures of the same service and spec, 0 below [`FAILURE_LIMIT`].
     failures: u64,
     /// Tasks of the same service.
-    service: u64,
+    pub(super) service: u64,
     /// All tasks.
     total: u64,
     pub(crate) node: NodeId,
@@ -172,6 +174,33 @@ impl NodeIndex {
             Some(claim) => self.claim(task.id, claim),
             None => self.remove_task(task.id),
         }
+    }
+
+    /// Leaves `task` out of the ranks until [`Self::count_again`]. It keeps its resources.
+    pub(crate) fn discount(&mut self, task: &Task) {
+        let Some(node) = task.node else { return };
+        self.outgoing
+            .entry((task.service, node))
+            .or_default()
+            .insert(task.id);
+        self.set_task(&Task {
+            desired: Desired::Shutdown,
+            ..task.clone()
+        });
+    }
+
+    /// Ends all discounts. `state` must include the changes that were made since they began.
+    pub(crate) fn count_again(&mut self, state: &State) {
+        let outgoing = std::mem::take(&mut self.outgoing);
+        for task in outgoing.values().flatten().filter_map(|id| state.task(id)) {
+            self.set_task(task);
+        }
+    }
+
+    /// Like [`Self::count_of`], with the discounted tasks, which stay if their successors fail.
+    pub(crate) fn replicas_on(&self, service: ServiceId, node: NodeId) -> u64 {
+        let outgoing = self.outgoing.get(&(service, node)).into_iter().flatten();
+        self.count_of(service, node) + outgoing.filter(|id| self.has_task(**id)).count() as u64
     }
 
     /// Releases the resources that `task` holds on its node.

@@ -173,13 +173,25 @@ impl Branch {
             Self::Split(subtrees) => {
                 // Try the branch with the fewest tasks first, and move on to the next if it is full.
                 let mut order: Vec<usize> = (0..subtrees.len()).collect();
-                order.sort_by_key(|at| subtrees[*at].tasks);
+                order.sort_by_key(|at| (subtrees[*at].tasks, subtrees[*at].branch.fewest_tasks()));
                 order.into_iter().find_map(|at| {
                     let node = subtrees[at].branch.take(index, request, failing)?;
                     subtrees[at].tasks += 1;
                     Some(node)
                 })
             }
+        }
+    }
+
+    /// Returns the number of the service's tasks on the branch's best node.
+    fn fewest_tasks(&self) -> Option<u64> {
+        match self {
+            Self::Whole { .. } => None,
+            Self::Leaf(heap) => heap.peek().map(|rank| rank.0.service),
+            Self::Split(subtrees) => subtrees
+                .iter()
+                .filter_map(|subtree| subtree.branch.fewest_tasks())
+                .min(),
         }
     }
 

@@ -174,6 +174,8 @@ impl Agent {
             loops: Mutex::default(),
             stopping: CancellationToken::new(),
         });
+        let has_rebooted = inner.context.loaded.is_some() && !inner.saved.is_of_this_boot();
+        inner.describe(|node| &mut node.extensions.has_rebooted, has_rebooted);
         // This must precede the session, because managers release the addresses of containers that the description omits.
         let mut attachments = inner.engine.networks().attachment_requests();
         inner.describe(

@@ -178,6 +178,8 @@ extensions! {
         191 => missing_kernel_feature: Option<String>, level BASE;
         /// The results of the node's self-check, the most severe first.
         210 => faults: Vec<crate::object::NodeFault>, level BASE;
+        /// The machine has rebooted, and has not started any task since.
+        220 => has_rebooted: bool, level BASE;
         /// The tasks, on any node, that do not answer this node's router.
         230 => silent_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
     }

@@ -127,7 +127,11 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let hello = timeout(HELLO_TIMEOUT, from_agent.receive())
         .await
         .map_err(|_elapsed| SessionEnd::NoHello)??;
-    let Some(AgentMessage::Hello { node, description }) = hello else {
+    let Some(AgentMessage::Hello {
+        node,
+        mut description,
+    }) = hello
+    else {
         return Err(SessionEnd::NoHello);
     };
     if caller.node != node {
@@ -152,6 +156,10 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
     let level = description.extensions.feature_level;
+    if std::mem::take(&mut description.extensions.has_rebooted) && was_down {
+        end_kept_tasks(store, hub, node).await;
+    }
+
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
         let volumes = &description.extensions.volumes;
@@ -194,6 +202,20 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         to_agent.send(&ManagerMessage::WantsTraffic).await?;
     }
     Ok((session, period, level))
+}
+
+/// Ends the tasks that a reboot has cost `node`. If this fails, the node reports them as failed.
+async fn end_kept_tasks(store: &Store, hub: &Hub, node: NodeId) {
+    let changes = crate::orchestrate::end_after_reboot(&store.state(), node);
+    if changes.is_empty() {
+        return;
+    }
+
+    let at = hub.time.now(hub.clock, store);
+    let proposal = crate::propose::in_parts(store, shoal_raft_store::Command { at, changes });
+    if let Ok(Err(error)) = timeout(DESCRIPTION_TIMEOUT, proposal).await {
+        tracing::warn!(node.id = %node, %error, "failed to end the tasks of a rebooted node");
+    }
 }
 
 /// Returns a request for heartbeats. The period has jitter, so that agents do not all send at once.

@@ -9,6 +9,7 @@ use shoal_types::{
 };
 
 use super::{
+    outage::may_return,
     slot::{SlotSelection, SlotTasks},
     view::{ServiceView, keeps_tasks},
 };
@@ -28,7 +29,11 @@ pub(super) fn choose<'a>(view: &ServiceView<'_>, slots: &[SlotTasks<'a>]) -> Slo
         if view.state.node(id).is_none() {
             selection.surplus.push((*slot, Desired::Remove));
         } else if eligible.binary_search_by_key(id, |node| node.id).is_err() {
-            selection.surplus.push((*slot, Desired::Shutdown));
+            let is_kept =
+                slot.wanted().count() == 1 && slot.wanted().all(|task| may_return(view, task));
+            if !is_kept {
+                selection.surplus.push((*slot, Desired::Shutdown));
+            }
         } else if slot.wanted().next().is_some() || slot.finished(view).is_some() {
             filled.insert(*id);
             selection.kept.push(*slot);

@@ -8,6 +8,7 @@ mod dirty;
 mod enforce;
 mod global;
 mod job;
+mod outage;
 mod plan;
 mod reap;
 mod replicated;
@@ -33,6 +34,7 @@ use self::slot::{SlotTasks, sort_by_slot};
 pub use self::dirty::{is_earlier_failure, is_outdated};
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
+    outage::end_after_reboot,
     plan::{Action, ServicePlan},
     view::{ServiceView, update_order},
 };

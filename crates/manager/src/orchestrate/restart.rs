@@ -10,6 +10,7 @@ use shoal_types::{
 
 use super::{
     dirty::is_dirty,
+    outage::may_return,
     plan::{Action, ServicePlan},
     slot::{SlotTasks, should_restart},
     view::{ServiceView, keeps_tasks, ran, starts_first, update_order},
@@ -45,7 +46,15 @@ pub(super) fn restart_ended(
     let awaited = (replaced || !live.is_empty()) && !succeeded;
     let mut leaving = over.iter().rev().filter(|task| is_leaving(view, task));
     let serves = leaving.next().filter(|_| awaited).map(|task| task.id);
-    for task in over.iter().filter(|task| Some(task.id) != serves) {
+    let is_vacant = serves.is_none()
+        && live
+            .iter()
+            .all(|task| task.node.is_none() && task.desired == Desired::Ready);
+    let lost = over
+        .last()
+        .filter(|task| is_vacant && may_return(view, task));
+    let kept = serves.or(lost.map(|task| task.id));
+    for task in over.iter().filter(|task| Some(task.id) != kept) {
         plan.retire(task, Desired::Shutdown);
     }
     plan.actions.extend(replacement);
@@ -56,7 +65,7 @@ pub(super) fn restart_ended(
         if replaced && task.desired == Desired::Ready {
             // This successor is outdated, and would start together with the replacement.
             plan.retire(task, Desired::Shutdown);
-        } else {
+        } else if lost.is_none() {
             promote(view, slot, task, plan);
         }
     }
@@ -177,7 +186,14 @@ fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan
     let Some(current) = current else { return };
     for task in live.iter().filter(|task| task.id != current.id) {
         let duplicate = !is_dirty(view, task);
-        if duplicate || takes_over(view, current) {
+        if task.node.is_none()
+            && current.status.state == TaskState::Running
+            && task.desired == Desired::Ready
+            && task.not_before != Timestamp::EPOCH
+        {
+            // The task that it was to replace has returned, so it must not count as a restart.
+            plan.retire(task, Desired::Remove);
+        } else if duplicate || takes_over(view, current) {
             plan.retire(task, Desired::Shutdown);
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::Rng;
 use shoal_raft_store::Change;
 use shoal_types::{
-    TaskId, TaskState, Timestamp,
+    Desired, TaskId, TaskState, Timestamp,
     object::{Task, TaskSlot},
 };
 
@@ -167,6 +167,11 @@ impl Planner {
         };
         match placed {
             Ok(()) => {
+                // This precedes the assignment, so a returning node cannot keep a replaced task.
+                if let Some(id) = self.predecessors.lost(task) {
+                    let desired = Desired::Shutdown;
+                    self.push(draft, Change::SetTaskDesired { id, desired });
+                }
                 task.status.state = TaskState::Assigned;
                 task.status.at = now;
                 task.status.message = "scheduler assigned task to node".into();

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, NodeId, ServiceId, TaskState,
+    Desired, NodeId, ServiceId, TaskId, TaskState,
     format::FeatureLevel,
     object::{Service, Task, TaskSlot},
     spec::UpdateOrder,
@@ -16,6 +16,7 @@ use shoal_types::{
 use crate::{
     orchestrate::update_order,
     schedule::{NodeIndex, Placer},
+    stacks::is_down,
 };
 
 /// The tasks that have a successor. Kept only while tasks are being placed.
@@ -23,6 +24,8 @@ use crate::{
 pub(super) struct Predecessors {
     /// The running tasks that will stop before their successors start.
     stopping_first: BTreeMap<(ServiceId, TaskSlot), Arc<Task>>,
+    /// The tasks that are kept on a node that is down.
+    lost: BTreeMap<(ServiceId, TaskSlot), TaskId>,
 }
 
 impl Predecessors {
@@ -73,7 +76,9 @@ impl Predecessors {
             .filter(|task| newest[&task.slot].id != task.id)
         {
             let slot = (service.id, task.slot.clone());
-            if stops_first
+            if task.node.is_some_and(|node| is_down(state, node)) {
+                self.lost.insert(slot, task.id);
+            } else if stops_first
                 && newest[&task.slot].desired == Desired::Ready
                 && task.desired == Desired::Running
                 && task.status.state == TaskState::Running
@@ -84,6 +89,11 @@ impl Predecessors {
                 index.discount(task);
             }
         }
+    }
+
+    /// Returns the predecessor of `task` that is kept on a node that is down.
+    pub(super) fn lost(&self, task: &Task) -> Option<TaskId> {
+        self.lost.get(&(task.service, task.slot.clone())).copied()
     }
 
     /// Returns the node of the predecessor that stops before `task` starts.

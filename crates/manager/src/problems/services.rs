@@ -215,7 +215,11 @@ fn check_replicas(findings: &mut Findings<'_>, service: &Service) {
     let (mut wanted, mut running, mut waiting_since) = (0_u64, 0_u64, None::<Timestamp>);
     let tasks = state.tasks_of(service.id);
     for task in tasks.filter(|task| task.desired.wants_run()) {
-        wanted += 1;
+        wanted += u64::from(
+            !task
+                .node
+                .is_some_and(|node| crate::stacks::is_down(state, node)),
+        );
         running += u64::from(is_running(state, task));
         if task.status.state < TaskState::Running {
             let due = task.meta.created_at.max(task.not_before);

@@ -51,7 +51,9 @@ pub(crate) use self::{
         outdated::{catch_up, outdated, unreported_nodes},
         split,
     },
-    fence::writers::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
+    fence::writers::{
+        has_lost_home, is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer,
+    },
     homes::{adopt::adoptions, directories::directory_records, merge},
     mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
     moves::{

@@ -145,6 +145,7 @@ impl Inner {
             warn!("no manager has answered since the reboot; restarting the saved tasks");
             progress.run_offline();
         }
+        self.describe(|node| &mut node.extensions.has_rebooted, false);
         progress
     }
 

@@ -36,9 +36,11 @@ fn cut_off_the_home(database: &Database) {
     wait_for("a task that waits for the volume", errors, |errors| {
         errors.contains("db-data")
     });
-    assert_eq!(database.starts(), starts);
-    database.restarted_by("a cut of the home", || cluster.heal());
+
+    cluster.heal();
     wait_until_settled(database);
+    database.check("a cut of the home");
+    assert_eq!(database.starts(), starts);
     assert_eq!(database.home(), home);
 }
 

@@ -142,7 +142,7 @@ pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus 
     for task in current {
         let node = task.node.and_then(|id| state.node(&id));
         let is_up = node.is_some_and(|node| node.status.state != NodeState::Down);
-        total += 1;
+        total += u64::from(is_up || node.is_none());
         running += u64::from(is_up && task.status.state == TaskState::Running);
         completed += u64::from(is_job && task.status.state == TaskState::Complete);
     }

@@ -6,6 +6,7 @@ mod discovery;
 mod groups;
 mod maintenance;
 mod operations;
+mod outages;
 mod spread;
 mod world;
 mod writers;

@@ -282,6 +282,11 @@ impl World {
             .state
             .tasks_of(self.state.service_named(service).unwrap().id);
         let mut tasks: Vec<_> = tasks.filter(|task| task.desired.wants_run()).collect();
+        tasks.retain(|task| {
+            !task
+                .node
+                .is_some_and(|node| crate::stacks::is_down(&self.state, node))
+        });
         tasks.sort_by_key(|task| task.slot.clone());
         tasks
     }

@@ -12,7 +12,7 @@ use super::guests::exclusion;
 use crate::volumes::{
     copies::{outage, outdated::superseded, split},
     mounts,
-    nodes::{copy_on, node_name},
+    nodes::{copy_on, is_lost, node_name},
     restore::operations,
     users::tasks_using,
 };
@@ -36,6 +36,13 @@ pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
         || obstructed_move(state, task, node).is_some()
         || followed_volumes(state, task).any(|volume| superseded(state, volume).is_some())
         || split::is_gathered_away(state, task)
+}
+
+/// Returns whether a volume of the task was released or has another home. Unlike [`is_evicted`],
+/// this covers the volumes that were claimed after the task started.
+pub(crate) fn has_lost_home(state: &State, task: &Task) -> bool {
+    let mut volumes = mounts::used(task).filter_map(|name| state.volume(&name));
+    volumes.any(|volume| volume.body.home != task.node) && follows_homes(state, task)
 }
 
 /// Returns whether `state` records every copy that a connecting node reports as sent away.
@@ -149,7 +156,10 @@ pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
     }
 
     let own = state.tasks_of(service.id);
-    let own = own.filter(|other| other.slot == task.slot && !other.desired.wants_run());
+    let own = own.filter(|other| {
+        other.slot == task.slot
+            && (!other.desired.wants_run() || other.node.is_some_and(|node| is_lost(state, node)))
+    });
     let former = state.tasks().filter(|other| {
         other.service_name == task.service_name && state.service(&other.service).is_none()
     });

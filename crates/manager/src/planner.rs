@@ -10,8 +10,10 @@ mod groups;
 mod nodes;
 mod operations;
 mod predecessors;
+mod rebalance;
 mod replaced;
 mod routers;
+mod stability;
 #[cfg(test)]
 mod tests;
 mod volume_queue;
@@ -29,11 +31,11 @@ use rand::Rng;
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
-    object::{EndpointAtBirth, Kind, Service, Task, UpdateState, UpdateStatus},
+    object::{EndpointAtBirth, Kind, Service, Task, TaskSlot, UpdateState, UpdateStatus},
     spec::TaskRoute,
 };
 
-use self::{predecessors::Predecessors, volume_queue::VolumeQueue};
+use self::{predecessors::Predecessors, rebalance::Rebalancer, volume_queue::VolumeQueue};
 use crate::{
     IdMap,
     allocate::Allocator,
@@ -58,6 +60,7 @@ pub struct Planner {
     index: NodeIndex,
     allocator: Allocator,
     predecessors: Predecessors,
+    rebalancer: Rebalancer,
     volumes: VolumeQueue,
     /// The decision for the group of each service that belongs to one.
     groups: IdMap<ServiceId, Arc<Decision>>,
@@ -326,12 +329,19 @@ impl Planner {
         }
         self.services.append(&mut self.unfinished);
         let more = !self.services.is_empty();
+        if !more && draft.len() == 0 {
+            self.rebalance(&mut draft, rng);
+        }
         let wake_at = if more {
             Some(now)
         } else {
             let orphans = self.down.values().map(|since| self.orphans_at(*since));
             let alarms = self.alarms.first().map(|(at, _)| *at);
-            orphans.chain(alarms).chain(self.volumes.wake_at).min()
+            orphans
+                .chain(alarms)
+                .chain(self.volumes.wake_at)
+                .chain(self.rebalancer.wake_at)
+                .min()
         };
         Plan {
             commands: into_commands(draft, now),
@@ -398,6 +408,7 @@ impl Planner {
             return;
         };
         let service = self.allocate_endpoint(draft, service);
+        self.rebalancer.examine(&service);
         let plan = orchestrate::decide(&ServiceView {
             state: &draft.state,
             service: &service,
@@ -464,36 +475,8 @@ impl Planner {
                 },
                 Some(service),
             ) => {
-                let mut task = Box::new(Task {
-                    service_name: service.spec.name.clone(),
-                    slot,
-                    service_labels: shoal_types::spec::pages::without(&service.spec.labels),
-                    spec_version: service.spec_version,
-                    desired,
-                    status: TaskStatus {
-                        at: draft.now,
-                        message: "created".into(),
-                        ..TaskStatus::default()
-                    },
-                    endpoint: EndpointAtBirth {
-                        mode: service.spec.endpoint.mode,
-                        ports: service.spec.endpoint.ports.clone(),
-                    },
-                    not_before,
-                    ..Task::new(
-                        draft.new_task_id(rng),
-                        service.id,
-                        service.spec.task.clone(),
-                    )
-                });
-                let run = service.extensions.runs.active();
-                task.extensions.run = run.map_or(0, |run| run.number);
-                task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
-                let confined = &service.spec.extensions.confined;
-                task.extensions.confined.clone_from(confined);
-                task.extensions.compose = service.spec.extensions.compose;
-                task.extensions.keeps_anonymous =
-                    crate::volumes::anonymous::are_kept(&draft.state, service);
+                let mut task = new_task(draft, service, slot, rng);
+                (task.desired, task.not_before) = (desired, not_before);
                 new_tasks.push(task);
                 return;
             }
@@ -526,7 +509,10 @@ impl Planner {
                     status,
                 }
             }
-            (Action::Forget { task }, _) => Change::RemoveTask { id: task },
+            (Action::Forget { task }, _) => {
+                rebalance::log_failure(&draft.state, task);
+                Change::RemoveTask { id: task }
+            }
             // A removed service gets no new tasks or updates.
             (
                 Action::Create { .. } | Action::Run(_) | Action::SetUpdate(_) | Action::Rollback(_),
@@ -561,6 +547,39 @@ impl Planner {
         };
         self.push(draft, change);
     }
+}
+
+/// Returns a task of `service` that should run at once.
+fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng) -> Box<Task> {
+    let mut task = Box::new(Task {
+        service_name: service.spec.name.clone(),
+        slot,
+        service_labels: shoal_types::spec::pages::without(&service.spec.labels),
+        spec_version: service.spec_version,
+        status: TaskStatus {
+            at: draft.now,
+            message: "created".into(),
+            ..TaskStatus::default()
+        },
+        endpoint: EndpointAtBirth {
+            mode: service.spec.endpoint.mode,
+            ports: service.spec.endpoint.ports.clone(),
+        },
+        ..Task::new(
+            draft.new_task_id(rng),
+            service.id,
+            service.spec.task.clone(),
+        )
+    });
+
+    let run = service.extensions.runs.active();
+    task.extensions.run = run.map_or(0, |run| run.number);
+    task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
+    let confined = &service.spec.extensions.confined;
+    task.extensions.confined.clone_from(confined);
+    task.extensions.compose = service.spec.extensions.compose;
+    task.extensions.keeps_anonymous = crate::volumes::anonymous::are_kept(&draft.state, service);
+    task
 }
 
 /// Splits the draft into commands.

@@ -246,6 +246,10 @@ extensions! {
         /// Replaces the creation time in the name of the task's anonymous volumes. Those names must
         /// stay the same and keep ascending when the cluster's clock is set back.
         53 => anonymous_generation: Option<crate::Timestamp>, level HOSTING;
+        /// The task on another node that stops once this one has proven to work.
+        220 => relieves: Option<crate::TaskId>, level EXTENSIONS;
+        /// The task waits only for its restart delay, so its node may start it without a manager.
+        221 => may_start_alone: bool, level EXTENSIONS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

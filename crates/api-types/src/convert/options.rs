@@ -66,6 +66,7 @@ const KNOWN: &[&str] = &[
     SCHEDULE_OVERLAP,
     SCHEDULE_TIMEOUT,
     SCHEDULE_ZONE,
+    ServiceSpec::REBALANCE_LABEL,
     RESTART,
     RESTART_MAX_DELAY,
     SOCKET,
@@ -96,6 +97,11 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.compose = compose.unwrap_or(false);
     if spec.extensions.compose {
         choice(&spec.labels, RESTART, &[("auto", ())])?;
+        choice(
+            &spec.labels,
+            ServiceSpec::REBALANCE_LABEL,
+            &[("true", ()), ("false", ())],
+        )?;
     }
     if spec.extensions.compose {
         apply_group(spec)?;

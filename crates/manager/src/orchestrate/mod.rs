@@ -11,6 +11,7 @@ mod job;
 mod outage;
 mod plan;
 mod reap;
+pub(crate) mod relief;
 mod replicated;
 mod restart;
 mod slot;
@@ -76,7 +77,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     }
     let mut restarted = BTreeSet::new();
     for slot in &selection.kept {
-        if restart::restart_ended(view, slot, &mut plan) {
+        if relief::advance(view, slot, &mut plan) || restart::restart_ended(view, slot, &mut plan) {
             restarted.insert(slot.at.clone());
         }
     }

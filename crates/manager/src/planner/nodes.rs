@@ -35,6 +35,9 @@ impl Planner {
         }
         for id in touched {
             self.processed.1.insert(id);
+            self.rebalancer
+                .nodes
+                .note(id, draft.state.node(&id).map(AsRef::as_ref), draft.now);
             let tasks = draft.state.tasks_on(id);
             self.services.extend(tasks.map(|task| task.service));
             let Some(node) = draft.state.node(&id).cloned() else {
@@ -51,6 +54,7 @@ impl Planner {
             }
             self.reject_tasks(draft, &node);
         }
+        self.rebalancer.examine_all(&draft.state);
         let global = draft.state.services().filter(|service| {
             matches!(
                 service.spec.mode,

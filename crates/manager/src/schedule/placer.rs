@@ -272,7 +272,7 @@ fn split(
 }
 
 /// Returns the node's value for a spread descriptor. A descriptor that does not name a label has the same value on all nodes.
-fn spread_value(node: &Node, descriptor: &str) -> String {
+pub(super) fn spread_value(node: &Node, descriptor: &str) -> String {
     let lower = descriptor.to_ascii_lowercase();
     let value = if lower.starts_with("node.labels.") {
         node.spec.labels.get(&descriptor["node.labels.".len()..])

@@ -35,6 +35,8 @@ impl ServiceSpec {
     pub const WRITERS_LABEL: &str = "shoal.writers";
     /// See [`Task::may_be_one_shot`](crate::object::Task::may_be_one_shot).
     pub const RESTART_LABEL: &str = "shoal.restart";
+    /// With `false`, the leader never moves a working task of the service by itself.
+    pub const REBALANCE_LABEL: &str = "shoal.rebalance";
 
     /// A service with Docker's defaults for everything else.
     pub fn new(name: impl Into<String>, task: TaskSpec, mode: ServiceMode) -> Self {

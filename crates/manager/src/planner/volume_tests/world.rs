@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    fn plan(&mut self) {
+    pub(super) fn plan(&mut self) {
         let plan = self
             .planner
             .decide(&self.state, Vec::new(), self.now, &mut self.rng);
@@ -156,7 +156,7 @@ impl World {
         self.report(task, state);
     }
 
-    fn report(&mut self, task: &Task, state: TaskState) {
+    pub(super) fn report(&mut self, task: &Task, state: TaskState) {
         self.commit(vec![Change::SetTaskStatus {
             id: task.id,
             reporter: task.node,
@@ -227,9 +227,13 @@ impl World {
         self.settle();
     }
 
-    pub(super) fn wait(&mut self, seconds: u64) {
+    pub(super) fn pass_time(&mut self, seconds: u64) {
         self.now = self.now.after(Duration::from_secs(seconds));
         self.planner.resync(&self.state);
+    }
+
+    pub(super) fn wait(&mut self, seconds: u64) {
+        self.pass_time(seconds);
         self.settle();
     }
 

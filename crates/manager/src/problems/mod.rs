@@ -19,6 +19,7 @@ mod restore;
 mod routes;
 mod run;
 mod services;
+mod spread;
 mod stacks;
 mod tasks;
 #[cfg(test)]

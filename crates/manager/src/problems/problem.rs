@@ -82,6 +82,7 @@ kinds! {
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;
     TaskUnready: "task_unready", "service", critical false;
+    ReplicasConcentrated: "replicas_concentrated", "service", critical false;
     TaskEnded: "task_ended", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;

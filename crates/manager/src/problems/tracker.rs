@@ -72,6 +72,7 @@ impl Tracker {
         time::check(&mut findings, &self.time);
         cluster::check(&mut findings);
         groups::check(&mut findings);
+        super::spread::check(&mut findings);
         deployments::check(&mut findings);
         super::stacks::check(&mut findings);
         super::tokens::check(&mut findings);

@@ -6,6 +6,10 @@ use shoal_types::{
 };
 
 use super::*;
+use crate::{
+    problems::{ProblemKind, Tracker},
+    usage::ClusterUsage,
+};
 
 fn web(replicas: u64) -> ServiceSpec {
     let mut web = spec("web", replicas, Follow, &[]);
@@ -24,7 +28,7 @@ fn counts(world: &World) -> [usize; 3] {
 fn prefer_zones(world: &mut World, spec: &mut ServiceSpec) {
     for (node, zone) in [(1, "a"), (2, "b"), (3, "b")] {
         world.describe(node, |d| {
-            d.engine_labels = [("zone".to_owned(), zone.to_owned())].into()
+            d.engine_labels = [("zone".to_owned(), zone.to_owned())].into();
         });
     }
     spec.task.placement.spread = vec!["engine.labels.zone".to_owned()];
@@ -129,7 +133,7 @@ fn moves_follow_preferences_and_current_constraints() {
 
     let mut world = gathered(World::current(), web(4));
     world.update("web", |web| {
-        web.task.placement.constraints = vec!["node.hostname!=node-2".to_owned()]
+        web.task.placement.constraints = vec!["node.hostname!=node-2".to_owned()];
     });
     rest(&mut world, 200);
     assert_eq!(counts(&world), [2, 0, 2]);
@@ -196,7 +200,7 @@ fn only_stateless_services_of_projects_move() {
         |web| web.extensions.compose = false,
         |web| {
             web.labels
-                .extend([(ServiceSpec::REBALANCE_LABEL.to_owned(), "false".to_owned())])
+                .extend([(ServiceSpec::REBALANCE_LABEL.to_owned(), "false".to_owned())]);
         },
         |web| web.update.order = UpdateOrder::StopFirst,
         |web| web.extensions.single_writer = true,
@@ -228,4 +232,26 @@ fn replicas_leave_a_node_that_stays_sick_unless_all_are() {
     make_sick(&mut world, 2);
     make_sick(&mut world, 3);
     assert_eq!(move_after(&mut world, 600), None);
+}
+
+#[test]
+fn only_a_lasting_and_avoidable_concentration_is_a_problem() {
+    for (constraints, expected) in [(Vec::new(), [false, false, true]), (on_node(1), [false; 3])] {
+        let mut web = web(2);
+        web.task.placement.constraints = constraints;
+        let world = gathered(World::current(), web);
+
+        let mut tracker = Tracker::new(&world.state);
+        let reported = [0, 9, 11].map(|minutes| {
+            let now = world.now.after(Duration::from_mins(minutes));
+            let problems = tracker
+                .update(&world.state, &ClusterUsage::default(), now)
+                .0
+                .list;
+            problems
+                .iter()
+                .any(|problem| problem.kind == ProblemKind::ReplicasConcentrated)
+        });
+        assert_eq!(reported, expected);
+    }
 }

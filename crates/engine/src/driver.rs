@@ -242,6 +242,10 @@ impl<W: Workload> Driver<'_, W> {
         let is_running = observed.running().is_some();
         observed.was_stopped = !is_running && self.stopping.take().is_some();
         observed.stopping = self.stopping.map(|(stop, _)| stop);
+        if matches!(observed.phase, Some(Phase::Created { .. })) {
+            // The health of an earlier run says nothing about this one.
+            self.health = None;
+        }
         observed.health = match &mut self.monitor {
             Some(monitor) if is_running => Some(monitor.latest()),
             None if is_running && self.health.is_none() => self.check().map(|(_, health)| health),

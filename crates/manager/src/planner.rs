@@ -422,9 +422,11 @@ impl Planner {
         if plan.unfinished {
             self.unfinished.insert(id);
         }
+        let earlier = new_tasks.len();
         for action in plan.actions {
             self.apply_action(draft, Some(&service), action, new_tasks, rng);
         }
+        predecessors::mark_restarts(&draft.state, &service, &mut new_tasks[earlier..]);
     }
 
     /// Allocates the service's missing addresses and ports.

@@ -94,8 +94,6 @@ struct Inner {
     failed_copies: watch::Sender<BTreeSet<String>>,
     /// The errors from the last time that networks were applied.
     network_errors: Mutex<Vec<String>>,
-    /// The last session error, while there is no session.
-    trouble: Arc<Mutex<Option<String>>>,
     /// The error from the last attempt to save the assignments.
     save_error: Mutex<Option<String>>,
     /// See [`Agent::suspend`].
@@ -144,6 +142,7 @@ impl Agent {
             outbox: Arc::new(Outbox::default()),
             description: described,
             saved: saved.clone(),
+            trouble: Arc::default(),
         };
         let router_target = watch::Sender::new(None);
         let (requests, reads) = router::Traffic::new(router_target.subscribe());
@@ -161,7 +160,6 @@ impl Agent {
             taken,
             failed_copies: watch::Sender::default(),
             network_errors: Mutex::default(),
-            trouble: Arc::default(),
             save_error: Mutex::default(),
             is_suspended: AtomicBool::new(false),
             has_saved_boot_id: AtomicBool::new(false),
@@ -262,7 +260,7 @@ impl Agent {
     /// Records why the node stays out of its swarm. Until [`Self::join`], tasks from before a reboot are not restarted.
     pub fn suspend(&self, why: String) {
         self.inner.is_suspended.store(true, Ordering::Relaxed);
-        *self.inner.trouble.lock() = Some(why);
+        *self.inner.context.trouble.lock() = Some(why);
     }
 
     /// Keeps a session open with the managers that `dialer` reaches. `serve` answers their requests for this node's
@@ -307,7 +305,7 @@ impl Agent {
                 describing.describe(|node| &mut node.extensions.is_ahead, is_ahead);
             }),
             image_dialer: self.inner.context.images.dialer.clone(),
-            last_error: self.inner.trouble.clone(),
+            last_error: self.inner.context.trouble.clone(),
         };
         let session = tokio::spawn(
             session
@@ -327,7 +325,7 @@ impl Agent {
             // Awaited, so that the session cannot publish another set. The only error is the abort.
             let _ = session.await;
         }
-        self.inner.trouble.lock().take();
+        self.inner.context.trouble.lock().take();
         let mut changed = self.inner.changed.subscribe();
         let mut applied = self.inner.applied.subscribe();
         applied.mark_unchanged();
@@ -464,7 +462,7 @@ impl Agent {
 
     /// Returns why the node has no session with a manager, if it has none.
     pub fn trouble(&self) -> Option<String> {
-        let trouble = self.inner.trouble.lock().clone();
+        let trouble = self.inner.context.trouble.lock().clone();
         trouble.map(|why| format!("this node has no session with a manager: {why}"))
     }
 

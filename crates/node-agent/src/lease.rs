@@ -258,6 +258,20 @@ async fn apply_all(context: &WorkerContext, fences: &mut Fences) -> BTreeSet<Str
     unfenced
 }
 
+/// Returns whether only a manager can tell that this node is still the home of the task's volumes.
+pub(crate) fn may_have_failed_over(
+    context: &WorkerContext,
+    task: &Task,
+    set: &Assignments,
+) -> bool {
+    // Another service may have asked for replicas, and a power failure loses the newest set.
+    let volumes = context.engine.volumes();
+    may_have_replicas(task, set)
+        || mounted_by_task(task)
+            .iter()
+            .any(|name| volumes.has_rounds(name))
+}
+
 /// Fences the created container of `task` if it needs a lease. An error says why it must wait.
 pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), String> {
     let mounted = mounted_by_task(task);
@@ -270,9 +284,7 @@ pub(crate) async fn admit(context: &WorkerContext, task: &Task) -> Result<(), St
     // A set can end the task before its worker is told.
     let is_wanted = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
     if !is_from_manager || !set.tasks.iter().any(is_wanted) {
-        // Another service may have asked for replicas, and a power failure loses the newest set.
-        let volumes = context.engine.volumes();
-        if may_have_replicas(task, &set) || mounted.iter().any(|name| volumes.has_rounds(name)) {
+        if may_have_failed_over(context, task, &set) {
             return Err(
                 "waiting for a manager to confirm that no volume has failed over".to_owned(),
             );

@@ -199,6 +199,14 @@ impl Saved {
         [&self.healthy, &self.ended, &self.ports, &self.updated]
     }
 
+    /// Forgets that the task was healthy and has ended, because it runs again.
+    pub(crate) fn forget_run(&self, task: &TaskId) {
+        for directory in [&self.healthy, &self.ended] {
+            // If the end remains, the next agent only restarts the task once more.
+            let _ = fs::remove_file(directory.join(task.as_str()));
+        }
+    }
+
     /// Deletes the state of one task.
     pub(crate) fn forget_task(&self, task: &TaskId) {
         for directory in self.of_tasks() {

@@ -247,7 +247,7 @@ extensions! {
         /// stay the same and keep ascending when the cluster's clock is set back.
         53 => anonymous_generation: Option<crate::Timestamp>, level HOSTING;
         /// The task on another node that stops once this one has proven to work.
-        220 => relieves: Option<crate::TaskId>, level EXTENSIONS;
+        220 => relieves: Option<crate::TaskId>, level CHANGES;
         /// The task waits only for its restart delay, so its node may start it without a manager.
         221 => may_start_alone: bool, level EXTENSIONS;
     }

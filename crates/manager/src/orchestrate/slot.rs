@@ -5,7 +5,6 @@ use std::sync::Arc;
 use shoal_types::{
     Desired, TaskId, TaskState, Timestamp,
     object::{Task, TaskSlot},
-    spec::RestartCondition,
 };
 
 use super::{
@@ -108,11 +107,7 @@ pub(super) struct SlotSelection<'a> {
 /// Returns whether the restart policy requires a replacement for `task`, which has ended.
 pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, slot: &SlotTasks<'_>) -> bool {
     let policy = &task.spec.restart;
-    let allowed = match policy.condition {
-        RestartCondition::None => false,
-        RestartCondition::OnFailure => task.status.state != TaskState::Complete,
-        RestartCondition::Any => true,
-    };
+    let allowed = policy.condition.restarts_after(task.status.state);
     if !allowed || policy.max_attempts == 0 {
         return allowed;
     }

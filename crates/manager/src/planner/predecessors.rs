@@ -3,11 +3,15 @@
 //! A slot counts once in the ranks, so that an update keeps the replicas spread. In a stop-first
 //! update, the successor may also share its predecessor's resources and host ports.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, NodeId, ServiceId, TaskId, TaskState,
+    Desired, NodeId, ServiceId, TaskId, TaskState, Timestamp,
     format::FeatureLevel,
     object::{Service, Task, TaskSlot},
     spec::UpdateOrder,
@@ -115,5 +119,25 @@ impl Predecessors {
         let is_placed = Placer::place_on(index, task, node).is_ok();
         index.discount(predecessor);
         is_placed
+    }
+}
+
+/// Marks the new tasks that restart a slot whose tasks have all ended.
+pub(super) fn mark_restarts(state: &State, service: &Service, new_tasks: &mut [Box<Task>]) {
+    // A restart must not raise the cluster's feature level, which would rule out a downgrade.
+    if service.spec.mode.is_job() || state.feature_level() < FeatureLevel::EXTENSIONS {
+        return;
+    }
+
+    let occupied = LazyCell::new(|| {
+        let active = state
+            .tasks_of(service.id)
+            .filter(|task| !task.status.state.is_terminal());
+        active.map(|task| &task.slot).collect::<BTreeSet<_>>()
+    });
+
+    for task in new_tasks {
+        task.extensions.may_start_alone =
+            task.not_before != Timestamp::EPOCH && !occupied.contains(&task.slot);
     }
 }

@@ -1,5 +1,6 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
+mod alone;
 mod anonymous;
 mod lease;
 mod owner;
@@ -34,7 +35,7 @@ use shoal_types::{
 use tokio::sync::watch;
 use tracing::warn;
 
-use self::owner::OwnerWatch;
+use self::{alone::Restarts, owner::OwnerWatch};
 use super::{
     blueprint, machine, one_off, one_shot, ports,
     readiness::{Probe, Readiness},
@@ -51,6 +52,8 @@ pub(crate) struct WorkerContext {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,
+    /// The last session error, while there is no session.
+    pub(crate) trouble: Arc<Mutex<Option<String>>>,
     pub(crate) assignments: watch::Receiver<Option<Arc<Assignments>>>,
     /// Published ports that are in use by other processes on the node.
     pub(crate) taken: watch::Receiver<BTreeMap<HostPort, PortUser>>,
@@ -159,6 +162,7 @@ pub(crate) struct Worker {
     requests: Arc<Requests>,
     probe: Option<Probe>,
     owner: Option<OwnerWatch>,
+    restarts: Restarts,
     /// Wakes a task that has links, because the addresses of their targets can change.
     assignments: watch::Receiver<Option<Arc<Assignments>>>,
     /// A previous agent saw the task healthy or ready.
@@ -172,6 +176,7 @@ pub(crate) enum Action {
     Enter(machine::Transition),
     Prepare,
     Start,
+    RestartAlone,
     Delete,
     /// Removes everything that belongs to a task that is no longer assigned.
     Forget,
@@ -187,12 +192,14 @@ impl Workload for Worker {
     fn refresh(&mut self) -> bool {
         self.taken.mark_unchanged();
         self.assignment = self.updates.borrow_and_update().clone();
+        let state = self.state();
+        self.restarts.follow(&mut self.assignment, state);
         let mut transition = None;
         if let Assignment::Task(task) = &self.assignment {
             if !Arc::ptr_eq(&self.task(), task) {
                 self.update_local(|local| local.task = task.clone());
             }
-            transition = Some((task.desired, self.state()));
+            transition = Some((task.desired, state));
         }
         std::mem::replace(&mut self.transition, transition) != transition
     }
@@ -212,6 +219,9 @@ impl Workload for Worker {
             return if is_running { self.stop() } else { forget }.into();
         };
         let state = self.state();
+        if self.restarts.is_due && !(is_running && state.is_terminal()) {
+            return Step::Act(Action::RestartAlone).into();
+        }
         let mut timeout = None;
         let action = if self.requests.removal().is_some() && !self.local().is_removed {
             machine::remove(task.desired, state, container)
@@ -264,6 +274,7 @@ impl Workload for Worker {
             }
             Action::Prepare => self.prepare(&self.task()).await?,
             Action::Start => self.start(&self.task()).await?,
+            Action::RestartAlone => self.restart_alone().await?,
             Action::Delete => {
                 self.delete().await?;
                 self.owner = None;
@@ -363,6 +374,7 @@ impl Workload for Worker {
         tokio::select! {
             () = self.requests.woken() => {}
             () = probed => {}
+            () = self.restarts.wait(&self.context.trouble) => {}
             () = OwnerWatch::changed(self.owner.as_mut()) => {}
             Ok(()) = self.assignments.changed(), if has_links => {}
             Ok(()) = self.taken.changed() => {}
@@ -407,6 +419,7 @@ impl Worker {
             requests,
             probe: None,
             owner: None,
+            restarts: Restarts::default(),
             ran_before,
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ContainerSpec, FileReference, LogDriver};
 use crate::{
-    Id, NetworkId, ObjectId, Shared,
+    Id, NetworkId, ObjectId, Shared, TaskState,
     extension::{ServiceSpecExtensions, TaskSpecExtensions},
     format,
     object::named::{Kind, NamedKind},
@@ -227,6 +227,17 @@ pub enum RestartCondition {
     None,
     OnFailure,
     Any,
+}
+
+impl RestartCondition {
+    /// Returns whether a task whose last state is `state` runs again.
+    pub fn restarts_after(self, state: TaskState) -> bool {
+        match self {
+            Self::None => false,
+            Self::OnFailure => state != TaskState::Complete,
+            Self::Any => true,
+        }
+    }
 }
 
 /// Where tasks may run.

@@ -128,7 +128,7 @@ impl Worker {
         self.set_status(status);
     }
 
-    fn set_status(&self, status: TaskStatus) {
+    pub(super) fn set_status(&self, status: TaskStatus) {
         self.update_local(|local| local.status = status.clone());
         self.context.outbox.put(self.id, status);
     }

@@ -33,6 +33,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
         assignments: watch::channel(None).1,
         taken: watch::channel(BTreeMap::new()).1,
         loaded: None,
+        trouble: Arc::default(),
     };
     let local = LocalStatus {
         task: Arc::new(task.clone()),

@@ -15,7 +15,7 @@ use shoal_types::{
 
 use crate::{data::RunWitness, routes};
 
-type Wrong = (&'static str, String);
+pub(crate) type Wrong = (&'static str, String);
 
 /// A log entry's term, its proposal, and whether it took effect.
 type Entry = (u64, Option<u64>, bool);
@@ -211,7 +211,14 @@ impl Witness {
                 let is_placed = before.as_ref().is_none_or(|task| task.node.is_none());
                 let placed = after.as_ref().filter(|_| is_placed);
                 let capacity = placed.and_then(|task| self.capacity_for(task));
-                own.or(addresses).or(places).or(ports).or(capacity)
+                let moves = after.as_ref().and_then(|after| {
+                    crate::rebalancing::check_move(&self.state, before.as_deref(), after)
+                });
+                own.or(addresses)
+                    .or(places)
+                    .or(ports)
+                    .or(capacity)
+                    .or(moves)
             }
             ObjectChange::Service { before, after } => {
                 let addresses = self.give(

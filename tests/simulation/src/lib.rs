@@ -25,6 +25,7 @@ pub mod membership;
 mod mutants;
 mod network;
 mod projects;
+mod rebalancing;
 pub mod rotation;
 mod routes;
 pub mod scale;
@@ -68,11 +69,17 @@ pub enum Scenario {
     /// A Compose project with shared data, and manager restores. This scenario runs only on
     /// request.
     Projects,
+    /// Stateless Compose services with routes, on sick and flapping nodes. This scenario runs only on request.
+    Rebalancing,
 }
 
 impl Scenario {
     fn has_disks(self) -> bool {
         matches!(self, Self::Stateful | Self::Projects)
+    }
+
+    fn has_routers(self) -> bool {
+        matches!(self, Self::Routed | Self::Rebalancing)
     }
 
     fn of(seed: u64, options: Options) -> Self {
@@ -162,7 +169,8 @@ fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
         _ => shape.random_range(3..=5),
     };
     let is_project = options.scenario == Some(Scenario::Projects);
-    let mut world = if is_project {
+    let is_rebalancing = options.scenario == Some(Scenario::Rebalancing);
+    let mut world = if is_project || is_rebalancing {
         // Restores are simulated only in clusters with one manager.
         World::new(
             seed,
@@ -176,6 +184,8 @@ fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
 
     let script = if is_project {
         projects::run
+    } else if is_rebalancing {
+        rebalancing::run
     } else {
         chaos_then_rest
     };

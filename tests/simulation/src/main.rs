@@ -41,6 +41,9 @@ struct Arguments {
     /// Deploy Compose projects with shared data, and restore the manager.
     #[arg(long, conflicts_with = "routed")]
     projects: bool,
+    /// Make nodes sick and let them flap, and check the moves of replicas.
+    #[arg(long, conflicts_with_all = ["routed", "projects"])]
+    rebalancing: bool,
     /// Inject this mistake, such as NoGroups, to see whether the checks notice it.
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutant>,
@@ -82,6 +85,8 @@ fn main() -> ExitCode {
         mutant: arguments.mutant,
         scenario: if arguments.projects {
             Some(Scenario::Projects)
+        } else if arguments.rebalancing {
+            Some(Scenario::Rebalancing)
         } else {
             arguments.routed.then_some(Scenario::Routed)
         },

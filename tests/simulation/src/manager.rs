@@ -223,7 +223,7 @@ impl World {
         if let Some(lead) = &mut manager.lead {
             lead.liveness.pulse(now);
         }
-        if self.scenario.has_disks() {
+        if self.scenario.has_disks() || self.scenario == crate::Scenario::Rebalancing {
             self.commit_descriptions(host);
             self.start_transfers(host);
         }

@@ -50,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) ahead: i64,
     /// The factor by which effects are slowed.
     pub(crate) slow: u32,
+    /// The disk is read-only: the node reports that, and cannot create containers.
+    pub(crate) is_sick: bool,
     pub(crate) data_addr: IpAddr,
     pub(crate) manager: Option<Manager>,
     pub(crate) agent: Agent,
@@ -65,6 +67,10 @@ impl Host {
         description.extensions.feature_level = self.level;
         let set = self.agent.assignments.as_ref();
         description.extensions.cluster_epoch = set.map_or(0, |set| set.generation.epoch());
+        description
+            .extensions
+            .faults
+            .extend(self.is_sick.then(crate::rebalancing::fault));
         self.disk.describe(&mut description);
         description
     }
@@ -248,6 +254,7 @@ impl World {
             frozen_until: Timestamp::EPOCH,
             ahead: 0,
             slow: 1,
+            is_sick: false,
             data_addr: data_addr(index),
             manager: (index < managers).then(|| {
                 let mut replica = Replica::new(index, members.clone(), &state);
@@ -442,7 +449,7 @@ impl World {
         if self.scenario.has_disks() {
             self.later(host, Duration::ZERO, What::DiskTick);
         }
-        if self.scenario == Scenario::Routed {
+        if self.scenario.has_routers() {
             self.later(host, Duration::ZERO, What::RouterTick);
         }
     }

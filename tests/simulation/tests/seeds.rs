@@ -80,6 +80,21 @@ fn compose_projects_keep_their_volume_data_under_simulated_faults() {
     }
 }
 
+#[test]
+fn rebalancing_ends_with_spread_replicas_on_sick_and_flapping_nodes() {
+    lower_priority();
+    let options = Options {
+        scenario: Some(Scenario::Rebalancing),
+        ..Options::default()
+    };
+    // In the individual seeds, a slot could move while its former task stops on a sick node.
+    for seeds in [0..40, 147..148, 266..267] {
+        if let Some(failure) = run_all(seeds, 1, options, false).1.first() {
+            panic!("{failure} --rebalancing");
+        }
+    }
+}
+
 /// These seeds have found bugs before.
 #[test]
 fn the_simulation_passes_with_seeds_that_previously_failed() {

@@ -134,6 +134,9 @@ impl World {
                 if image == "missing" || !self.has_image(host, &task.spec) {
                     let err = "No such image: missing".to_owned();
                     self.enter(host, id, TaskState::Rejected, "preparing", err);
+                } else if self.hosts[host].is_sick {
+                    let err = "read-only file system".to_owned();
+                    self.enter(host, id, TaskState::Rejected, "preparing", err);
                 } else if !self.is_confirmed(host, id) && self.needs_confirmation(host, &task) {
                     self.begin(host, id, Work::Pause, EFFECT_RETRY);
                     return;

@@ -225,7 +225,7 @@ impl World {
 
     pub(super) fn tell(&mut self, host: usize, node: NodeId, shared: &mut SharedParts) {
         let mut next = assignments_with(shared, &self.manager(host).state, node);
-        if self.scenario == Scenario::Routed {
+        if self.scenario.has_routers() {
             self.hold_stops(host, node, &mut next);
         }
         let manager = self.hosts[host]

@@ -68,7 +68,7 @@ pub(crate) fn run(world: &mut World, rng: &mut StdRng) {
 }
 
 impl World {
-    fn wait(&mut self, duration: Duration) {
+    pub(crate) fn wait(&mut self, duration: Duration) {
         self.run_until(self.now.after(duration));
     }
 

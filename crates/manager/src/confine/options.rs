@@ -8,7 +8,13 @@ use shoal_types::{
 
 use super::rules::{Checked, Confinement};
 
-const FIELD: &str = "Labels";
+/// Returns the API's field for an option. Clients derive the key of the Compose file from it.
+macro_rules! field {
+    ($key:literal) => {
+        concat!("Labels.shoal.container.", $key)
+    };
+}
+
 /// The CPU weight of a container that sets none.
 const DEFAULT_CPU_SHARES: u32 = 1024;
 
@@ -36,18 +42,30 @@ impl Confinement<'_> {
             cpu_quota: _,
         } = options;
 
-        for (is_set, action) in [
-            (*privileged, "run a privileged container"),
-            (*host_pid, "use the host's PID namespace"),
-            (*host_ipc, "use the host's IPC namespace"),
-            (*host_uts, "use the host's UTS namespace"),
-            (*host_cgroup, "use the host's cgroup namespace"),
-            (*host_userns, "use the host's user namespace"),
-            (!runtime.is_empty(), "choose the runtime"),
+        for (is_set, field, action) in [
+            (
+                *privileged,
+                field!("privileged"),
+                "run a privileged container",
+            ),
+            (*host_pid, field!("pid"), "use the host's PID namespace"),
+            (*host_ipc, field!("ipc"), "use the host's IPC namespace"),
+            (*host_uts, field!("uts"), "use the host's UTS namespace"),
+            (
+                *host_cgroup,
+                field!("cgroup"),
+                "use the host's cgroup namespace",
+            ),
+            (
+                *host_userns,
+                field!("userns_mode"),
+                "use the host's user namespace",
+            ),
+            (!runtime.is_empty(), field!("runtime"), "choose the runtime"),
         ] {
             if is_set {
                 return Err(self.refusal(
-                    FIELD,
+                    field,
                     action,
                     "remove that setting, or deploy as an administrator",
                 ));
@@ -57,17 +75,21 @@ impl Confinement<'_> {
         for device in devices {
             self.require(
                 &Allow::Device(device.source().to_owned()),
-                FIELD,
+                field!("devices"),
                 "use a device",
             )?;
         }
         if !apparmor.is_empty() {
-            self.require(&Allow::SecurityOpt, FIELD, "change the AppArmor profile")?;
+            self.require(
+                &Allow::SecurityOpt,
+                field!("apparmor"),
+                "change the AppArmor profile",
+            )?;
         }
         if *cpu_shares > DEFAULT_CPU_SHARES {
             self.require(
                 &Allow::capability("SYS_NICE"),
-                FIELD,
+                field!("cpu_shares"),
                 "raise the CPU weight",
             )?;
         }
@@ -89,7 +111,7 @@ impl Confinement<'_> {
         let Some(owner) = owner else {
             let action = format_args!("share the network of service {name}");
             return Err(self.refusal(
-                FIELD,
+                field!("network_mode"),
                 action,
                 "name a service of the stack that has its own network",
             ));

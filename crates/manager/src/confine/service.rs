@@ -304,19 +304,19 @@ impl Confinement<'_> {
                 let needed = Allow::ForwardAuth(name.clone());
                 self.require(
                     &needed,
-                    "Labels",
+                    "Labels.shoal.route",
                     "send requests to a service outside the stack",
                 )?;
             }
         }
         if host.starts_with('*') {
             let needed = Allow::Host(host.clone());
-            self.require(&needed, "Labels", "route a wildcard host")?;
+            self.require(&needed, "Labels.shoal.route", "route a wildcard host")?;
         }
         for name in auth.iter().chain(cert) {
             let found = state.get_by_name::<kind::Secret>(name);
             let found = found.map(|found| (&found.name, &found.labels));
-            self.file(Allow::Secret, "Labels", name, found)?;
+            self.file(Allow::Secret, "Labels.shoal.route", name, found)?;
         }
         Ok(())
     }

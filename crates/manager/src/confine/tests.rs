@@ -530,3 +530,20 @@ fn a_token_keeps_but_cannot_invent_a_migrated_path() {
         assert_eq!(checked.is_ok(), expected, "{name} {path}");
     }
 }
+
+#[test]
+fn a_refusal_names_the_label_of_its_option() {
+    for (key, value) in [
+        ("privileged", "true"),
+        ("pid", "host"),
+        ("devices", "/dev/fuse"),
+        ("cpu_shares", "2048"),
+        ("network_mode", "service:other"),
+    ] {
+        let mut spec = spec("shop", "shop_web");
+        option(&mut spec, key, value);
+
+        let refusal = shop(&[]).service(&state(), &spec).unwrap_err();
+        assert_eq!(refusal.field, format!("Labels.shoal.container.{key}"));
+    }
+}

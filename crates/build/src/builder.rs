@@ -80,7 +80,10 @@ pub async fn build(
     if let Some(refusal) = check_for(engine, request.clone()).await?.refusal() {
         return Err(BuildError::Request(refusal));
     }
-    let store = engine.images().build_store().for_stack(&request.stack);
+    let store = engine
+        .images()
+        .build_store()
+        .for_stack(&request.stack, request.is_deployment);
     let (file, store) = (Arc::new(file), Arc::new(store));
     let shared = Arc::new(Shared {
         machine,

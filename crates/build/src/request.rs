@@ -58,6 +58,8 @@ pub struct Request {
     pub scope: Option<StackScope>,
     /// The stack that the image is for, or an empty string.
     pub stack: String,
+    /// `shoal deploy` builds the image, so the node may remove it when no deployment needs it.
+    pub is_deployment: bool,
 }
 
 /// The stack that a build is limited to.

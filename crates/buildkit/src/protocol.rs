@@ -53,3 +53,6 @@ pub const SESSION_HOST: &str = "buildkit-session";
 pub const LINT_REQUEST: &str = "frontend.lint";
 /// The type of an error detail that quotes the Dockerfile.
 pub const SOURCE_DETAIL: &str = "github.com/moby/buildkit/errdefs.Source+json";
+
+/// The frontend option of a build by `shoal deploy`. Older daemons ignore its prefix without a warning.
+pub const DEPLOYMENT_OPTION: &str = "input-metadata:shoal.deployment";

@@ -1,67 +1,107 @@
-//! Frees disk space when the data root's file system is nearly full: first the build cache, then the images that were stored
-//! only for tasks.
+//! Applies the bounds of what the node stores for itself, and frees more when the data root's file
+//! system is short of bytes or inodes.
 
 use std::{convert::Infallible, time::Duration};
 
 use anyhow::{Context, Result};
 use shoal_build::{CacheFilter, SpaceLimits};
-use shoal_engine::{Engine, cleanup::free_space_target};
+use shoal_engine::{
+    Engine,
+    cleanup::{ImageCleanup, Target},
+};
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval while other data, such as volumes, keeps the disk nearly full.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Pruning measures every cache mount, so it pauses while other data keeps the disk nearly full.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Cleanup {
+    engine: Engine,
+    min_free_percent: u8,
+    images: ImageCleanup,
+    prune_after: Instant,
+}
 
 /// Runs until it is dropped.
 pub(crate) async fn run(engine: Engine, min_free_percent: u8) -> Infallible {
     if min_free_percent == 0 {
         return std::future::pending().await;
     }
-    let mut is_short = false;
+
+    let mut cleanup = Cleanup {
+        engine,
+        min_free_percent,
+        images: ImageCleanup::default(),
+        prune_after: Instant::now(),
+    };
+    let mut has_failed = false;
     loop {
-        let interval = if is_short {
-            RETRY_INTERVAL
-        } else {
-            CHECK_INTERVAL
-        };
-        tokio::time::sleep(interval).await;
-        let cleaned = clean(&engine, min_free_percent).await;
+        sleep(CHECK_INTERVAL).await;
+        let cleaned = cleanup.run().await;
+
         // A lasting shortage is logged once.
-        if !is_short && let Err(error) = &cleaned {
+        if !has_failed && let Err(error) = &cleaned {
             warn!(error = format!("{error:#}"), "failed to free disk space");
         }
-        is_short = cleaned.is_err();
+        has_failed = cleaned.is_err();
     }
 }
 
-async fn clean(engine: &Engine, min_free_percent: u8) -> Result<()> {
-    let measure = || {
-        let disk = engine.images().disk_space();
-        let disk = disk.context("failed to read the free space of the data root")?;
-        anyhow::Ok(free_space_target(disk, min_free_percent))
-    };
-    let Some(target) = measure()? else {
-        return Ok(());
-    };
-    let filter = CacheFilter {
-        all: true,
-        space: SpaceLimits {
-            min_free: target,
-            ..SpaceLimits::default()
-        },
-        ..CacheFilter::default()
-    };
-    // Images are evicted even if pruning fails.
-    let pruned = shoal_build::prune(engine, filter).await;
-    engine.evict_images(target).await?;
-    let bytes = pruned?.bytes;
-    if bytes > 0 {
-        info!(bytes, "pruned the build cache to free disk space");
+impl Cleanup {
+    /// Each step runs even if an earlier one fails. What can be built or fetched again goes first.
+    async fn run(&mut self) -> Result<()> {
+        let changes = self.engine.images().watch();
+        let bounded = self.images.run(&self.engine, None).await;
+        let Some(target) = self.target().await? else {
+            return Ok(bounded?);
+        };
+
+        let pruned = self.prune_cache(target).await;
+        let evicted = self.images.run(&self.engine, Some(target)).await;
+        // A cached step may be the last user of a removed image's layer.
+        if changes.has_changed()? {
+            self.prune_after = Instant::now();
+        }
+        let pruned = pruned.and(self.prune_cache(target).await);
+
+        bounded.and(evicted)?;
+        pruned?;
+        anyhow::ensure!(
+            self.target().await?.is_none(),
+            "less than {}% of the data root's bytes or inodes are free, and nothing is left to remove; \
+             `shoal system df` shows the disk usage",
+            self.min_free_percent
+        );
+        Ok(())
     }
-    anyhow::ensure!(
-        measure()?.is_none(),
-        "less than {min_free_percent}% of the data root's disk is free, and no unused build cache or task image is \
-         left; `shoal system df` shows the disk usage"
-    );
-    Ok(())
+
+    async fn target(&self) -> Result<Option<Target>> {
+        let disk = self.engine.disk_space().await;
+        let disk = disk.context("failed to read the free space of the data root")?;
+        Ok(Target::of(disk, self.min_free_percent))
+    }
+
+    async fn prune_cache(&mut self, target: Target) -> Result<()> {
+        if Instant::now() < self.prune_after || !target.is_missed(&self.engine).await {
+            return Ok(());
+        }
+
+        // The cache does not know the inodes of its entries, so a lack of them removes all.
+        let min_free = if target.inodes > 0 { 0 } else { target.bytes };
+        let filter = CacheFilter {
+            all: true,
+            space: SpaceLimits {
+                min_free,
+                ..SpaceLimits::default()
+            },
+            ..CacheFilter::default()
+        };
+
+        match shoal_build::prune(&self.engine, filter).await?.bytes {
+            0 => self.prune_after = Instant::now() + PRUNE_INTERVAL,
+            bytes => info!(bytes, "pruned the build cache to free disk space"),
+        }
+        Ok(())
+    }
 }

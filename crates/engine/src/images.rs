@@ -18,6 +18,7 @@ use crate::{
 impl Engine {
     /// Replaces the images that pruning must keep. `is_complete` is false while there may be others.
     pub fn keep_images(&self, references: BTreeSet<String>, is_complete: bool) {
+        self.images().note_submitted(&references);
         *self.inner.kept_images.lock() = KeptImages {
             references,
             is_complete,

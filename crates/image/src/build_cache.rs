@@ -41,8 +41,6 @@ pub enum AssembleError {
     Platforms(#[source] io::Error),
     #[error("failed to record the image")]
     Record(#[from] RecordError),
-    #[error("failed to tag the image")]
-    Index(#[from] IndexError),
 }
 
 /// A build's handle to the image store. Layers that the build uses are kept until the handle is dropped, even if their images
@@ -53,6 +51,7 @@ pub struct BuildStore {
     last_pinned: Mutex<Vec<Digest>>,
     /// See [`Self::for_stack`].
     stack: String,
+    is_deployment: bool,
 }
 
 /// A temporary path on the store's file system. Its content is deleted on drop, or at the next start.
@@ -82,6 +81,7 @@ impl ImageStore {
             operation: Arc::new(Operation::new(&self.inner)),
             last_pinned: Mutex::default(),
             stack: String::new(),
+            is_deployment: false,
         }
     }
 
@@ -252,8 +252,10 @@ impl BuildStore {
     }
 
     /// Marks the images that this build creates as those of `stack`, which are removed with it.
+    /// Those of a deployment are also [evictable](ImageStore::evictable).
     #[must_use]
-    pub fn for_stack(mut self, stack: &str) -> Self {
+    pub fn for_stack(mut self, stack: &str, is_deployment: bool) -> Self {
+        self.is_deployment = is_deployment;
         stack.clone_into(&mut self.stack);
         self
     }
@@ -272,7 +274,9 @@ impl BuildStore {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
+        let deployed_for = self.is_deployment.then(|| self.stack.clone());
         let mut stored = Names {
+            deployed_for: deployed_for.clone(),
             built_for: self.stack.clone(),
             ..Names::default()
         };
@@ -291,10 +295,13 @@ impl BuildStore {
             .blocking(move |inner| {
                 let _no_removal = no_removal;
                 let id = record_image(inner, &configuration, &operation.pins, stored)?;
-                inner.apply(|catalog| {
-                    let tags = tags.into_iter();
-                    tags.flat_map(|tag| catalog.tag_changes(&id, tag)).collect()
-                })?;
+                for tag in tags {
+                    let names = Names {
+                        deployed_for: deployed_for.clone(),
+                        ..Names::tag(Some(tag))
+                    };
+                    record_image(inner, &configuration, &operation.pins, names)?;
+                }
                 Ok(id)
             })
             .await

@@ -15,6 +15,7 @@ use crate::{
     digest::{Digest, ImageId},
     document::ImageDocument,
     image::{HistoryEntry, Image},
+    project_files::{UPLOADS, files_stack},
     reference::{Reference, familiar_key},
 };
 
@@ -99,6 +100,18 @@ pub(crate) struct ImageRecord {
     /// See [`Image::built_for`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) built_for: Option<String>,
+    /// The stack whose deployment has stored it, or an empty string if there is none or a user has
+    /// asked for it too. It is `None` if release 0.4.0 or an earlier one has written the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deployed_for: Option<String>,
+}
+
+impl ImageRecord {
+    /// Makes the image a user's own, which is never evicted.
+    pub(crate) fn keep(&mut self) {
+        self.evictable = false;
+        self.deployed_for = Some(String::new());
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -369,15 +382,31 @@ impl Catalog {
     pub(crate) fn is_evictable(&self, id: &ImageId) -> bool {
         self.stored(id)
             .is_some_and(|stored| stored.record.evictable)
+            || self.deployed_for(id).is_some()
+    }
+
+    /// Returns the stack of an image that only deployments have stored.
+    pub(crate) fn deployed_for(&self, id: &ImageId) -> Option<&str> {
+        let StoredImage { record, document } = &**self.stored(id)?;
+        let stack = match record.deployed_for.as_deref() {
+            Some(stack) => stack,
+            // Release 0.4.0 did not record who gave an image its tag.
+            None if record.evictable || self.tags_of(id).next().is_some() => return None,
+            None if self.digests_of(id).any(|name| name.starts_with(UPLOADS)) => {
+                files_stack(document)?
+            }
+            None => record.built_for.as_deref()?,
+        };
+        Some(stack).filter(|stack| !stack.is_empty())
     }
 
     /// Returns the change that keeps an image from being evicted, if it needs one.
     pub(crate) fn keep_changes(&self, id: &ImageId) -> Vec<Change> {
-        let Some(stored) = self.stored(id).filter(|stored| stored.record.evictable) else {
+        let Some(stored) = self.stored(id).filter(|_| self.is_evictable(id)) else {
             return Vec::new();
         };
         let mut record = stored.record.clone();
-        record.evictable = false;
+        record.keep();
         vec![Change::PutImage(record, stored.document.clone())]
     }
 
@@ -396,7 +425,7 @@ impl Catalog {
             let mut record = stored.record.clone();
             record.tagged_at = now_nanos();
             record.removed = false;
-            record.evictable = false;
+            record.keep();
             changes.push(Change::PutImage(record, stored.document.clone()));
         }
         changes

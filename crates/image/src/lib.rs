@@ -87,6 +87,7 @@ pub use disk_space::DiskSpace;
 pub use distribution::DistributionInfo;
 pub use document::{CONFIG_SCHEMA, DockerFields, DocumentError, Healthcheck, ImageDocument};
 pub use download::{Download, DownloadError};
+pub use evict::{Claim, Evictable};
 pub use hello::HELLO_LABEL;
 pub use image::{HistoryEntry, Image};
 pub use import::ImportError;

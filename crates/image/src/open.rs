@@ -147,6 +147,7 @@ impl ImageStore {
             registry: Registry::new(config.registry)?,
             pins: Arc::default(),
             leases: Leases::default(),
+            claims: Mutex::default(),
             layer_locks: KeyedLocks::default(),
             downloads: Semaphore::new(DOWNLOADS),
             pull_activity: 0.into(),

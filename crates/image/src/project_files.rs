@@ -16,6 +16,7 @@ use tokio::io::AsyncRead;
 use crate::{
     blocking_reader::bridge,
     digest::{Digest, HashingWriter, ImageId},
+    document::ImageDocument,
     image::Image,
     import::ImportError,
     layers::add_archive,
@@ -23,6 +24,8 @@ use crate::{
     store::{ImageStore, Operation},
 };
 
+/// The start of the names of received archives.
+pub(crate) const UPLOADS: &str = "files.invalid/upload@";
 const ARCHIVE: &str = "files.tar";
 const STACK_LABEL: &str = "shoal.files.stack";
 const MAX_ARCHIVE_BYTES: u64 = 3 << 30;
@@ -44,8 +47,8 @@ impl ProjectFiles {
     }
 
     /// Returns the name under which the node that received the archive stores its image.
-    pub fn name(&self) -> String {
-        format!("files.invalid/upload@{}", self.salted("name"))
+    fn name(&self) -> String {
+        format!("{UPLOADS}{}", self.salted("name"))
     }
 
     fn write_layer(&self, archive: impl Read, path: &Path) -> io::Result<()> {
@@ -99,6 +102,7 @@ impl ImageStore {
             });
             let names = Names {
                 digest: Some(files.name()),
+                deployed_for: Some(files.stack),
                 ..Names::default()
             };
             Ok(record_image(
@@ -109,6 +113,14 @@ impl ImageStore {
             )?)
         });
         tokio::join!(work, pump).0
+    }
+
+    /// Returns the image of an archive that is already stored, and keeps it for a deployment.
+    pub async fn claim_project_files(&self, files: &ProjectFiles) -> Option<ImageId> {
+        let _no_removal = self.inner.leases.block_removals().await;
+        let id = self.get(&files.name()).ok()?.id.clone();
+        self.inner.claim(&id, &files.stack);
+        Some(id)
     }
 
     /// Returns the path of the archive, if `image` holds project files of `stack`.
@@ -123,7 +135,11 @@ impl ImageStore {
 impl Image {
     /// Returns the stack whose project files the image holds. Such an image may contain keys.
     pub fn files_stack(&self) -> Option<&str> {
-        let labels = self.config.oci().config().as_ref()?.labels().as_ref()?;
-        labels.get(STACK_LABEL).map(String::as_str)
+        files_stack(&self.config)
     }
+}
+
+pub(crate) fn files_stack(document: &ImageDocument) -> Option<&str> {
+    let labels = document.oci().config().as_ref()?.labels().as_ref()?;
+    labels.get(STACK_LABEL).map(String::as_str)
 }

@@ -426,7 +426,7 @@ impl Pull {
                     manifests,
                     parent: None,
                     for_task,
-                    built_for: String::new(),
+                    ..Names::default()
                 };
                 record_image(inner, &raw, &operation.pins, names)
             })

@@ -37,6 +37,8 @@ pub(crate) struct Names {
     pub(crate) for_task: bool,
     /// The stack that the image is built for, or an empty string.
     pub(crate) built_for: String,
+    /// The stack whose deployment stores the image.
+    pub(crate) deployed_for: Option<String>,
 }
 
 impl Names {
@@ -60,6 +62,10 @@ pub(crate) fn record_image(
     pins.add(&id.0);
     inner.blobs.put(raw).map_err(RecordError::Blob)?;
     let cover = cover::ensure(inner, document.diff_ids(), pins)?;
+    if let Some(stack) = &names.deployed_for {
+        inner.claim(&id, stack);
+    }
+
     inner.update(|catalog| {
         let changes = image_changes(catalog, &id, document, names, cover);
         Ok::<_, RecordError>((changes, id.clone()))
@@ -84,12 +90,22 @@ fn image_changes(
             removed: false,
             evictable: true,
             built_for: Some(names.built_for.clone()),
+            deployed_for: Some(String::new()),
         },
         |stored| stored.record.clone(),
     );
     record.cover = cover;
     record.removed = false;
-    record.evictable &= names.for_task;
+    if let Some(stack) = &names.deployed_for {
+        // A deployment that reproduces a user's image does not take it over.
+        if known.is_none() || catalog.is_evictable(id) {
+            record.evictable = false;
+            record.deployed_for = Some(catalog.deployed_for(id).unwrap_or(stack).to_owned());
+        }
+    } else if !names.for_task {
+        record.keep();
+    }
+
     for manifest in names.manifests {
         if !record.manifests.contains(&manifest) {
             record.manifests.push(manifest);

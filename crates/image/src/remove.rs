@@ -314,6 +314,7 @@ mod tests {
             removed: false,
             evictable: false,
             built_for: None,
+            deployed_for: None,
         };
         catalog.apply(vec![Change::PutImage(record, document)]);
         id

@@ -16,6 +16,7 @@ use crate::{
     catalog::{Catalog, Change, Descriptor, LookupError},
     digest::ImageId,
     disk_space::DiskSpace,
+    evict::Claims,
     image::Image,
     index::{Index, IndexError},
     lease::{Lease, Leases},
@@ -52,6 +53,7 @@ pub(crate) struct Inner {
     pub(crate) registry: Registry,
     pub(crate) pins: Arc<Pins>,
     pub(crate) leases: Leases,
+    pub(crate) claims: Mutex<Claims>,
     pub(crate) layer_locks: KeyedLocks,
     pub(crate) downloads: Semaphore,
     /// Incremented whenever a pull downloads or unpacks more of a layer.
@@ -90,7 +92,9 @@ impl ImageStore {
         let find = || self.get(name_or_id);
         let lease = self.inner.leases.acquire(container, find).await?;
         if self.inner.catalog().is_evictable(&lease.id) {
-            self.inner.note_use(&lease.id);
+            // The caller's thread must not wait for a stalled disk.
+            let (inner, id) = (Arc::clone(&self.inner), lease.id.clone());
+            tokio::task::spawn_blocking(move || inner.note_use(&id));
         }
         Ok(lease)
     }

@@ -149,6 +149,7 @@ impl Options {
                 "cache-imports" => parsed.cache_imports = Import::parse_list(value)?,
                 // These only restate the default behaviour.
                 "dockerfilekey" | "contextkey" | "multi-platform" | "source" | "cmdline" => {}
+                crate::protocol::DEPLOYMENT_OPTION => request.is_deployment = true,
                 "shoal.filter-archive" => parsed.filters_archive = true,
                 "context" => parsed.remote.clone_from(value),
                 "requestid" if value == LINT_REQUEST => parsed.is_lint = true,

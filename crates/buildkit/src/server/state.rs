@@ -41,7 +41,7 @@ pub struct Server {
     pub(super) scope: Option<StackScope>,
     /// The stack that the client builds for, or an empty string.
     pub(super) stack: String,
-    stacks: Arc<Mutex<HashMap<String, StackState>>>,
+    stacks: Arc<Mutex<HashMap<String, (StackState, Instant)>>>,
 }
 
 impl Server {

@@ -136,7 +136,7 @@ pub(super) struct DaemonArgs {
     /// Container label to add to the container metrics, in addition to com.docker.*
     #[arg(long, value_name = "list")]
     pub(super) metrics_label: Vec<String>,
-    /// Percentage of free disk space below which build cache and unused task images are removed; 0 disables the cleanup
+    /// Percentage of free bytes or inodes below which the node removes all that it can spare; 0 disables the automatic cleanup
     #[arg(long, value_name = "percent", default_value_t = 15, value_parser = clap::value_parser!(u8).range(0..=50))]
     pub(super) min_free_disk: u8,
     /// MTU of the default bridge network (default: the MTU of the host's default route)

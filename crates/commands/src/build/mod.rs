@@ -61,6 +61,8 @@ pub(crate) struct Inline {
     pub(crate) dockerfile: Option<String>,
     /// The content of each secret, by ID.
     pub(crate) secrets: HashMap<String, Vec<u8>>,
+    /// The node may remove the image when no deployment needs it.
+    pub(crate) is_deployment: bool,
 }
 
 pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
@@ -173,6 +175,9 @@ fn prepare(
             .map(|list| ("cache-imports".to_owned(), list)),
     );
     let mut set = |key: &str, value: String| drop(options.insert(key.to_owned(), value));
+    if inline.is_deployment {
+        set(protocol::DEPLOYMENT_OPTION, "true".to_owned());
+    }
     let secrets = args.secret.iter().map(|text| attachments::secret(text));
     let secrets = secrets.chain(inline.secrets.into_iter().map(Ok));
     let secrets = secrets.collect::<Result<_>>()?;

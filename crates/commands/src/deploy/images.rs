@@ -108,6 +108,7 @@ fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArg
     }
     let mut inline = Inline {
         dockerfile: build.dockerfile_inline.clone(),
+        is_deployment: true,
         ..Inline::default()
     };
     for used in &build.secrets.0 {

@@ -28,9 +28,9 @@ pub(crate) async fn find(
     query: Query,
 ) -> ApiResult<Json<wire::Committed>> {
     let files = identity(&backend, &caller, &query, query.text("digest"))?;
-    let image = backend.engine.images().get(&files.name());
-    let image = image.map_err(|_| ApiError::not_found("archive", files.digest.as_str()))?;
-    let id = image.id.to_string();
+    let image = backend.engine.images().claim_project_files(&files).await;
+    let image = image.ok_or_else(|| ApiError::not_found("archive", files.digest.as_str()))?;
+    let id = image.to_string();
     Ok(Json(wire::Committed { id }))
 }
 

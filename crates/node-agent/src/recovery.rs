@@ -13,7 +13,6 @@ use shoal_transport::{
     stream::{Stream, read_frame, write_frame},
 };
 use shoal_types::{
-    image::digest_of,
     object::File,
     project_files,
     text::error_chain,
@@ -30,6 +29,8 @@ use crate::{backups, images::ClusterImages};
 const ARCHIVE: &str = "cluster.tar";
 /// The first entry of an image archive.
 const IMAGES_START: &[u8] = b"oci-layout";
+/// The name under which the backup uses its images.
+const HOLDER: &str = "backup";
 const BLOCK: usize = 512;
 const PIPE_BYTES: usize = 256 << 10;
 
@@ -63,6 +64,12 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
             time,
             images,
         } => {
+            // Opening the repository takes long enough for a preview to be removed.
+            let mut leases = Vec::new();
+            for image in &images {
+                leases.extend(engine.images().lease(image, HOLDER).await);
+            }
+
             let files = receive_files(stream).await?;
             let restic = backups::open(engine, &repository).await?;
             let tags = Tags {
@@ -72,7 +79,9 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
                 time,
             };
             let work = save(engine, peers, &restic, &tags, &files, images);
-            until_closed(stream, work).await
+            let saved = until_closed(stream, work).await;
+            drop(leases);
+            saved
         }
         Request::Read { repository, id } => {
             let restic = backups::open(engine, &repository).await?;
@@ -136,7 +145,7 @@ async fn save(
     files: &[u8],
     images: Vec<String>,
 ) -> Result<Part> {
-    let (mut ids, mut missing) = (Vec::new(), Vec::new());
+    let (mut leases, mut missing) = (Vec::new(), Vec::new());
     for image in images {
         let fetch = ImageFetch {
             image,
@@ -144,7 +153,10 @@ async fn save(
             is_cluster_image: true,
         };
         match peers.prefetch(&fetch).await {
-            Ok(()) => ids.extend(digest_of(&fetch.image).map(str::to_owned)),
+            Ok(()) => match engine.images().lease(&fetch.image, HOLDER).await {
+                Ok(lease) => leases.push(lease),
+                Err(_removed) => missing.push(fetch.image),
+            },
             Err(error) => {
                 let error = error_chain(&error);
                 warn!(
@@ -155,6 +167,8 @@ async fn save(
             }
         }
     }
+
+    let ids: Vec<String> = leases.iter().map(|image| image.id.to_string()).collect();
 
     // After an error, the pipe stays open until restic has been stopped. Otherwise restic would
     // store the truncated archive as a complete backup.

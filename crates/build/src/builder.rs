@@ -125,12 +125,11 @@ pub async fn build(
     for warning in check_for(engine, request.clone()).await?.warnings {
         client.report(Event::Warning(&warning));
     }
-    let images = images?;
     if shared.cache_grew.load(Ordering::Relaxed) {
         trim(engine).await;
     }
     let unused_args = unused(&file, &request.args);
-    Ok(Built::new(engine.clone(), store, images, unused_args))
+    Ok(Built::new(engine.clone(), store, images?, unused_args))
 }
 
 /// Parses the Dockerfile, and plans it for each platform. Blocks.

@@ -1,6 +1,6 @@
 //! Lists and prunes the build cache.
 
-use std::{collections::BTreeSet, fs, io, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
 use rustix::fs::{FlockOperation, flock};
 use shoal_engine::runtime::tree_size;
@@ -24,6 +24,11 @@ pub struct Pruned {
 /// BuildKit's names for a step and for the directory of a cache mount.
 const STEP: &str = "regular";
 const CACHE: &str = "exec.cachemount";
+
+/// The most steps, including those whose layer belongs to an image.
+const MAX_STEPS: usize = 4096;
+/// How long a cache mount stays after its last use.
+const MOUNT_LIFETIME: Duration = Duration::from_hours(30 * 24);
 
 /// A step, or the directory of a cache mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -189,15 +194,26 @@ fn cache_limit(total: u64) -> u64 {
     }
 }
 
-/// Removes the least recently used steps until the rest fit the limit, not counting the layers of images. Runs after each
-/// build, so a failure is retried after the next.
+/// Returns the most steps that no image shares, on a disk of `total` bytes. Even a tiny step costs
+/// inodes, memory and time at the daemon's start.
+fn step_limit(total: u64) -> u64 {
+    (total >> 23).clamp(128, 1024)
+}
+
+/// Removes the least recently used steps until the rest fit the limits, and the expired cache
+/// mounts. Runs after each build, so a failure is retried after the next.
 pub(crate) async fn trim(engine: &Engine) {
     let images = engine.images().clone();
-    let most = cache_limit(images.disk_space().map_or(0, |disk| disk.total));
-    let all = images.clone();
-    let gone = blocking(move || surplus(&all, most)).await;
+    let gone = blocking(move || {
+        if let Err(error) = expire_mounts(&images) {
+            tracing::warn!(%error, "failed to remove expired cache mounts");
+        }
+        surplus(&images, images.disk_space().map_or(0, |disk| disk.total))
+    })
+    .await;
+
     if !gone.is_empty()
-        && let Err(error) = images.forget_steps(gone).await
+        && let Err(error) = engine.images().forget_steps(gone).await
     {
         tracing::warn!(
             error = error_chain(&error),
@@ -206,14 +222,43 @@ pub(crate) async fn trim(engine: &Engine) {
     }
 }
 
-/// Returns the least recently used steps that do not fit into `most` bytes, not counting the layers of images.
-fn surplus(images: &ImageStore, most: u64) -> Vec<ImageId> {
-    let (mut counted, mut bytes) = (layers_of_images(images), 0);
-    let surplus = images.steps().into_iter().rev().filter(|step| {
-        bytes += count_new_layers(step, &mut counted);
-        bytes > most
-    });
-    surplus.map(|step| step.id.clone()).collect()
+fn expire_mounts(images: &ImageStore) -> io::Result<u64> {
+    let caches = images.caches_dir();
+    let expired = fs::read_dir(&caches)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| {
+            let age = entry.metadata().ok()?.modified().ok()?.elapsed().ok()?;
+            (age > MOUNT_LIFETIME).then(|| entry.file_name().to_string_lossy().into_owned())
+        });
+    empty(&caches, &expired.collect(), || images.scratch())
+}
+
+/// Returns the least recently used steps that exceed the limits for a disk of `total` bytes, not
+/// counting the layers of images.
+fn surplus(images: &ImageStore, total: u64) -> Vec<ImageId> {
+    let shared = layers_of_images(images);
+    let (mut counted, mut bytes, mut unshared) = (shared.clone(), 0, 0);
+
+    let surplus = images
+        .steps()
+        .into_iter()
+        .rev()
+        .enumerate()
+        .filter(|(newer, step)| {
+            let is_unshared = step
+                .diff_ids()
+                .last()
+                .is_none_or(|top| !shared.contains(top));
+            unshared += u64::from(is_unshared);
+            bytes += count_new_layers(step, &mut counted);
+
+            bytes > cache_limit(total)
+                || *newer >= MAX_STEPS
+                || (is_unshared && unshared > step_limit(total))
+        });
+    surplus.map(|(_, step)| step.id.clone()).collect()
 }
 
 /// Adds the layers of a step to `counted`, and returns the size of those that were not in it.
@@ -249,6 +294,24 @@ fn empty(caches: &Path, ids: &BTreeSet<String>, scratch: impl Fn() -> Scratch) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn tiny_steps_are_limited_by_their_number() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = shoal_engine::image::ImageConfig::new(dir.path());
+        let images = ImageStore::open(config).await.unwrap();
+        let build = images.build_store();
+        for key in 0..130 {
+            build
+                .keep(&key.to_string(), Vec::new(), |_| Ok(()))
+                .await
+                .unwrap();
+        }
+
+        assert_eq!(surplus(&images, 1 << 30).len(), 2);
+        assert!(surplus(&images, 2 << 30).is_empty());
+    }
 
     #[test]
     fn the_cache_limit_follows_the_size_of_the_disk() {

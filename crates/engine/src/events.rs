@@ -172,6 +172,9 @@ impl Events {
         if pulls.get(image).is_some_and(|ended| *ended >= began) {
             return false;
         }
+
+        // Pulls that share their work finish together.
+        pulls.retain(|_, ended| ended.elapsed().as_secs() < 60);
         pulls.insert(image.to_owned(), Instant::now());
         true
     }

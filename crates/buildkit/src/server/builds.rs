@@ -115,6 +115,10 @@ impl Build {
 pub(super) struct Builds(Arc<Mutex<HashMap<String, Weak<Build>>>>);
 
 impl Builds {
+    pub(super) fn has_clones(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     /// Finds a result among all running builds, because one build can use another's result as a context.
     pub(super) fn result(&self, id: &str) -> Option<Arc<Built>> {
         let all: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();

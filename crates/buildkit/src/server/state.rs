@@ -1,6 +1,10 @@
 //! The state that all calls to the server share.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use shoal_build::{BuildError, Request, StackScope};
@@ -11,6 +15,9 @@ use crate::grpc::Status;
 
 /// The state that the clients of one stack share.
 type StackState = (Sessions, Builds, ContextCache, Uploads);
+
+/// How long that state stays after the last request of a stack without connections.
+const STACK_LIFETIME: Duration = Duration::from_mins(30);
 
 /// Rejects resource limits that would be invalid for a container.
 pub type LimitCheck = fn(&Request) -> Result<(), BuildError>;
@@ -64,7 +71,14 @@ impl Server {
     #[must_use]
     pub fn for_stack(&self, scope: StackScope) -> Self {
         let mut stacks = self.stacks.lock();
-        let state = stacks.entry(scope.stack.clone()).or_default();
+        stacks.retain(|_, ((_, builds, ..), used)| {
+            builds.has_clones() || used.elapsed() < STACK_LIFETIME
+        });
+
+        let (state, used) = stacks
+            .entry(scope.stack.clone())
+            .or_insert_with(|| (StackState::default(), Instant::now()));
+        *used = Instant::now();
         let (sessions, builds, contexts, uploads) = state.clone();
         Self {
             sessions,

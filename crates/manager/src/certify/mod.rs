@@ -6,6 +6,7 @@
 mod dns_job;
 mod execute;
 mod plan;
+pub(crate) mod previews;
 mod run;
 mod schedule;
 pub(crate) mod served;

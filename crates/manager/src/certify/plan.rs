@@ -18,6 +18,7 @@ use shoal_types::{
 };
 
 use super::{
+    previews,
     schedule::{self, HOUR, Pause},
     step::{Job, Step},
     wildcard,
@@ -98,6 +99,7 @@ impl Certifier {
         };
         self.note_version(cluster.meta.version);
         let managed = managed_hosts(view.state);
+        let surplus = previews::surplus(view.state, &managed);
         let mut wanted = managed.clone();
         self.hosts
             .retain(|name, host| host.is_busy || wanted.contains(name.as_str()));
@@ -121,7 +123,7 @@ impl Certifier {
                     shared: &self.shared,
                 };
                 decision.next(rng)
-            } else if view.now < keep_until {
+            } else if view.now < keep_until && !surplus.contains(name.as_str()) {
                 Next::Wait(Some(keep_until))
             } else {
                 let id = certificate.id.erase();

@@ -158,6 +158,9 @@ pub(super) fn start(state: &State, stack: &str, id: Id<kind::StackRecord>) -> Ve
     };
     let mut changes = replace(state, stack, id, body);
     changes.extend(step.draft.into_changes());
+    if expires(state, stack) {
+        changes.extend(crate::certify::previews::mark(state, stack));
+    }
     changes
 }
 

@@ -1,7 +1,5 @@
 //! Deletes the volumes, logs and images of a removed stack.
 
-use std::{fs, path::Path, time::Duration};
-
 use futures_util::future::BoxFuture;
 use shoal_image::{Image, Removal, private_prefix};
 use shoal_types::{
@@ -9,17 +7,11 @@ use shoal_types::{
     spec::stack_of,
     text::error_chain,
 };
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{
-    engine::Engine, error::EngineError, json_file, owner::Stage, row::Row, spawn::blocking,
-    volumes::Volume,
+    engine::Engine, error::EngineError, owner::Stage, row::Row, spawn::blocking, volumes::Volume,
 };
-
-/// Holds the answers to completed requests, below the directory of the volumes. Restored managers
-/// may repeat a request when the name belongs to another stack.
-const ANSWERS: &str = ".purged";
-const ANSWERS_KEPT: Duration = Duration::from_hours(90 * 24);
 
 impl Engine {
     /// Returns whether a task of `stack` still has a container.
@@ -36,9 +28,7 @@ impl Engine {
     /// Deletes the data of a stack that has no tasks on this node.
     pub fn purge_stack<'a>(&'a self, request: &'a PurgeRequest) -> BoxFuture<'a, PurgeReport> {
         Box::pin(async move {
-            let directory = self.volumes().dir().join(ANSWERS);
-            let path = directory.join(format!("{:016x}", request.key));
-            if let Ok(Some(report)) = json_file::read(&path) {
+            if let Some(report) = self.volumes().purge_answer(request.key) {
                 return report;
             }
 
@@ -60,7 +50,7 @@ impl Engine {
             blocking(move || {
                 volumes.purge_replicas(&request, &mut report);
                 if report.error.is_none() {
-                    store_answer(&directory, &path, &report);
+                    volumes.store_purge_answer(request.key, &report);
                 }
                 report
             })
@@ -155,25 +145,4 @@ fn image_names(request: &PurgeRequest, image: &Image) -> Vec<String> {
         tags.clear();
     }
     tags
-}
-
-/// A failure is only logged, because a full disk must not prevent a removal.
-fn store_answer(directory: &Path, path: &Path, report: &PurgeReport) {
-    let _ = fs::create_dir_all(directory);
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let written = entry.metadata().and_then(|metadata| metadata.modified());
-        if written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ANSWERS_KEPT)) {
-            let _ = fs::remove_file(entry.path());
-        }
-    }
-
-    // The removed volumes must not return after a power cut.
-    let stored =
-        json_file::sync_parent(directory).and_then(|()| json_file::write_durably(path, report));
-    if let Err(error) = stored {
-        warn!(
-            error = error_chain(&error),
-            "failed to record the removal of a stack"
-        );
-    }
 }

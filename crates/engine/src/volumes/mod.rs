@@ -25,6 +25,7 @@ pub(crate) mod plugin_client;
 #[cfg(test)]
 mod plugin_tests;
 mod protected;
+mod purged;
 mod record;
 mod remove;
 mod scratch;

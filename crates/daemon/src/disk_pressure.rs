@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use shoal_build::{CacheFilter, SpaceLimits};
 use shoal_engine::{
     Engine,
-    cleanup::{ImageCleanup, Target},
+    cleanup::{ImageCleanup, LayerCleanup, Target},
 };
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -20,6 +20,7 @@ struct Cleanup {
     engine: Engine,
     min_free_percent: u8,
     images: ImageCleanup,
+    layers: LayerCleanup,
     prune_after: Instant,
 }
 
@@ -33,6 +34,7 @@ pub(crate) async fn run(engine: Engine, min_free_percent: u8) -> Infallible {
         engine,
         min_free_percent,
         images: ImageCleanup::default(),
+        layers: LayerCleanup::default(),
         prune_after: Instant::now(),
     };
     let mut has_failed = false;
@@ -53,8 +55,10 @@ impl Cleanup {
     async fn run(&mut self) -> Result<()> {
         let changes = self.engine.images().watch();
         let bounded = self.images.run(&self.engine, None).await;
+        let limited = self.layers.run(&self.engine, None).await;
         let Some(target) = self.target().await? else {
-            return Ok(bounded?);
+            bounded?;
+            return Ok(limited?);
         };
 
         let pruned = self.prune_cache(target).await;
@@ -64,8 +68,10 @@ impl Cleanup {
             self.prune_after = Instant::now();
         }
         let pruned = pruned.and(self.prune_cache(target).await);
+        let discarded = self.layers.run(&self.engine, Some(target)).await;
 
         bounded.and(evicted)?;
+        limited.and(discarded)?;
         pruned?;
         anyhow::ensure!(
             self.target().await?.is_none(),

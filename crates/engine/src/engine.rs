@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     blueprint::NetworkMode,
+    cleanup::Readers,
     container::make::SharedFile,
     defaults::Defaults,
     events::Events,
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     /// Held by the thread that serves such a request.
     pub(crate) volume_transfer: Mutex<crate::volumes::moves::LivePasses>,
     pub(crate) kept_images: Mutex<KeptImages>,
+    pub(crate) layer_readers: Readers,
     pub(crate) samples: Samples,
     pub(crate) task_logs: Arc<TaskLogs>,
 }

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::{
+    cleanup::Readers,
     container::{ports::Holders, stand_ins::StandIns},
     defaults::Defaults,
     driver,
@@ -135,6 +136,7 @@ impl Engine {
             execs: Execs::default(),
             exec_ended: Notify::new(),
             kept_images: Mutex::default(),
+            layer_readers: Readers::default(),
             samples: Samples::new(config.usage_interval),
             task_logs: Arc::new(TaskLogs::new(kept_logs)),
             volume_request: Mutex::default(),

@@ -6,4 +6,4 @@ mod tree;
 
 pub use replace::{Durability, replace, replace_via};
 #[cfg(target_os = "linux")]
-pub use tree::{remove_tree, remove_tree_at, tree_size};
+pub use tree::{remove_tree, remove_tree_at, tree_size, tree_usage};

@@ -44,20 +44,32 @@ pub fn remove_tree_at(parent: impl AsFd, name: impl Arg) -> Result<(), Errno> {
 
 /// Sums the lengths of the files below a directory, and counts hard links once.
 pub fn tree_size(directory: &Path) -> io::Result<u64> {
-    let (mut bytes, mut linked) = (0_u64, HashSet::new());
+    Ok(sum(directory, |stat| stat.st_size.unsigned_abs())?.0)
+}
+
+/// Returns the bytes that the files below a directory occupy, and the number of its entries.
+pub fn tree_usage(directory: &Path) -> io::Result<(u64, u64)> {
+    sum(directory, |stat| {
+        stat.st_blocks.unsigned_abs().saturating_mul(512)
+    })
+}
+
+fn sum(directory: &Path, size: fn(&fs::Stat) -> u64) -> io::Result<(u64, u64)> {
+    let (mut bytes, mut entries, mut linked) = (0_u64, 0, HashSet::new());
     let visit = |parent: BorrowedFd<'_>, name: &CStr| {
         let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if !is_directory && (stat.st_nlink == 1 || linked.insert((stat.st_dev, stat.st_ino))) {
-            bytes = bytes.saturating_add(stat.st_size.unsigned_abs());
+            bytes = bytes.saturating_add(size(&stat));
         }
+        entries += 1;
         Ok(is_directory)
     };
 
     // The dot follows a link to the directory itself.
     let path = CString::new(directory.join(".").as_os_str().as_bytes())?;
     walk(CWD, &path, visit, |_, _| Ok(()))?;
-    Ok(bytes)
+    Ok((bytes, entries))
 }
 
 /// A directory that the walk is in.

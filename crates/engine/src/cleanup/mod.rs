@@ -2,10 +2,12 @@
 //! always applies, and gives up more when the disk is nearly full.
 
 mod images;
+mod layers;
 
 use shoal_image::DiskSpace;
 
-pub use self::images::ImageCleanup;
+pub(crate) use self::layers::Readers;
+pub use self::{images::ImageCleanup, layers::LayerCleanup};
 use crate::{engine::Engine, spawn::blocking};
 
 /// A cleanup frees this many percent of the disk beyond the minimum, so that the next one is not

@@ -337,7 +337,16 @@ impl Files {
     async fn lock(&self) -> (Option<OwnedMutexGuard<()>>, Option<Claim>) {
         match self.entry() {
             Some(entry) => Some(entry.files.acquire(Priority::Transfer).await).unzip(),
-            None => (None, None),
+            None => (
+                Some(
+                    self.engine
+                        .inner
+                        .layer_readers
+                        .add(self.container.id())
+                        .await,
+                ),
+                None,
+            ),
         }
     }
 

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use shoal_fs::{remove_tree, tree_size};
 use tokio::task::spawn_blocking;
 
+use super::discard::DISCARDED;
 use super::error::{DeleteError, OperationError};
 use super::executor::join;
 use super::runtime::Runtime;
@@ -99,6 +100,9 @@ impl Runtime {
     /// Returns the size in bytes of the container's writable layer, counting each file once. The container may
     /// keep writing meanwhile. This call blocks.
     pub fn layer_size(&self, id: &str) -> io::Result<u64> {
+        if self.check_layer(id).is_err() {
+            return Ok(0);
+        }
         tree_size(self.changes(id, false)?.path())
     }
 }
@@ -122,7 +126,10 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
     if keep == Keep::default() {
         put_aside(state, &aside.join("state")).map_err(failed(state))?;
     } else {
-        for name in ["upper", "work", "copy"].iter().filter(|_| !keep.layer) {
+        for name in ["upper", "work", "copy", DISCARDED]
+            .iter()
+            .filter(|_| !keep.layer)
+        {
             let path = state.join(name);
             put_aside(&path, &aside.join(name)).map_err(failed(&path))?;
         }

@@ -4,6 +4,7 @@ mod attach;
 mod config;
 mod connection;
 mod data;
+mod discard;
 mod discovery;
 mod dropped;
 mod error;

@@ -76,6 +76,9 @@ impl Runtime {
             (Reply::Done, _) => {}
             (other, _) => return Err(unexpected(id, other)),
         }
+        self.check_layer(id)
+            .map_err(|error| OperationError::Step(error.to_string()))?;
+
         let (own, rootfs) = (self.inner.paths.container(id), rootfs.clone());
         let storage = self.storage_driver();
         self.inner.layers.unmounted(id).await;

@@ -112,6 +112,8 @@ impl Runtime {
 
     /// Returns a container's changes. Without `with_data`, only the metadata of the files is valid. This call blocks.
     pub fn changes(&self, id: &str, with_data: bool) -> io::Result<Changes> {
+        self.check_layer(id)?;
+
         let own = self.inner.paths.container(id);
         let mut computed = None;
         if own.copy().exists() {

@@ -78,7 +78,12 @@ impl TaskLogs {
 
         let budget = limits.budget(disk, logs.iter().map(|log| log.bytes).sum());
         let mut result = Ok(());
-        for (log, bytes) in plan(&logs, now.before(limits.max_age()), budget) {
+        for (log, bytes) in plan(
+            &logs,
+            now.before(limits.max_age()),
+            budget,
+            limits.max_files(disk),
+        ) {
             let shortened = shorten(&self.dir.join(log.name.file_name()), bytes);
             result = result.and(shortened);
         }

@@ -10,7 +10,10 @@ use shoal_types::Timestamp;
 
 use super::name::{LogName, Outcome};
 
-const MAX_FILES: u64 = 20_000;
+pub(super) const MAX_FILES: u64 = 20_000;
+const MIN_FILES: u64 = 500;
+/// Between those numbers, a node keeps one file for this many bytes of its size limit.
+const BYTES_PER_FILE: u64 = 200 << 10;
 pub(super) const MAX_FILES_PER_SERVICE: u64 = 2_000;
 /// A task that fails sooner than this repeats a failure of its predecessor.
 const SHORT_RUN: Duration = Duration::from_mins(10);
@@ -34,6 +37,17 @@ impl LogLimits {
     pub(crate) fn reserve_of(self, disk: DiskSpace) -> u64 {
         self.reserve
             .unwrap_or_else(|| (disk.total / 10).min(1 << 30))
+    }
+
+    /// Returns the number of files that kept logs may have.
+    pub(super) fn max_files(self, disk: DiskSpace) -> u64 {
+        let bytes = self.size.unwrap_or(0).max(disk.total / 10);
+        let files = (bytes / BYTES_PER_FILE).clamp(MIN_FILES, MAX_FILES);
+        if disk.inodes == 0 {
+            files
+        } else {
+            files.min(disk.inodes / 10)
+        }
     }
 
     /// Returns the bytes that kept logs may have, if they now have `used`.
@@ -62,18 +76,18 @@ struct Quota {
 }
 
 /// Returns the logs to shorten, each with the number of its newest bytes that stay.
-pub(super) fn plan(logs: &[Kept], oldest: Timestamp, bytes: u64) -> Vec<(&Kept, u64)> {
+pub(super) fn plan(logs: &[Kept], oldest: Timestamp, bytes: u64, files: u64) -> Vec<(&Kept, u64)> {
     let (expired, logs): (Vec<&Kept>, Vec<&Kept>) =
         logs.iter().partition(|log| log.written_at < oldest);
     let mut cuts: Vec<_> = expired.into_iter().map(|log| (log, 0)).collect();
 
-    let files = MAX_FILES;
     for (stack, quota) in divide(logs, Quota { bytes, files }, |name| &name.stack) {
         for (service, quota) in divide(stack, quota, |name| &name.service) {
             let mut used = usage(&service);
             for log in eviction_order(service) {
                 let excess = used.bytes.saturating_sub(quota.bytes);
-                if used.files <= quota.files.min(MAX_FILES_PER_SERVICE) && excess < log.bytes.max(1)
+                if used.files <= quota.files.clamp(1, MAX_FILES_PER_SERVICE)
+                    && excess < log.bytes.max(1)
                 {
                     cuts.extend((excess > 0).then(|| (log, log.bytes - excess)));
                     break;

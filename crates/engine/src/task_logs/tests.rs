@@ -16,7 +16,7 @@ use super::{
     LogLimits, Pattern, TaskLogs,
     files::PIECE,
     name::{LogName, Outcome},
-    retention::{Kept, MAX_FILES_PER_SERVICE, plan},
+    retention::{Kept, MAX_FILES, MAX_FILES_PER_SERVICE, plan},
 };
 use crate::clock;
 
@@ -280,7 +280,7 @@ fn kept(stack: &str, service: &str, at: i64, bytes: u64) -> Kept {
 }
 
 fn cuts(logs: &[Kept], bytes: u64) -> Vec<(i64, u64)> {
-    let cuts = plan(logs, Timestamp::EPOCH, bytes);
+    let cuts = plan(logs, Timestamp::EPOCH, bytes, MAX_FILES);
     cuts.iter()
         .map(|(log, bytes)| (log.written_at.0, *bytes))
         .collect()
@@ -334,4 +334,18 @@ fn a_search_ignores_colors() {
         };
         assert_eq!(round(&mut node.logs.search(query)).len(), count, "{grep}");
     }
+}
+
+#[test]
+fn the_number_of_kept_logs_follows_the_disk() {
+    let files = |total, inodes| {
+        LogLimits::default().max_files(DiskSpace {
+            total,
+            inodes,
+            ..DISK
+        })
+    };
+    assert_eq!(files(1 << 30, 65_536), 524);
+    assert_eq!(files(1 << 30, 1000), 100);
+    assert_eq!(files(40 << 30, 0), MAX_FILES);
 }

@@ -7,6 +7,7 @@
 
 mod cursor;
 mod files;
+mod index;
 mod name;
 mod pattern;
 mod prune;

@@ -51,7 +51,7 @@ impl TaskLogs {
         disk: DiskSpace,
         now: Timestamp,
     ) -> io::Result<()> {
-        let mut names = self.kept_names(None)?;
+        let mut names = self.read_index()?;
         {
             // A sweep deletes containers without a call to `keep`.
             let mut live = self.live.lock();
@@ -87,7 +87,8 @@ impl TaskLogs {
             let shortened = shorten(&self.dir.join(log.name.file_name()), bytes);
             result = result.and(shortened);
         }
-        result
+
+        self.read_times().and(result)
     }
 }
 

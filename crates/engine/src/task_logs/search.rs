@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use super::{
     cursor::Cursor,
     files::{BLOCK, Files},
+    index::Listed,
     name::LogName,
     pattern::Pattern,
     store::TaskLogs,
@@ -73,7 +74,7 @@ impl TaskLogs {
 
 /// The part of a log that is to be searched.
 struct Span {
-    name: LogName,
+    name: Arc<LogName>,
     first: Timestamp,
     last: Timestamp,
 }
@@ -99,7 +100,9 @@ impl Search {
     fn run(&mut self) -> io::Result<()> {
         let mut began = clock::now();
         let names = self.list()?;
-        let services: BTreeSet<&String> = names.iter().map(|name| &name.service).collect();
+        // Unlike `collect`, this does not sort the many repetitions.
+        let mut services = BTreeSet::new();
+        services.extend(names.iter().map(|log| &log.name.service));
         self.send(SearchFrame::Services(
             services.into_iter().cloned().collect(),
         ))?;
@@ -127,46 +130,59 @@ impl Search {
     }
 
     /// Lists the stack's logs that may have changed since the previous call.
-    fn list(&mut self) -> io::Result<Vec<LogName>> {
+    fn list(&mut self) -> io::Result<Vec<Listed>> {
         // A log is kept before its task stops being live, so this order misses none.
         let stack = self.query.stack.as_deref();
         let mut names = self.logs.live_names(stack);
         let is_current = |name: &LogName| Some(name.created_at) > self.query.removed_at;
         names.retain(is_current);
+        let mut logs: Vec<Listed> = names.into_iter().map(Listed::from).collect();
         let generation = self.logs.generation.load(Ordering::SeqCst);
         if self.generation.replace(generation) == Some(generation) {
-            return Ok(names);
+            return Ok(logs);
         }
 
-        let live: BTreeSet<TaskId> = names.iter().map(|name| name.task).collect();
-        let mut ended = BTreeSet::new();
-        for name in self.logs.kept_names(stack)?.into_iter().filter(is_current) {
-            let task = name.task;
-            if !live.contains(&task) && ended.insert(task) && !self.ended.contains(&task) {
-                names.push(name);
-            }
+        let live: BTreeSet<TaskId> = logs.iter().map(|log| log.name.task).collect();
+        let mut kept = self.logs.listed(stack)?;
+        kept.retain(|log| is_current(&log.name) && !live.contains(&log.name.task));
+        if self.query.follow {
+            let ended: BTreeSet<TaskId> = kept.iter().map(|log| log.name.task).collect();
+            kept.retain(|log| !self.ended.contains(&log.name.task));
+            self.seen
+                .retain(|task, _| live.contains(task) || ended.contains(task));
+            self.ended = ended;
         }
-        self.seen
-            .retain(|task, _| live.contains(task) || ended.contains(task));
-        self.ended = ended;
-        Ok(names)
+
+        logs.append(&mut kept);
+        Ok(logs)
     }
 
     /// Returns the selected logs that have unseen entries in the query's time range.
-    fn spans(&mut self, mut names: Vec<LogName>) -> io::Result<Vec<Span>> {
-        names.retain(|name| is_selected(&self.query, name));
+    fn spans(&mut self, mut logs: Vec<Listed>) -> io::Result<Vec<Span>> {
+        logs.retain(|log| is_selected(&self.query, &log.name));
 
         let mut spans = Vec::new();
-        for name in names {
-            self.flush_if_due()?;
-            let files = Files::open(&self.logs.paths(&name))?;
-            let Some(last) = files.last_time(&mut self.buffer)? else {
-                continue;
+        for Listed { name, times } in logs {
+            let unseen = self
+                .seen
+                .get(&name.task)
+                .map(|seen| seen.after(Duration::from_nanos(1)));
+            let (first, last) = if let Some((first, last)) = times {
+                (unseen.or(Some(first)), last)
+            } else {
+                self.flush_if_due()?;
+                let files = Files::open(&self.logs.paths(&name))?;
+                let Some(last) = files.last_time(&mut self.buffer)? else {
+                    continue;
+                };
+                match unseen {
+                    Some(_) => (unseen, last),
+                    None => (files.time_at(0, &mut self.buffer)?, last),
+                }
             };
-            let first = match self.seen.insert(name.task, last) {
-                Some(seen) => Some(seen.after(Duration::from_nanos(1))),
-                None => files.time_at(0, &mut self.buffer)?,
-            };
+            if self.query.follow {
+                self.seen.insert(name.task, last);
+            }
 
             let first = first.max(self.query.since).unwrap_or_default();
             let last = self.query.until.map_or(last, |until| until.min(last));
@@ -179,7 +195,7 @@ impl Search {
 
     /// Narrows the spans to the newest `count` matches. Only their times are held in memory.
     fn tail(&mut self, mut spans: Vec<Span>, count: usize) -> io::Result<Vec<Span>> {
-        spans.sort_by_key(|span| Reverse(span.last));
+        spans.sort_unstable_by_key(|span| Reverse(span.last));
 
         let mut newest = BTreeSet::<(Timestamp, usize)>::new();
         for (index, span) in spans.iter_mut().enumerate() {

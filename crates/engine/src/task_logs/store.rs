@@ -18,7 +18,10 @@ use shoal_types::{TaskId, object::Task, spec::stack_of};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::name::{LogName, Outcome, stack_key};
+use super::{
+    index::Index,
+    name::{LogName, Outcome, stack_key},
+};
 use crate::{engine::Engine, spawn::blocking};
 
 /// Each search has a thread and a buffer.
@@ -30,6 +33,7 @@ pub struct TaskLogs {
     pub(super) dir: PathBuf,
     /// The tasks that may have a container. Links are created under this lock.
     pub(super) live: Mutex<BTreeMap<TaskId, Live>>,
+    pub(super) index: Mutex<Index>,
     /// Counts the logs that have been kept.
     pub(super) generation: AtomicU64,
     pub(super) has_grown: Notify,
@@ -49,6 +53,7 @@ impl TaskLogs {
         Self {
             dir,
             live: Mutex::default(),
+            index: Mutex::default(),
             generation: AtomicU64::new(0),
             has_grown: Notify::new(),
             searches: Mutex::default(),
@@ -115,6 +120,9 @@ impl TaskLogs {
             warn!(task.id = %entry.task.id, %error, "failed to keep the task's log");
         }
 
+        if let Some(index) = &mut *self.index.lock() {
+            index.insert(entry.task.id, LogName::of(&entry.task).into());
+        }
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.has_grown.notify_one();
     }
@@ -190,6 +198,8 @@ impl TaskLogs {
         for name in self.kept_names(stack)? {
             remove_files(&files_of(&self.dir.join(name.file_name())))?;
         }
+        self.read_index()?;
+
         // The logs must not return after a power cut.
         match File::open(&self.dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

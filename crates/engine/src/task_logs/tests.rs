@@ -349,3 +349,26 @@ fn the_number_of_kept_logs_follows_the_disk() {
     assert_eq!(files(1 << 30, 1000), 100);
     assert_eq!(files(40 << 30, 0), MAX_FILES);
 }
+
+#[test]
+fn a_tail_does_not_open_older_logs() {
+    let tasks = [1, 2, 3].map(|number| task(number, "s", "web"));
+    let node = Node::new(&tasks);
+    for (at, task) in (1..).zip(&tasks) {
+        node.write(task, &entry(at, "stdout", &format!("{at}\n")));
+    }
+    node.forget(&tasks);
+    node.logs
+        .prune(LogLimits::default(), DISK, clock::now())
+        .unwrap();
+
+    // A search that opened the oldest log would find this line.
+    let oldest = node.logs.dir.join(LogName::of(&tasks[0]).file_name());
+    fs::write(oldest, entry(9, "stdout", "9\n")).unwrap();
+
+    let query = LogSearch {
+        tail: Some(2),
+        ..LogSearch::default()
+    };
+    assert_eq!(round(&mut node.logs.search(query)), ["2", "3"]);
+}

@@ -36,8 +36,10 @@ pub struct RaftTuning {
     /// Also the length of the leader's lease, and the timeout for one message with entries. It must be well above the
     /// disk's flush time, which can reach 90 ms under load.
     pub election_max: Duration,
-    /// The minimum number of entries between snapshots.
+    /// The number of entries between snapshots in a busy group.
     pub snapshot_after: u64,
+    /// After this time, fewer entries suffice, which leaves less to replay at a start.
+    pub snapshot_pause: Duration,
     /// The number of entries to keep after a snapshot, so that a slightly lagging follower does not need the snapshot.
     pub keep_entries: u64,
     /// The timeout for a snapshot transfer that makes no progress.
@@ -64,6 +66,7 @@ impl Default for RaftTuning {
             election_min: Duration::from_millis(150),
             election_max: Duration::from_millis(450),
             snapshot_after: 10_000,
+            snapshot_pause: Duration::from_secs(10),
             keep_entries: 1_000,
             snapshot_idle: Duration::from_secs(10),
             segment_bytes: 16 << 20,

@@ -1,6 +1,10 @@
 //! The Raft state machine, which applies committed entries and publishes the new state.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::{
@@ -26,6 +30,10 @@ const ENTRY_BYTES: u64 = 64;
 /// The delay between attempts to write a snapshot, for example while the disk is full.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// The number or size of the entries that cause a snapshot after the pause.
+const EARLY_ENTRIES: u64 = 500;
+const EARLY_BYTES: u64 = 4 << 20;
+
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 
 pub(crate) struct Machine {
@@ -36,6 +44,9 @@ pub(crate) struct Machine {
     log_bytes: u64,
     /// The number of those entries.
     log_entries: u64,
+    /// When this member started, or last began a snapshot.
+    snapshot_at: Instant,
+    pub(crate) snapshot_pause: Duration,
     shown: Arc<watch::Sender<Arc<State>>>,
     feed: Feed,
     snapshots: Snapshots,
@@ -57,6 +68,8 @@ impl Machine {
             membership: head.membership(),
             log_bytes: 0,
             log_entries: 0,
+            snapshot_at: Instant::now(),
+            snapshot_pause: Duration::MAX,
             shown,
             feed,
             snapshots,
@@ -110,6 +123,13 @@ impl Machine {
         self.log_bytes >= written
     }
 
+    /// Returns whether a snapshot is due before openraft would ask for one.
+    fn is_due_early(&self) -> bool {
+        (self.log_entries >= EARLY_ENTRIES || self.log_bytes >= EARLY_BYTES)
+            && self.snapshot_at.elapsed() >= self.snapshot_pause
+            && self.is_snapshot_due()
+    }
+
     /// Publishes the current state and its commits.
     fn show(&self, commits: Vec<Commit>) {
         // Publish the state first, so that it includes every commit that a receiver sees.
@@ -149,7 +169,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
             for (responder, outcome) in answers.drain(..) {
                 responder.send(outcome);
             }
-            if self.has_interval_passed() == Some(true) {
+            if self
+                .has_interval_passed()
+                .unwrap_or_else(|| self.is_due_early())
+            {
                 self.snapshots.announce();
             }
         }
@@ -165,6 +188,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
+        self.snapshot_at = Instant::now();
         (self.log_bytes, self.log_entries) = (0, 0);
         Builder {
             head: SnapshotHead::new(self.last.as_ref(), &self.membership),

@@ -90,13 +90,14 @@ impl Store {
         let feed = Feed::new(state.version(), limits);
         let shown = Arc::new(watch::channel(Arc::new(state)).0);
         let stopped = CancellationToken::new();
-        let machine = Machine::new(
+        let mut machine = Machine::new(
             restored,
             shown.clone(),
             feed.clone(),
             snapshots.clone(),
             stopped.clone(),
         );
+        machine.snapshot_pause = tuning.snapshot_pause;
         let network = Network::new(id.0, wal.clone(), peers, &tuning);
         let log = Log::new(wal.clone());
         let found = wal.last().map(|last| last.index);
@@ -160,7 +161,7 @@ impl Store {
     }
 }
 
-/// Triggers a snapshot whenever the cluster's snapshot interval has passed. Without an interval, openraft triggers one
+/// Triggers a snapshot whenever the state machine announces one. openraft also triggers one
 /// after `snapshot_after` entries.
 async fn trigger_snapshots(raft: Raft, snapshots: Snapshots, stopped: CancellationToken) {
     loop {

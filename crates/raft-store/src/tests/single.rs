@@ -367,3 +367,23 @@ async fn the_store_refuses_backward_incompatible_commands() {
     assert_eq!(store.state().version(), before.version);
     store.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_quiet_group_writes_a_snapshot_early() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = config(dir.path());
+    config.tuning.snapshot_pause = Duration::ZERO;
+    let store = lone(config).await;
+
+    for result in futures_util::future::join_all((0..500).map(|i| store.propose(create(i)))).await {
+        result.expect("the write is accepted");
+    }
+
+    let written = tokio::time::timeout(Duration::from_mins(1), async {
+        while store.stats().snapshot_index == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    written.await.expect("a snapshot is written");
+    store.shutdown().await;
+}

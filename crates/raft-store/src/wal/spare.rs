@@ -65,6 +65,10 @@ impl Spare {
         SpareStatus(self.shared.clone())
     }
 
+    pub(super) fn is_ready(&self) -> bool {
+        matches!(*self.shared.state.lock(), State::Ready(_))
+    }
+
     /// Waits for the spare segment, renames it to `to`, and starts allocating the next one.
     pub(super) fn take(&self, to: &Path) -> io::Result<File> {
         let mut state = self.shared.state.lock();

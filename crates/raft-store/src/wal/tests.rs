@@ -468,3 +468,30 @@ fn the_raft_log_stops_accepting_entries_after_a_disk_error() {
     assert_eq!(all(&open(&moved)).len(), written + 1);
     fs::remove_dir_all(&moved).expect("remove the file");
 }
+
+#[test]
+fn a_purge_deletes_a_segment_that_is_not_full() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = WalConfig {
+        segment_bytes: 4 << 20,
+        ..config(dir.path())
+    };
+    let wal = Wal::open(config.clone()).expect("the log opens");
+    append(&wal, [item(1, 0, 300 << 10)]);
+    let first = segments(dir.path()).remove(0);
+
+    // The next segment is allocated in the background.
+    let last = (1..5000).find(|index| {
+        wal.purge(point(1, index - 1)).expect("the log is open");
+        append(&wal, [item(1, *index, 0)]);
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        !first.exists()
+    });
+    let last = last.expect("the segment is deleted");
+
+    wal.close();
+    assert_eq!(
+        all(&Wal::open(config).expect("the log opens")),
+        [item(1, last, 0)]
+    );
+}

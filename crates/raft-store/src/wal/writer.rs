@@ -12,6 +12,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -34,6 +35,11 @@ use crate::{
 
 /// The maximum size of a batch, which bounds the wait for a flush.
 const BATCH_BYTES: usize = 4 << 20;
+
+/// A purge ends a segment of this size and age, so that a later purge can delete it. A start would
+/// otherwise read a whole segment of purged entries.
+const EARLY_END_BYTES: u64 = 256 << 10;
+const EARLY_END_AGE: Duration = Duration::from_secs(5);
 
 /// The completion callback of a write. It is called exactly once, even if the writer dies.
 pub(crate) struct Done(Option<Box<dyn FnOnce(io::Result<()>) + Send>>);
@@ -119,6 +125,7 @@ pub(super) struct Writer {
     placed: Vec<(u64, u64, Position)>,
     done: Vec<Done>,
     purged: bool,
+    rotated_at: Option<Instant>,
 }
 
 struct Active {
@@ -213,6 +220,7 @@ impl Writer {
             placed: Vec::new(),
             done: Vec::new(),
             purged: true,
+            rotated_at: None,
         };
         let segment = writer.active.segment.clone();
         let is_current = segment.is_current;
@@ -284,8 +292,28 @@ impl Writer {
             next = queue.try_recv().ok();
         }
         self.flush()?;
+        if self.purged && self.should_end_segment() {
+            self.rotate(0)?;
+        }
         self.delete_purged();
         Ok(())
+    }
+
+    fn should_end_segment(&self) -> bool {
+        // On a full disk, the log needs the space that it has allocated.
+        let has_room = || {
+            rustix::fs::statvfs(&self.config.dir).is_ok_and(|disk| {
+                disk.f_bavail.saturating_mul(disk.f_frsize) >= 4 * self.config.segment_bytes
+            })
+        };
+
+        self.marks.purged.is_some()
+            && self.active.offset >= EARLY_END_BYTES
+            && self
+                .rotated_at
+                .is_none_or(|at| at.elapsed() >= EARLY_END_AGE)
+            && self.spare.is_ready()
+            && has_room()
     }
 
     fn take(&mut self, op: Op) -> io::Result<()> {
@@ -416,6 +444,7 @@ impl Writer {
 
     /// Starts the next segment, with room for a frame of `size` bytes.
     fn rotate(&mut self, size: usize) -> io::Result<()> {
+        self.rotated_at = Some(Instant::now());
         let sequence = self.active.segment.sequence + 1;
         let new = create(&self.config, &self.spare, sequence, size)?;
         let old = std::mem::replace(&mut self.active, new);

@@ -13,6 +13,7 @@ mod failover;
 mod forward;
 mod heal;
 mod hiccup;
+mod history;
 mod hub;
 mod images;
 mod link;
@@ -90,6 +91,8 @@ pub(crate) enum Case {
     Forward,
     /// A search of 1 GiB of logs, compared with grep.
     Logs,
+    /// Daily commands and the daemon's start after ten times the deployments and job runs.
+    History,
     /// A 1 GiB database moves in from dockerd. `run.sh` measures it.
     Migrate,
     /// The overview of 20,000 tasks.
@@ -262,6 +265,7 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::Forward => forward::measure(plan, side, report).boxed_local(),
         Case::Storage => storage::measure(plan, side, report).boxed_local(),
         Case::Pauses => pauses::measure(plan, side, report).boxed_local(),
+        Case::History => history::measure(plan, side, report).boxed_local(),
         Case::Logs => logs::measure(plan, side, report).boxed_local(),
         _ => return Ok(()),
     };
@@ -365,6 +369,7 @@ async fn one_swarm(
             | Case::Scale
             | Case::Forward
             | Case::Logs
+            | Case::History
             | Case::Migrate
             | Case::Overview
             | Case::Router

@@ -1,5 +1,6 @@
 //! `shoal deploy` on one node: builds, failed updates, rollbacks and the lease.
 
+mod cleanup;
 mod dependencies;
 mod django_slow;
 mod edits;
@@ -37,7 +38,11 @@ struct Project(Host);
 
 impl Project {
     fn new(compose: &str) -> Self {
-        let project = Self(Host::local());
+        Self::on(Host::local(), compose)
+    }
+
+    fn on(host: Host, compose: &str) -> Self {
+        let project = Self(host);
         load_busybox(&project.0);
         fs::create_dir(project.0.path("app")).unwrap();
         project.write("compose.yaml", compose);

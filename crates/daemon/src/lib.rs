@@ -18,6 +18,7 @@ mod disk_pressure;
 mod exposure;
 mod host_config;
 mod listen;
+mod log_queue;
 mod logging;
 mod machine;
 mod member;
@@ -62,6 +63,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 pub use self::{
     address::host_addresses,
@@ -75,6 +77,7 @@ use self::{
     directories::Directories,
     host_config::{network_config, runtime_config},
     listen::Bound,
+    log_queue::LogQueue,
     logging::Logging,
     membership::SwarmMembership,
     node::Node,
@@ -89,7 +92,8 @@ const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs a daemon on the calling thread until SIGTERM or SIGINT. `reload` is called after each SIGHUP.
 pub fn run(config: Config, reload: Reload) -> Result<()> {
-    let logging = Logging::start(&config.logging)?;
+    let log = LogQueue::start(io::stderr()).context("failed to start the log's thread")?;
+    let logging = Logging::start(&config.logging, BoxMakeWriter::new(log.clone()))?;
     for warning in &config.warnings {
         warn!("{warning}");
     }
@@ -104,6 +108,7 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
     // A hung name server or file system can block a thread forever. It is safe not to wait, because the files on disk are
     // always consistent.
     runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
+    log.drain(SHUTDOWN_TIMEOUT);
     result
 }
 

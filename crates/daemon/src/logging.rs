@@ -3,7 +3,12 @@
 use std::io::IsTerminal;
 
 use anyhow::{Context, Result};
-use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
+use tracing_subscriber::{
+    EnvFilter, Registry,
+    fmt::{self, writer::BoxMakeWriter},
+    prelude::*,
+    reload,
+};
 
 /// This variable overrides `--log-level`, in the syntax of tracing's `EnvFilter`.
 const LOG_VARIABLE: &str = "SHOAL_LOG";
@@ -20,12 +25,12 @@ pub struct LogConfig {
 pub(crate) struct Logging(reload::Handle<EnvFilter, Registry>);
 
 impl Logging {
-    pub(crate) fn start(config: &LogConfig) -> Result<Self> {
+    pub(crate) fn start(config: &LogConfig, writer: BoxMakeWriter) -> Result<Self> {
         let (filter, handle) = reload::Layer::new(filter(config)?);
         let registry = tracing_subscriber::registry().with(filter);
         let output = fmt::layer()
             .with_ansi(std::io::stderr().is_terminal())
-            .with_writer(std::io::stderr);
+            .with_writer(writer);
         if config.json {
             registry.with(output.json()).init();
         } else {
@@ -41,12 +46,13 @@ impl Logging {
 
 /// Sends the warnings and errors of a helper process to its standard error.
 pub fn log_warnings_as_json() {
-    // The process also works without a log.
-    let _ = Logging::start(&LogConfig {
+    let config = LogConfig {
         level: "warn".to_owned(),
         debug: false,
         json: true,
-    });
+    };
+    // The process also works without a log.
+    let _ = Logging::start(&config, BoxMakeWriter::new(std::io::stderr));
 }
 
 fn filter(config: &LogConfig) -> Result<EnvFilter> {

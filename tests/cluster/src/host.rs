@@ -7,6 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
     sync::Arc,
     thread,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,7 +19,7 @@ use crate::{
     Inventory, Network, Output,
     command::run,
     network::Switch,
-    process::{parent_of, processes, send},
+    process::{is_thread_busy, parent_of, processes, send},
     unprivileged::Unprivileged,
     wait_for,
 };
@@ -496,6 +497,12 @@ impl Host {
     }
 
     pub fn log(&self) -> String {
+        // The daemon's log thread sleeps once it has written all earlier lines.
+        let end = Instant::now() + Duration::from_secs(5);
+        while is_thread_busy(self.daemon_pid(), "log") && Instant::now() < end {
+            thread::sleep(Duration::from_millis(1));
+        }
+
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 

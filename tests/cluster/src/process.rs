@@ -31,6 +31,20 @@ pub(crate) fn parent_of(pid: u32) -> u32 {
         .unwrap_or(0)
 }
 
+/// Returns whether a thread with this name is running, or waits for a CPU or a disk.
+pub(crate) fn is_thread_busy(pid: u32, name: &str) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
+        .any(|stat| {
+            stat.split_once(&format!("({name}) "))
+                .is_some_and(|(_, state)| state.starts_with(['R', 'D']))
+        })
+}
+
 /// Returns whether the process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     stat_fields(pid)

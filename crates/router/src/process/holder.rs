@@ -149,7 +149,9 @@ impl Holder {
 
     fn fail(&mut self, error: String) {
         if error != self.error {
-            log::note(&self.log, &error);
+            // A stalled disk must not delay the next worker.
+            let (path, error) = (self.log.clone(), error.clone());
+            tokio::task::spawn_blocking(move || log::note(&path, &error));
         }
         self.error = error;
     }

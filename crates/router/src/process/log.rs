@@ -33,8 +33,9 @@ pub(super) fn open_fifo(directory: &Path) -> io::Result<File> {
 pub(super) async fn copy(mut fifo: pipe::Receiver, path: PathBuf) {
     let mut buffer = Vec::with_capacity(64 << 10);
     while fifo.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
-        // Lines are dropped while the disk is full.
-        let _ = append(&path, &buffer, MAX_SIZE);
+        // Lines are dropped while the disk is full. The holder must accept tables while it hangs.
+        let (path, lines) = (path.clone(), buffer.clone());
+        let _ = tokio::task::spawn_blocking(move || append(&path, &lines, MAX_SIZE)).await;
         buffer.clear();
     }
 }

@@ -143,9 +143,11 @@ impl Build {
                 MountKind::Tmpfs => {
                     // Backed by disk, so that programs can be executed there and it needs no size limit.
                     let scratch = self.engine.images().scratch();
-                    let made = fs::create_dir(scratch.path()).and_then(|()| {
-                        let mode = fs::Permissions::from_mode(0o1777);
-                        fs::set_permissions(scratch.path(), mode)
+                    let made = shoal_engine::on_disk(|| {
+                        fs::create_dir(scratch.path()).and_then(|()| {
+                            let mode = fs::Permissions::from_mode(0o1777);
+                            fs::set_permissions(scratch.path(), mode)
+                        })
                     });
                     made.map_err(|error| active.error(error))?;
                     mounted.add(scratch.path(), &mount.target, false);
@@ -160,9 +162,11 @@ impl Build {
         {
             let scratch = self.engine.images().scratch();
             let path = scratch.path().join(script_name(script));
-            let made = fs::create_dir(scratch.path())
-                .and_then(|()| fs::write(&path, &script.content))
-                .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));
+            let made = shoal_engine::on_disk(|| {
+                fs::create_dir(scratch.path())
+                    .and_then(|()| fs::write(&path, &script.content))
+                    .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
+            });
             made.map_err(|error| active.error(error))?;
             mounted.add(scratch.path(), SCRIPTS, true);
             mounted.scratch.push(scratch);

@@ -84,4 +84,7 @@ pub use self::{
     usage::{Packets, Reading, Traffic, Usage},
 };
 // Other crates reach these through the engine.
-pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};
+pub use {
+    shoal_image::{self as image, on_disk},
+    shoal_network as datapath, shoal_runtime as runtime,
+};

@@ -119,7 +119,7 @@ impl TemporaryPath {
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
         if let Some(path) = self.0.take()
-            && let Err(error) = shoal_fs::remove_tree(&path)
+            && let Err(error) = crate::on_disk(|| shoal_fs::remove_tree(&path))
         {
             tracing::warn!(path = %path.display(), %error, "failed to remove a temporary file; the next start removes it");
         }

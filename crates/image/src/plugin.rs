@@ -121,7 +121,7 @@ impl RemotePlugin {
     ) -> Result<(), PullProblem> {
         let (inner, id) = (&self.store.inner, blob.digest.short());
         let temporary = inner.blobs.temporary_path("download");
-        let file = File::create_new(temporary.path())
+        let file = crate::on_disk(|| File::create_new(temporary.path()))
             .map_err(|source| PullProblem::Io("create temporary file", source))?;
         let report = |received| progress.bytes(id, "Downloading", received, blob.size);
         self.session

@@ -379,7 +379,7 @@ impl Pull {
             .await
             .expect("the semaphore is never closed");
         let temporary = inner.blobs.temporary_path("download");
-        let file = File::create_new(temporary.path())
+        let file = crate::on_disk(|| File::create_new(temporary.path()))
             .map_err(|source| PullProblem::Io("create temporary file", source))?;
         let progress = |received| {
             inner.pull_activity.fetch_add(1, Ordering::Relaxed);

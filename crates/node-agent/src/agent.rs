@@ -5,6 +5,7 @@ mod copies;
 mod coverage;
 mod describe;
 mod devices;
+mod disk_work;
 mod host_paths;
 mod images;
 mod private_images;
@@ -96,6 +97,8 @@ struct Inner {
     network_errors: Mutex<Vec<String>>,
     /// The error from the last attempt to save the assignments.
     save_error: Mutex<Option<String>>,
+    /// The newest save has not ended, or its set belongs to a cluster.
+    saves_cluster: watch::Sender<bool>,
     /// See [`Agent::suspend`].
     is_suspended: AtomicBool,
     /// The current boot id has been saved with the state.
@@ -161,6 +164,7 @@ impl Agent {
             failed_copies: watch::Sender::default(),
             network_errors: Mutex::default(),
             save_error: Mutex::default(),
+            saves_cluster: watch::Sender::default(),
             is_suspended: AtomicBool::new(false),
             has_saved_boot_id: AtomicBool::new(false),
             router_target,
@@ -211,7 +215,7 @@ impl Agent {
         };
         let describing = inner.clone();
         let silent = Box::new(move |tasks| {
-            describing.describe(|node| &mut node.extensions.silent_tasks, tasks)
+            describing.describe(|node| &mut node.extensions.silent_tasks, tasks);
         });
         let describing = inner.clone();
         let reports = router::Reports {
@@ -253,6 +257,7 @@ impl Agent {
             tokio::spawn(lease::run(inner.context.clone())),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
+            tokio::spawn(inner.clone().watch_host()),
         ];
         Self { inner }
     }
@@ -336,6 +341,13 @@ impl Agent {
                 && applied.borrow_and_update().generation != Generation(0)
             {}
             while !self.inner.tasks.lock().is_empty() && changed.changed().await.is_ok() {}
+            // A slow save would otherwise create the file again.
+            let _ = self
+                .inner
+                .saves_cluster
+                .subscribe()
+                .wait_for(|saves| !saves)
+                .await;
         };
         tokio::select! {
             () = gone => {}

@@ -4,6 +4,7 @@
 //! Only the end of a scheduled run is flushed, because other saved state is not trusted after a reboot (see `restart`).
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
@@ -11,8 +12,10 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
+use shoal_engine::on_disk;
 use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
@@ -43,12 +46,14 @@ pub(crate) struct Saved {
     granted: PathBuf,
     /// The id of the boot in which the state was last written.
     boot: PathBuf,
+    /// The tasks that may have files. The agent's pass looks up new tasks without the disk.
+    with_files: Arc<Mutex<BTreeSet<TaskId>>>,
 }
 
 impl Saved {
     /// `volatile` is a directory that is empty after a reboot.
     pub(crate) fn new(directory: &Path, volatile: &Path) -> Self {
-        Self {
+        let saved = Self {
             path: directory.join("assignments"),
             healthy: directory.join("healthy"),
             ended: directory.join("ended"),
@@ -56,7 +61,13 @@ impl Saved {
             updated: directory.join("updated"),
             granted: directory.join("granted"),
             boot: volatile.join("agent-boot"),
-        }
+            with_files: Arc::default(),
+        };
+        let tasks = saved
+            .task_files()
+            .filter_map(|file| file.file_name().to_str()?.parse::<TaskId>().ok());
+        saved.with_files.lock().extend(tasks);
+        saved
     }
 
     /// Whether the state was written since the last boot.
@@ -115,21 +126,21 @@ impl Saved {
     }
 
     pub(crate) fn is_healthy(&self, task: &TaskId) -> bool {
-        self.healthy.join(task.as_str()).exists()
+        self.read_below(&self.healthy, task).is_some()
     }
 
     pub(crate) fn store_healthy(&self, task: &TaskId) -> Result<(), SaveError> {
-        write_below(&self.healthy, task, b"")
+        self.write_below(&self.healthy, task, b"")
     }
 
     /// Returns the task's final status, if it has ended.
     pub(crate) fn end_of(&self, task: &TaskId) -> Option<TaskStatus> {
-        let bytes = fs::read(self.ended.join(task.as_str())).ok()?;
+        let bytes = self.read_below(&self.ended, task)?;
         codec::decode(&bytes).ok()
     }
 
     pub(crate) fn store_end(&self, task: &TaskId, status: &TaskStatus) -> Result<(), SaveError> {
-        write_below(&self.ended, task, &codec::encode(status)?)
+        self.write_below(&self.ended, task, &codec::encode(status)?)
     }
 
     /// Makes the result of [`Self::store_end`] survive a power failure. Blocks.
@@ -143,17 +154,17 @@ impl Saved {
     }
 
     pub(crate) fn ports_of(&self, task: &TaskId) -> Vec<PortConfig> {
-        let bytes = fs::read(self.ports.join(task.as_str())).ok();
+        let bytes = self.read_below(&self.ports, task);
         let ports = bytes.and_then(|bytes| codec::decode(&bytes).ok());
         ports.unwrap_or_default()
     }
 
     pub(crate) fn store_ports(&self, task: &TaskId, ports: &[PortConfig]) -> Result<(), SaveError> {
-        write_below(&self.ports, task, &codec::encode(&ports)?)
+        self.write_below(&self.ports, task, &codec::encode(&ports)?)
     }
 
     pub(crate) fn updated_of(&self, task: &TaskId) -> Map<String, Value> {
-        let bytes = fs::read(self.updated.join(task.as_str())).ok();
+        let bytes = self.read_below(&self.updated, task);
         let fields = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         fields.unwrap_or_default()
     }
@@ -164,7 +175,7 @@ impl Saved {
         fields: &Map<String, Value>,
     ) -> Result<(), SaveError> {
         let json = Value::Object(fields.clone()).to_string();
-        write_below(&self.updated, task, json.as_bytes())
+        self.write_below(&self.updated, task, json.as_bytes())
     }
 
     fn grant_path(&self, stack: &str, image: &str) -> PathBuf {
@@ -207,19 +218,45 @@ impl Saved {
         }
     }
 
+    fn task_files(&self) -> impl Iterator<Item = fs::DirEntry> {
+        self.of_tasks()
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten()
+    }
+
+    fn read_below(&self, directory: &Path, task: &TaskId) -> Option<Vec<u8>> {
+        if !self.with_files.lock().contains(task) {
+            return None;
+        }
+        fs::read(directory.join(task.as_str())).ok()
+    }
+
+    /// The write is not atomic: a partial file is treated as missing.
+    fn write_below(&self, directory: &Path, task: &TaskId, bytes: &[u8]) -> Result<(), SaveError> {
+        self.with_files.lock().insert(*task);
+        let path = directory.join(task.as_str());
+        on_disk(|| fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes)))
+            .map_err(|source| SaveError::Write(path, source))
+    }
+
     /// Deletes the state of one task.
     pub(crate) fn forget_task(&self, task: &TaskId) {
-        for directory in self.of_tasks() {
-            // A file that remains is deleted by the next `prune`.
-            let _ = fs::remove_file(directory.join(task.as_str()));
+        if !self.with_files.lock().remove(task) {
+            return;
         }
+        on_disk(|| {
+            for directory in self.of_tasks() {
+                // A file that remains is deleted by the next `prune`.
+                let _ = fs::remove_file(directory.join(task.as_str()));
+            }
+        });
     }
 
     /// Deletes the state of tasks that are not `known`.
     pub(crate) fn prune(&self, known: impl Fn(&str) -> bool) {
-        let directories = self.of_tasks().into_iter();
-        let entries = directories.flat_map(fs::read_dir).flatten().flatten();
-        for entry in entries {
+        for entry in self.task_files() {
             if entry.file_name().to_str().is_none_or(|name| !known(name)) {
                 let _ = fs::remove_file(entry.path());
             }
@@ -234,14 +271,6 @@ impl Saved {
             _ => Ok(()),
         }
     }
-}
-
-/// The write is not atomic: a partial file is treated as missing.
-fn write_below(directory: &Path, task: &TaskId, bytes: &[u8]) -> Result<(), SaveError> {
-    let path = directory.join(task.as_str());
-    fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, bytes))
-        .map_err(|source| SaveError::Write(path, source))
 }
 
 /// The kernel's boot id (random(4)).

@@ -6,13 +6,14 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use shoal_engine::{Engine, Machine, clock};
+use shoal_engine::{Engine, Machine, clock, image::DiskSpace};
 use shoal_types::{
     ServiceId,
     wire::{Assignments, MachineUsage, NodeUsage, RequestRates},
 };
 use tokio::{
     sync::{Notify, watch},
+    task::spawn_blocking,
     time::Instant,
 };
 
@@ -54,9 +55,15 @@ impl Reporter {
                 Some((at, _)) if at.elapsed() < shortest => BTreeMap::new(),
                 _ => reporter.requests.rates().await,
             };
+            // The session polls this stream, and its heartbeats must not wait for the disk.
+            let images = reporter.engine.images().clone();
+            let disk = spawn_blocking(move || images.disk_space())
+                .await
+                .ok()
+                .and_then(Result::ok);
             let machine = Machine::read();
             let previous_next = Some((Instant::now(), machine.busy_time));
-            let report = reporter.report(&machine, previous, requests);
+            let report = reporter.report(&machine, disk, previous, requests);
             Some((report, (reporter, heartbeats, previous_next)))
         };
         stream::unfold(start, next).boxed()
@@ -65,6 +72,7 @@ impl Reporter {
     fn report(
         &self,
         machine: &Machine,
+        disk: Option<DiskSpace>,
         previous: Previous,
         requests: BTreeMap<ServiceId, RequestRates>,
     ) -> NodeUsage {
@@ -72,7 +80,7 @@ impl Reporter {
         let assignments = self.assignments.borrow().clone().unwrap_or_default();
         let tasks = assignments.tasks.iter();
         let tasks = tasks.filter_map(|t| Some((t.id, engine.sampled_usage(t.id.container())?)));
-        let disk = engine.images().disk_space().ok();
+
         let cpus = previous.map_or(0.0, |(at, busy_time)| {
             let busy = Duration::from_nanos(machine.busy_time.saturating_sub(busy_time));
             busy.as_secs_f32() / at.elapsed().as_secs_f32().max(0.1)

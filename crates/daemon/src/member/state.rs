@@ -151,18 +151,20 @@ impl Member {
 
     /// Edits the member record. The change is saved to disk before it is applied in memory.
     pub(super) fn update(&self, edit: impl FnOnce(&mut MemberRecord)) -> Result<(), MemberError> {
-        let mut record = self.record.write();
+        // Readers do not wait for the disk.
+        let record = shoal_engine::on_disk(|| self.record.upgradable_read());
         let mut next = record.clone();
         edit(&mut next);
         if next != *record {
-            self.parts.dirs.save_record(&next)?;
-            *record = next;
+            shoal_engine::on_disk(|| self.parts.dirs.save_record(&next))?;
+            *parking_lot::RwLockUpgradableReadGuard::upgrade(record) = next;
         }
         Ok(())
     }
 
     pub(super) fn save_managers(&self, managers: &[ManagerPeer]) {
         if !managers.is_empty()
+            && self.record.read().managers != managers
             && let Err(error) = self.update(|record| record.managers = managers.to_vec())
         {
             let error = error_chain(&error);

@@ -249,7 +249,7 @@ impl Networks {
             inner.own.remove(id);
             inner.made.remove(id);
         }
-        if let Err(error) = json_file::remove(&self.path(id)) {
+        if let Err(error) = crate::on_disk(|| json_file::remove(&self.path(id))) {
             self.inner().own.insert(id.to_owned(), network);
             return Err(error.into());
         }

@@ -83,10 +83,12 @@ impl Engine {
         let id = ContainerId::generate(rand::random);
         let directory = self.inner.plugins.directory_of(&id);
         // Only root may enter the directory, because layers contain set-user-ID programs.
-        let created = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&directory);
+        let created = crate::on_disk(|| {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&directory)
+        });
         created
             .map_err(failed("create", &directory))
             .map_err(EngineError::failed)?;

@@ -32,7 +32,7 @@ impl Partial {
     pub(super) fn create(inner: &Inner, blob: Digest, origin: usize) -> io::Result<Self> {
         let path = inner.blobs.temporary_path("fetch");
         Ok(Self {
-            file: File::create_new(path.path())?,
+            file: crate::on_disk(|| File::create_new(path.path()))?,
             path,
             hasher: Hasher::default(),
             space: SpaceGuard::new(inner.limits.keep_free),

@@ -282,12 +282,13 @@ impl TaskContainer {
         let resources = make::resources_of(&next).map_err(|error| invalid(&error))?;
         let applied = self.runtime().update(self.id.as_str(), &resources).await;
         applied.map_err(|error| self.error(error))?;
-        let saved = {
+        // The pass takes this lock, so it is not held during the write.
+        let updated = {
             let mut local = self.local.lock();
             local.updated.extend(update.request);
-            let saved = &self.agent.saved;
-            saved.store_updated(&self.task.id, &local.updated)
+            local.updated.clone()
         };
+        let saved = self.agent.saved.store_updated(&self.task.id, &updated);
         saved.map_err(|error| EngineError::Failed(error_chain(&error)))?;
         self.emit(EventKind::Updated);
         Ok(())

@@ -6,15 +6,18 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::datapath::{HostBinding, NetworkState};
+use shoal_engine::{
+    datapath::{HostBinding, NetworkState},
+    on_disk,
+};
 use shoal_types::{ContainerId, TaskId, text::error_chain, wire::Assignments};
 use tokio::{
-    task::JoinSet,
+    task::{JoinSet, spawn_blocking},
     time::{self, Instant, MissedTickBehavior},
 };
 use tracing::{error, info, warn};
 
-use super::Inner;
+use super::{Inner, disk_work::DiskWork};
 use crate::{
     network,
     pass::{Effect, Progress, View, pass},
@@ -54,7 +57,7 @@ impl Inner {
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
         let mut was_ahead = false;
-        let mut logged = Arc::<Assignments>::default();
+        let mut disk = DiskWork::default();
         // Wait for the first assignment set. Until then, existing containers keep running.
         while assignments.wait_for(Option::is_some).await.is_ok() {
             // A restored manager can catch up with this node's generation within the same epoch.
@@ -64,10 +67,7 @@ impl Inner {
             }
 
             let set = assignments.borrow_and_update().clone().unwrap_or_default();
-            if !Arc::ptr_eq(&logged, &set) {
-                self.assign_logs(&set);
-                logged = set.clone();
-            }
+
             self.describe(
                 |node| &mut node.extensions.cluster_epoch,
                 set.generation.epoch(),
@@ -80,7 +80,12 @@ impl Inner {
             let (effects, target) = self.plan(&set, &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {
-                let succeeded = self.execute(&effect, &target, &mut workers).await;
+                if disk.postpones(&effect) {
+                    continue;
+                }
+                let succeeded = self
+                    .execute(&effect, &target, &mut workers, &mut disk)
+                    .await;
                 progress.record(effect, succeeded);
             }
             if is_partial {
@@ -90,11 +95,7 @@ impl Inner {
                 (peers, probe_paths_at) = (set.peers.clone(), Instant::now());
             }
             let retry = progress.retry_after();
-            let awaits_kernel = described
-                .borrow()
-                .extensions
-                .missing_kernel_feature
-                .is_some();
+
             // Every branch is cancel-safe: the watch channels and the join set lose no events, and a full pass runs after any
             // branch.
             tokio::select! {
@@ -110,9 +111,9 @@ impl Inner {
                     probe_paths_at = Instant::now() + if has_sent { PATH_PROBE_TIMEOUT } else { PATH_PROBE_INTERVAL };
                     progress.resync();
                 }
-                () = crate::description::kernel_repaired(), if awaits_kernel => self.reread_host().await,
+                (effect, succeeded) = disk.finished() => progress.record(effect, succeeded),
                 _ = resync.tick() => {
-                    self.reread_host().await;
+                    self.reread_datapath().await;
                     progress.resync();
                 }
             }
@@ -192,15 +193,29 @@ impl Inner {
         effect: &Effect,
         target: &Target,
         workers: &mut JoinSet<()>,
+        disk: &mut DiskWork,
     ) -> bool {
         match effect {
-            Effect::Save(set) => return self.save(set),
+            Effect::Save(set) => {
+                let (inner, set) = (self.clone(), set.clone());
+                self.saves_cluster.send_replace(true);
+                let saving = spawn_blocking(move || {
+                    let succeeded = inner.save(&set);
+                    inner
+                        .saves_cluster
+                        .send_replace(set.generation != shoal_types::Generation(0));
+                    succeeded
+                });
+                return disk
+                    .run(effect, async { saving.await.unwrap_or(false) })
+                    .await;
+            }
             Effect::ReservePorts(ports) => return self.reserve_ports(ports.clone()).await,
             Effect::ApplyNetworks { networks, problems } => {
                 return self.apply_networks(networks, problems).await;
             }
-            Effect::ScanMounts => return self.scan_mounts().await,
-            Effect::Sweep(set) => return self.sweep(set).await,
+            Effect::ScanMounts => return disk.run(effect, self.clone().scan_mounts()).await,
+            Effect::Sweep(set) => return disk.run(effect, self.clone().sweep(set.clone())).await,
             Effect::AttachContainers(set) => self.engine.networks().placed(&set.containers),
             Effect::Retire(id) => self.assign(id, None),
             Effect::Update(task) => self.assign(&task.id, Some(task)),
@@ -214,6 +229,8 @@ impl Inner {
     }
 
     fn save(&self, set: &Assignments) -> bool {
+        self.assign_logs(set);
+
         // Save this node's own task statuses. After the agent restarts, a running task then stays reachable until its new
         // worker has inspected it.
         let set = {
@@ -292,7 +309,7 @@ impl Inner {
         errors.is_empty()
     }
 
-    async fn scan_mounts(&self) -> bool {
+    async fn scan_mounts(self: Arc<Self>) -> bool {
         let result = self.engine.mounted_volumes().look().await;
         if let Err(error) = &result {
             warn!(
@@ -336,15 +353,17 @@ impl Inner {
         }
     }
 
-    async fn sweep(&self, set: &Assignments) -> bool {
-        self.saved
-            .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
+    async fn sweep(self: Arc<Self>, set: Arc<Assignments>) -> bool {
+        on_disk(|| {
+            self.saved
+                .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
+        });
         let assigned = set.tasks.iter().map(|task| task.id.container());
         let assigned: BTreeSet<ContainerId> = assigned.collect();
         let is_forgotten = |owner: &ContainerId| {
             !assigned.contains(owner) && self.engine.find_standalone(owner.as_str()).is_err()
         };
-        if let Err(error) = mounts::keep_shared_volumes(&self.engine, is_forgotten) {
+        if let Err(error) = on_disk(|| mounts::keep_shared_volumes(&self.engine, is_forgotten)) {
             warn!(
                 error = error_chain(&error),
                 "failed to keep an anonymous volume that another container uses"
@@ -354,25 +373,42 @@ impl Inner {
         self.engine.sweep(&assigned).await
     }
 
-    /// Reads the host state that other programs may have changed: the datapath, mounts and name servers.
-    async fn reread_host(&self) {
+    /// Reads the network state that other programs may have changed.
+    async fn reread_datapath(&self) {
         let datapath = self.engine.datapath();
         for difference in datapath.drift().await {
             warn!(%difference, "another program changed the network configuration; restoring it");
         }
-        self.scan_mounts().await;
-        if let Ok(servers) = (self.name_servers)() {
-            datapath.set_upstreams(servers).await;
-        }
-
         let subnets = datapath.private_subnets().await;
         self.describe(|node| &mut node.extensions.host_subnets, subnets);
+    }
 
-        let feature = crate::description::missing_kernel_feature();
-        self.describe(|node| &mut node.extensions.missing_kernel_feature, feature);
+    /// Rereads the host's mounts, name servers and programs. Each of them may wait for a disk.
+    pub(super) async fn watch_host(self: Arc<Self>) {
+        let mut assignments = self.assignments.subscribe();
+        while assignments.wait_for(Option::is_some).await.is_ok() {
+            let awaits_kernel = self
+                .description
+                .borrow()
+                .extensions
+                .missing_kernel_feature
+                .is_some();
+            tokio::select! {
+                () = crate::description::kernel_repaired(), if awaits_kernel => {}
+                () = time::sleep(RESYNC) => {}
+            }
 
-        let missing = crate::description::missing_programs();
-        self.describe(|node| &mut node.extensions.missing_programs, missing);
+            if let Ok(servers) = on_disk(self.name_servers) {
+                self.engine.datapath().set_upstreams(servers).await;
+            }
+            let feature = on_disk(crate::description::missing_kernel_feature);
+            self.describe(|node| &mut node.extensions.missing_kernel_feature, feature);
+            let missing = on_disk(crate::description::missing_programs);
+            self.describe(|node| &mut node.extensions.missing_programs, missing);
+
+            // The next pass releases the volumes that this finds.
+            self.clone().scan_mounts().await;
+        }
     }
 
     /// Keeps the set of unresponsive nodes up to date while there are other nodes.

@@ -63,7 +63,7 @@ impl Worker {
         for from in volumes {
             let restic = self.open(&from.repository).await?;
             let backup = restic.find(&from.id).await?;
-            let scratch = engine.volumes().scratch().map_err(failed)?;
+            let scratch = shoal_engine::on_disk(|| engine.volumes().scratch()).map_err(failed)?;
 
             self.report(Phase::Restoring, &from.volume);
             let result = self

@@ -84,7 +84,9 @@ pub(crate) fn record_images(engine: &Engine, saved: &Saved, task: &Task, granted
     };
     let present = |image: &str| engine.images().get(image).is_ok();
     for image in granted {
-        if let Err(error) = saved.store_granted(&mark.stack, image, present) {
+        if let Err(error) =
+            shoal_engine::on_disk(|| saved.store_granted(&mark.stack, image, present))
+        {
             let error = error_chain(&error);
             warn!(
                 image,

@@ -13,7 +13,6 @@ mod target;
 
 use std::{
     fs,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -74,10 +73,11 @@ impl Restic {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let scratch = parent.join(format!(".restic-{}-{number}", std::process::id()));
         let root = scratch.join("root");
-        let created = fs::DirBuilder::new()
+        let created = tokio::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(root);
+            .create(root)
+            .await;
         created.map_err(|error| local("create restic's cache", &error))?;
         let restic = Self {
             cgroups: Vec::new(),

@@ -173,7 +173,7 @@ impl Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        if let Err(error) = btrfs::delete(&self.0) {
+        if let Err(error) = crate::on_disk(|| btrfs::delete(&self.0)) {
             warn!(path = %self.0.display(), %error, "failed to delete a temporary subvolume");
         }
     }

@@ -149,7 +149,7 @@ impl Worker {
         (self.owner, self.probe) = (None, None);
 
         let saved = &self.context.saved;
-        saved.forget_run(&self.id);
+        shoal_engine::on_disk(|| saved.forget_run(&self.id));
         self.update_local(|local| {
             (local.health, local.was_healthy, local.is_removed) = (None, false, false);
         });

@@ -46,7 +46,7 @@ impl Worker {
             }
         }
         self.detach().await;
-        self.context.engine.task_logs().keep(&self.id);
+        shoal_engine::on_disk(|| self.context.engine.task_logs().keep(&self.id));
         self.container.delete(Keep::default()).await?;
         let kept = mounts::keep_shared_volumes(&self.context.engine, |owner| *owner == id);
         kept.map_err(StepError::transient)?;

@@ -31,6 +31,7 @@ mod record;
 mod reload;
 mod resolver;
 pub mod rootless;
+mod self_check;
 mod swarm;
 mod token_listener;
 mod uplinks;
@@ -189,6 +190,11 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
     });
+    tokio::spawn(self_check::run(
+        agent.clone(),
+        dirs.data.clone(),
+        dirs.exec.clone(),
+    ));
     let node = Node::open(dirs, agent, serve_api).await?;
     if config.local && node.member().is_none() && !node.is_locked() {
         node.init(Addresses::default(), |_options| {}).await?;

@@ -36,7 +36,7 @@ use shoal_transport::dial::Dialer;
 use shoal_types::{
     Generation, NodeId, ServiceId, TaskId, TaskState,
     metrics::RouteTraffic,
-    object::NodeDescription,
+    object::{NodeDescription, NodeFault},
     text::error_chain,
     wire::{Assignments, Open, RouterStatus},
 };
@@ -462,6 +462,21 @@ impl Agent {
             .describe(|node| &mut node.extensions.api_listeners, listeners);
     }
 
+    /// Reports the results of the node's self-check.
+    pub fn set_faults(&self, faults: Vec<NodeFault>) {
+        let known = self.faults();
+        for fault in faults.iter().filter(|fault| !known.contains(fault)) {
+            warn!(fault = fault.message, "the node's self-check found a fault");
+        }
+        self.inner
+            .describe(|node| &mut node.extensions.faults, faults);
+    }
+
+    /// Returns the node's faults, the most severe first.
+    pub fn faults(&self) -> Vec<NodeFault> {
+        self.inner.description.borrow().extensions.faults.clone()
+    }
+
     /// Replaces the engine labels that managers see.
     pub fn set_labels(&self, labels: BTreeMap<String, String>) {
         self.inner.describe(|node| &mut node.engine_labels, labels);
@@ -516,6 +531,13 @@ impl Agent {
         findings.extend(datapath.diff().await.iter().map(ToString::to_string));
         findings.extend(datapath.host_faults().await);
         let mut warnings = datapath.warnings().await;
+        for NodeFault { kind, message } in self.faults() {
+            if kind.is_critical() {
+                findings.push(message);
+            } else {
+                warnings.push(message);
+            }
+        }
 
         let volumes = self.description().extensions.volumes;
         if volumes.values().any(|copy| copy.is_image) {

@@ -34,6 +34,14 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
+    /// Bytes or inodes are low from the first percentage of use on, until it falls below the second.
+    pub const LOW_PERCENT: (u64, u64) = (85, 83);
+
+    /// Returns whether the node cannot write at all.
+    pub fn prevents_writes(self) -> bool {
+        self <= Self::Unwritable
+    }
+
     /// Returns whether the fault makes its node sick. The other kinds are warnings.
     pub fn is_critical(self) -> bool {
         self <= Self::NoMemory
@@ -48,8 +56,12 @@ impl Node {
 
     /// Returns why the node is sick.
     pub fn sickness(&self) -> Option<&str> {
-        let mut faults = self.description.extensions.faults.iter();
-        let reported = faults.find(|fault| fault.kind.is_critical());
+        self.sickness_with(&self.description.extensions.faults)
+    }
+
+    /// Like [`Self::sickness`], for faults that may not be stored yet.
+    pub fn sickness_with<'a>(&'a self, faults: &'a [NodeFault]) -> Option<&'a str> {
+        let reported = faults.iter().find(|fault| fault.kind.is_critical());
         let lag = self.is_lagging().then_some(self.status.message.as_str());
         reported.map(|fault| fault.message.as_str()).or(lag)
     }

@@ -1,0 +1,47 @@
+//! Checks that this node can write and has bytes, inodes and memory, and reports its faults.
+
+mod judge;
+mod probe;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use shoal_engine::Machine;
+use shoal_node_agent::Agent;
+use tokio::{task::spawn_blocking, time};
+
+use self::judge::{Judge, Round};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// An idle, healthy node writes to its data root once in this many rounds, to spare flash storage.
+const WRITE_ROUNDS: u64 = 12;
+
+/// Runs until it is dropped. One probe runs at a time, so a stalled disk blocks only one thread.
+pub(crate) async fn run(agent: Agent, data_root: PathBuf, exec_root: PathBuf) {
+    let mut judge = Judge::default();
+    let mut assignments = agent.watch_assignments();
+    let position = Arc::new(Mutex::new(data_root.clone()));
+
+    for round in 1..u64::MAX {
+        let is_active = assignments.borrow_and_update().has_changed();
+        let writes = is_active || judge.suspects_sickness() || round.is_multiple_of(WRITE_ROUNDS);
+        let (data, exec, at) = (data_root.clone(), exec_root.clone(), position.clone());
+        let mut probing = spawn_blocking(move || probe::all(&data, &exec, writes, &at));
+
+        // Timeouts are counted instead of time, so that a paused machine does not seem stalled.
+        let disks = loop {
+            if let Ok(disks) = time::timeout(INTERVAL, &mut probing).await {
+                break disks.unwrap_or_default();
+            }
+            agent.set_faults(judge.timed_out(&position.lock()));
+        };
+
+        let machine = Machine::read();
+        agent.set_faults(judge.measured(&Round {
+            disks,
+            memory: machine.memory_total,
+            free_memory: machine.memory_total.saturating_sub(machine.memory_used),
+        }));
+        time::sleep(INTERVAL).await;
+    }
+}

@@ -73,6 +73,8 @@ pub enum StorageError {
         "not enough disk space for the next raft log segment; writes resume once disk space is free"
     )]
     NoRoom(#[source] io::Error),
+    #[error("the disk of the only manager cannot be written to; repair its file system")]
+    Unwritable(#[source] io::Error),
     #[error("the raft log is no longer writable; repair the disk and restart the daemon")]
     Log(#[source] io::Error),
     #[error("raft has stopped on this manager: {reason}; restart the daemon")]

@@ -35,6 +35,12 @@ impl Store {
             if let Some(error) = self.0.wal.low_on_space() {
                 return Err(ProposeError::Storage(StorageError::NoRoom(error)));
             }
+            // A failed write stops this member, and no other one could report the cause.
+            if self.members().len() == 1
+                && let Some(error) = self.0.lock.write_error()
+            {
+                return Err(ProposeError::Storage(StorageError::Unwritable(error)));
+            }
             let result = tokio::time::timeout(self.0.tuning.propose_timeout, async {
                 let permits = u32::try_from(bytes).expect("a command is far smaller than 4 GiB");
                 let permits = self.0.in_flight.acquire_many(permits).await;

@@ -21,6 +21,9 @@ use shoal_types::{
 /// another build and start it on a busy machine. Its containers keep running meanwhile.
 pub(crate) const RESTART: Duration = Duration::from_mins(1);
 
+/// A node lags if it sends heartbeats for this long without applying any of its new assignments.
+const MAX_LAG: Duration = Duration::from_secs(20);
+
 /// The agents' heartbeat period and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessConfig {
@@ -62,6 +65,16 @@ struct Contact {
     addr: Option<String>,
     /// The node's disconnection notice. Only a new session clears it; later messages do not.
     farewell: Option<Farewell>,
+    backlog: Backlog,
+}
+
+/// Whether a node has applied the assignments of its current session.
+#[derive(Debug, Clone, Copy)]
+enum Backlog {
+    Unknown,
+    Empty,
+    /// The node has made no progress since this time.
+    Since(Timestamp),
 }
 
 impl LivenessConfig {
@@ -101,6 +114,15 @@ impl Contact {
             (None, Some(_)) => silent,
             // A session that ended because the node was silent does not extend the deadline.
             (None, None) => silent.min(self.closed.after(config.reconnect)),
+        }
+    }
+
+    /// A node that has lagged must catch up, even if it reconnects or the leader changes.
+    fn lags(&self, node: &Node) -> bool {
+        match self.backlog {
+            Backlog::Empty => false,
+            Backlog::Since(since) if self.heard.since(since) >= MAX_LAG => true,
+            Backlog::Since(_) | Backlog::Unknown => node.is_lagging(),
         }
     }
 
@@ -189,6 +211,7 @@ impl Liveness {
             closed: now,
             addr,
             farewell: None,
+            backlog: Backlog::Unknown,
         };
         self.nodes.insert(node, contact);
     }
@@ -201,6 +224,7 @@ impl Liveness {
             closed: now,
             addr: None,
             farewell: None,
+            backlog: Backlog::Unknown,
         });
         contact.closed = now;
         contact.farewell = Some(farewell);
@@ -215,6 +239,23 @@ impl Liveness {
         let deadline = contact.deadline(&self.config);
         contact.heard = contact.heard.max(now);
         now >= deadline
+    }
+
+    /// Records whether the node has assignments left to apply, and whether it has just applied some.
+    pub(crate) fn progressed(
+        &mut self,
+        node: NodeId,
+        is_behind: bool,
+        has_advanced: bool,
+        now: Timestamp,
+    ) {
+        if let Some(contact) = self.nodes.get_mut(&node) {
+            contact.backlog = match contact.backlog {
+                _ if !is_behind => Backlog::Empty,
+                Backlog::Since(since) if !has_advanced => Backlog::Since(since),
+                _ => Backlog::Since(now),
+            };
+        }
     }
 
     /// Records that the leader is running. Must be called at least every [`LivenessConfig::pulse`].
@@ -234,6 +275,9 @@ impl Liveness {
             self.leader_since = now;
         }
         for contact in self.nodes.values_mut() {
+            if let Backlog::Since(since) = &mut contact.backlog {
+                *since = now;
+            }
             if before < contact.deadline(&self.config) {
                 contact.heard = now;
                 contact.closed = now;
@@ -294,8 +338,18 @@ impl Liveness {
             let farewell = contact.and_then(|contact| contact.farewell);
             let has_new_notice = farewell.is_some_and(|farewell| !is_noted(&node.status, farewell))
                 && wanted != NodeState::Down;
-            if has_new_notice || wanted != node.status.state || addr != node.status.addr {
-                let message = message(wanted, farewell);
+            let lags = wanted == NodeState::Ready
+                && contact.map_or_else(|| node.is_lagging(), |contact| contact.lags(node));
+            if has_new_notice
+                || lags != node.is_lagging()
+                || wanted != node.status.state
+                || addr != node.status.addr
+            {
+                let message = if lags {
+                    NodeCause::Lagging.message()
+                } else {
+                    message(wanted, farewell)
+                };
                 let since = if wanted == node.status.state && !has_new_notice {
                     node.status.since
                 } else {
@@ -352,6 +406,27 @@ mod tests {
         assert_eq!(status(&liveness, &mut state, late), NodeState::Disconnected);
         // A dead one is known to be dead in time for its tasks to run elsewhere within eight seconds.
         assert_eq!(status(&liveness, &mut state, at(8)), NodeState::Down);
+    }
+
+    #[test]
+    fn a_node_lags_from_twenty_seconds_without_progress_until_it_catches_up() {
+        let (mut state, node) = (state(), testing::node_id(1));
+        let mut liveness = Liveness::new(CONFIG, at(0));
+        liveness.opened(node, 1, None, at(0));
+
+        for (second, is_behind, has_advanced, lags) in [
+            (1, true, false, false),
+            (19, true, true, false),
+            (38, true, false, false),
+            (39, true, false, true),
+            (40, true, true, true),
+            (41, false, true, false),
+        ] {
+            liveness.heard(node, at(second));
+            liveness.progressed(node, is_behind, has_advanced, at(second));
+            assert_eq!(status(&liveness, &mut state, at(second)), NodeState::Ready);
+            assert_eq!(state.node(&node).unwrap().is_sick(), lags, "at {second}");
+        }
     }
 
     #[test]

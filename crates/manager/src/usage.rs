@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
-    object::Task,
+    object::{Node, NodeFault, Task},
     wire::{History, NodeUsage, RequestRates, Responses, Sample, TaskUsage, VolumeUsage},
 };
 
@@ -19,6 +19,8 @@ const MAX_INTERVAL: Duration = Duration::from_hours(1);
 pub struct ClusterUsage {
     nodes: BTreeMap<NodeId, Arc<NodeReport>>,
     volumes: Arc<BTreeMap<String, VolumeUsage>>,
+    /// The faults that nodes have reported in this term. A sick leader may be unable to store them.
+    faults: Arc<BTreeMap<NodeId, Vec<NodeFault>>>,
     /// By volume. The leader measures these itself.
     pub(crate) replicas: BTreeMap<String, Vec<ReplicaProgress>>,
     pub(crate) traffic: RecentTraffic,
@@ -54,6 +56,27 @@ impl NodeReport {
 }
 
 impl ClusterUsage {
+    /// Returns whether the faults of `node` have changed.
+    pub(crate) fn note_faults(&mut self, node: NodeId, faults: &[NodeFault]) -> bool {
+        let has_changed = self.faults.get(&node).map_or(&[][..], Vec::as_slice) != faults;
+        if has_changed {
+            Arc::make_mut(&mut self.faults).insert(node, faults.to_vec());
+        }
+        has_changed
+    }
+
+    /// Returns the newest faults of `node`, the most severe first.
+    pub(crate) fn faults<'a>(&'a self, node: &'a Node) -> &'a [NodeFault] {
+        self.faults
+            .get(&node.id)
+            .unwrap_or(&node.description.extensions.faults)
+    }
+
+    /// Returns why `node` is sick, even if that is not stored yet.
+    pub fn sickness<'a>(&'a self, node: &'a Node) -> Option<&'a str> {
+        node.sickness_with(self.faults(node))
+    }
+
     /// Returns whether [`Self::long_pauses`] has changed.
     pub(crate) fn note_pause(&mut self, names: &[String], pause: Duration, is_over: bool) -> bool {
         const LONG: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@ use shoal_raft_store::{Change, Leadership, State};
 use shoal_transport::clock;
 use shoal_types::{
     Id, NodeId, Timestamp,
-    object::{Alert, AlertFormat, AlertState, Cluster, Notice, kind},
+    object::{Alert, AlertFormat, AlertState, Cluster, FaultKind, Notice, kind},
 };
 use tokio::{
     sync::watch,
@@ -62,6 +62,7 @@ async fn next_change(states: &mut watch::Receiver<Arc<State>>) -> bool {
 async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> {
     let sender = Sender {
         port,
+        node,
         alert: &alert,
         started: Instant::now(),
     };
@@ -118,6 +119,7 @@ fn tick(state: &State) -> Duration {
 
 struct Sender<'a> {
     port: &'a Port,
+    node: NodeId,
     alert: &'a Alert,
     started: Instant,
 }
@@ -160,9 +162,22 @@ impl Sender<'_> {
         }
     }
 
+    /// Returns whether this manager's disk hangs. A commit would then only delay the delivery.
+    fn is_stalled(&self) -> bool {
+        let (state, usage) = (self.port.store.state(), self.port.hub.usage.borrow());
+        let worst = state
+            .node(&self.node)
+            .and_then(|node| usage.faults(node).first());
+        worst.is_some_and(|fault| fault.kind == FaultKind::Stalled)
+    }
+
     /// Stores `body` if it has changed. A failure does not stop deliveries, because a full disk must still be reported; the
     /// next tick tries again.
     async fn commit(&self, body: &AlertState, term: Leadership) {
+        if self.is_stalled() {
+            return;
+        }
+
         let store = &self.port.store;
         let stored = store.state().get(self.alert.id).cloned();
         let is_leader = *store.leadership().borrow() == term;

@@ -160,6 +160,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         end_kept_tasks(store, hub, node).await;
     }
 
+    hub.note_faults(node, &description.extensions.faults);
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
         let volumes = &description.extensions.volumes;
@@ -318,6 +319,7 @@ async fn receive_messages<S: AsyncRead>(
             AgentMessage::Heartbeat if session.addr.is_none() => {}
             AgentMessage::Heartbeat => session.heartbeat.notify_one(),
             AgentMessage::Hello { description, .. } | AgentMessage::Description(description) => {
+                hub.note_faults(session.node, &description.extensions.faults);
                 hub.reports.add_description(session.node, description);
             }
             AgentMessage::Status(mut statuses) => {

@@ -15,6 +15,7 @@ use shoal_raft_store::State;
 use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
     NodeId,
+    object::NodeFault,
     wire::{Assignments, NodeUsage, Open, TrafficReport, backup},
 };
 use tokio::sync::watch;
@@ -105,6 +106,11 @@ impl Hub {
     pub(crate) fn note_pause(&self, names: &[String], pause: std::time::Duration, is_over: bool) {
         self.usage
             .send_if_modified(|usage| usage.note_pause(names, pause, is_over));
+    }
+
+    pub(crate) fn note_faults(&self, node: NodeId, faults: &[NodeFault]) {
+        self.usage
+            .send_if_modified(|usage| usage.note_faults(node, faults));
     }
 
     pub(crate) fn note_traffic(&self, report: TrafficReport) {

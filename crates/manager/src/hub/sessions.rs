@@ -182,10 +182,22 @@ impl Sessions {
 
     fn update_progress(&self, session: &Session, edit: impl FnOnce(&mut Progress)) {
         let mut progress = session.progress.lock();
-        let before = progress.up_to_date();
+        let (before, applied) = (progress.up_to_date(), progress.applied);
         edit(&mut progress);
         if progress.up_to_date() > before {
             self.progressed.send_replace(());
+        }
+
+        // A new session may acknowledge an earlier set before it has been sent one.
+        if progress.sent > Generation::default() && !session.ended.is_cancelled() {
+            let (is_behind, has_advanced) =
+                (progress.applied < progress.sent, progress.applied > applied);
+            self.liveness.lock().progressed(
+                session.node,
+                is_behind,
+                has_advanced,
+                self.clock.steady(),
+            );
         }
     }
 

@@ -15,8 +15,6 @@ use super::{
     volumes,
 };
 
-/// A disk is reported from the first percentage on, until it falls below the second.
-const DISK_PERCENT: (u64, u64) = (85, 83);
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(5);
 /// A report that was delayed looks like a slow clock, so several reports must agree.
 const CLOCK_DELAY: Duration = Duration::from_secs(25);
@@ -35,7 +33,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_router(findings, node);
             check_ports(findings, node);
             super::hosts::check(findings, node);
-            check_machine(findings, node);
+            super::faults::check(findings, node);
+            check_clock(findings, node);
             super::limits::check(findings, node);
         }
     }
@@ -84,7 +83,11 @@ fn check_down(findings: &mut Findings<'_>, node: &Node) {
     let name = node_name(findings.state, node);
     let has_left = node.status.cause() == Some(NodeCause::Left);
     let action = if has_left { "rm" } else { "ps" };
-    let message = format!("is down: {}", node.status.message);
+    let cause = &node.status.message;
+    let message = match findings.usage.sickness(node) {
+        Some(fault) => format!("is down: {cause}. Its last report: {fault}"),
+        None => format!("is down: {cause}"),
+    };
     let command = format!("shoal node {action} {name}");
     findings
         .add(ProblemKind::NodeDown, &name, &message, command)
@@ -151,21 +154,11 @@ fn check_ports(findings: &mut Findings<'_>, node: &Node) {
     }
 }
 
-fn check_machine(findings: &mut Findings<'_>, node: &Node) {
+fn check_clock(findings: &mut Findings<'_>, node: &Node) {
     let (state, usage) = (findings.state, findings.usage);
     let Some(report) = usage.node(node.id) else {
         return;
     };
-    if let Some(percent) = report.disk_percent().filter(|p| *p >= DISK_PERCENT.1) {
-        let name = node_name(state, node);
-        if percent >= DISK_PERCENT.0 || findings.was_found(ProblemKind::DiskFull, &name) {
-            let message = format!(
-                "the disk of its data root is {percent}% full; run the command on that node"
-            );
-            let command = "shoal system df".to_owned();
-            findings.add(ProblemKind::DiskFull, &name, &message, command);
-        }
-    }
     let (sent, received): (Timestamp, Timestamp) = (report.usage.at, report.received_at);
     let offset = sent.since(received).max(received.since(sent));
     if offset > MAX_CLOCK_OFFSET {

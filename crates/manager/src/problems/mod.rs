@@ -8,6 +8,7 @@ mod backups;
 mod cluster;
 mod deployments;
 mod failures;
+mod faults;
 mod findings;
 mod groups;
 mod hosts;

@@ -35,6 +35,7 @@ kinds! {
     QuorumLost: "quorum_lost", "swarm", critical true;
     NodeCertificateInvalid: "node_certificate_invalid", "node", critical true;
     NodeDown: "node_down", "node", critical true;
+    NodeSick: "node_sick", "node", critical true;
     NodeAhead: "node_ahead", "node", critical true;
     OverlayBroken: "overlay_broken", "node", critical true;
     HostBlocked: "host_blocked", "node", critical true;

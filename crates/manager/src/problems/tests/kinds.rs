@@ -668,3 +668,23 @@ fn a_limit_that_the_kernel_ignores_is_listed() {
         assert_eq!(world.keys(), expected);
     }
 }
+
+#[test]
+fn a_fault_is_a_problem_before_it_is_stored() {
+    use shoal_types::object::{FaultKind, NodeFault};
+
+    let (mut world, node) = (World::new(0, |_| {}), testing::node_id(1));
+    for (kind, key) in [
+        (FaultKind::LowInodes, "disk_full/node-1"),
+        (FaultKind::Stalled, "node_sick/node-1"),
+    ] {
+        let message = "the cause".to_owned();
+        world
+            .usage
+            .note_faults(node, &[NodeFault { kind, message }]);
+        assert!(world.only().starts_with(&format!("{key}: the cause")));
+    }
+
+    world.usage.note_faults(node, &[]);
+    assert_eq!(world.problems(), []);
+}

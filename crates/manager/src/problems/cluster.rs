@@ -216,8 +216,12 @@ fn check_overlay(findings: &mut Findings<'_>) {
         found.map_or(&[][..], Vec::as_slice)
     };
     for node in ready() {
+        let attached = node.containers.iter().filter_map(|c| c.given.as_ref().ok());
+        let mut networks = attached.filter_map(|(network, _)| state.network(network));
+        let needs_tunnel =
+            state.encrypts_traffic() || networks.any(|network| network.spec.is_encrypted());
         // Such a node is not probed, because it has no tunnel.
-        if state.encrypts_traffic()
+        if needs_tunnel
             && node.description.extensions.tunnel_key.is_none()
             && state.nodes().nth(1).is_some()
         {

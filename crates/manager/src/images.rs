@@ -117,7 +117,11 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
         live.retain(|node| Some(node.id) == origin);
     }
     live.sort_by_cached_key(|node| {
-        let preference = (node.is_manager(), holds(node, id));
+        let preference = (
+            !node.is_sick() || holds(node, id),
+            node.is_manager(),
+            holds(node, id),
+        );
         (Reverse(preference), rank(node.id, id))
     });
     let (mut targets, mut copies) = (Vec::new(), 0);

@@ -13,6 +13,7 @@ mod predecessors;
 mod rebalance;
 mod replaced;
 mod routers;
+mod sick;
 mod stability;
 #[cfg(test)]
 mod tests;

@@ -133,6 +133,7 @@ fn puller<'a>(state: &'a State, caller: NodeId, digest: &str) -> Option<&'a Node
     let managers = state.nodes().filter(|node| {
         node.manager.is_some()
             && node.status.state == NodeState::Ready
+            && !node.is_sick()
             && node.description.platform == *platform
     });
     let chosen = managers.min_by_key(|node| rank(node.id, digest))?;

@@ -11,6 +11,7 @@ mod tests;
 use shoal_raft_store::State;
 use shoal_types::{ServiceId, object::Service};
 
+pub(crate) use self::spec::is_lasting;
 pub use self::spec::{OneOffCommand, one_off_job, undeployed_job};
 
 /// Returns the one-off jobs of a service.

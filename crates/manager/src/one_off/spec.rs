@@ -383,7 +383,7 @@ fn limit_writers(state: &State, service: &Service, job: &mut ServiceSpec) -> Opt
 }
 
 /// Returns whether other containers can see the mount's files.
-fn is_lasting(mount: &Mount) -> bool {
+pub(crate) fn is_lasting(mount: &Mount) -> bool {
     match &mount.kind {
         MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } => !name.is_empty(),
         MountKind::Bind(_) => true,

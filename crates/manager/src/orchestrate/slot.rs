@@ -56,10 +56,9 @@ impl<'a> SlotTasks<'a> {
 
     /// Returns the tasks that should stop and may still be running.
     pub(super) fn stopping(&self, view: &ServiceView<'_>) -> impl Iterator<Item = &'a Arc<Task>> {
-        self.tasks
-            .iter()
-            .copied()
-            .filter(|task| !task.desired.wants_run() && !view.has_stopped(task))
+        self.tasks.iter().copied().filter(|task| {
+            !task.desired.wants_run() && !view.has_stopped(task) && !view.may_overtake(task)
+        })
     }
 
     /// Returns the slot's last task if it has ended and the restart policy allows no replacement. Such a slot counts as filled,

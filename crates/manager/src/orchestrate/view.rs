@@ -88,6 +88,14 @@ impl ServiceView<'_> {
                 .is_none_or(|node| trusts_silence && node.status.state == NodeState::Down)
     }
 
+    /// Returns whether the task's node cannot stop it, and its successors may run beside it.
+    pub(super) fn may_overtake(&self, task: &Task) -> bool {
+        self.node_of(task)
+            .is_some_and(|node| crate::schedule::is_broken(node))
+            && !self.service.spec.mode.is_job()
+            && update_order(self.state, self.service) == UpdateOrder::StartFirst
+    }
+
     pub(super) fn update_state(&self) -> Option<UpdateState> {
         self.service.update.as_ref().map(|update| update.state)
     }

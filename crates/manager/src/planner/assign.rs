@@ -28,7 +28,8 @@ impl Planner {
     ) {
         let mut placers = IdMap::default();
         let mut waiting: Vec<TaskId> = Vec::new();
-        if std::mem::take(&mut self.retry) {
+        let retries = std::mem::take(&mut self.retry);
+        if retries {
             waiting.extend(&self.waiting);
         }
         let unplaced = waiting.iter().filter_map(|id| draft.state.task(id));
@@ -38,6 +39,11 @@ impl Planner {
         self.predecessors = Predecessors::discount(&draft.state, &mut self.index, unplaced);
         for id in waiting {
             self.advance(draft, id, &mut placers, rng);
+        }
+        if retries {
+            for copy in self.reassign_unstarted(draft, &mut placers, rng) {
+                self.create(draft, Box::new(copy));
+            }
         }
         for mut task in new_tasks {
             self.try_to_allocate(draft, &mut task);
@@ -142,7 +148,7 @@ impl Planner {
     }
 
     /// Moves the task from `Pending` to `Assigned`, or records why it cannot.
-    fn try_to_assign(
+    pub(super) fn try_to_assign(
         &mut self,
         draft: &mut Draft,
         task: &mut Task,
@@ -217,8 +223,9 @@ impl Planner {
                 .place(&mut self.index, task),
         };
         placed.or_else(|reason| {
-            let took_over = self.predecessors.take_over(&mut self.index, task);
-            took_over.then_some(()).ok_or(reason)
+            let is_placed =
+                self.predecessors.take_over(&mut self.index, task) || self.place_on_sick(task, now);
+            is_placed.then_some(()).ok_or(reason)
         })
     }
 }

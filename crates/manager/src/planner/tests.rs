@@ -1,7 +1,7 @@
 use rand::{SeedableRng, rngs::StdRng};
 use shoal_types::{
     Slot, Version,
-    object::{NodeState, NodeStatus, TaskSlot},
+    object::{FaultKind, NodeFault, NodeState, NodeStatus, TaskSlot},
     spec::{EndpointSpec, ServiceMode},
 };
 
@@ -280,5 +280,78 @@ fn a_stop_first_update_keeps_the_spread_and_needs_no_spare_capacity() {
             let nodes: BTreeSet<_> = running.map(|task| task.node).collect();
             assert_eq!(nodes.len(), 3, "{nano_cpus} {max_replicas}");
         }
+    }
+}
+
+/// Gives the nodes 1 and 2 these faults, plans, and returns the number of tasks on each.
+fn plan_with_faults(state: &mut State, kinds: [Option<FaultKind>; 2]) -> [usize; 2] {
+    for (number, kind) in [1, 2].into_iter().zip(kinds) {
+        let mut node = testing::node(number);
+        node.description
+            .extensions
+            .faults
+            .extend(kind.map(|kind| NodeFault {
+                kind,
+                message: String::new(),
+            }));
+        let change = match state.node(&node.id) {
+            Some(_) => Change::SetNodeDescription {
+                id: node.id,
+                description: Box::new(node.description),
+            },
+            None => Change::CreateNode(Box::new(node)),
+        };
+        apply(state, vec![change]).unwrap();
+    }
+
+    let mut rng = StdRng::seed_from_u64(state.version().0);
+    let plan = Planner::new(state).decide(state, Vec::new(), state.clock(), &mut rng);
+    for command in plan.commands {
+        apply(state, command.changes).unwrap();
+    }
+    [1, 2].map(|number| state.tasks_on(testing::node_id(number)).count())
+}
+
+#[test]
+fn a_sick_node_gets_tasks_only_if_no_healthy_node_can() {
+    let (full, stalled) = (Some(FaultKind::NoSpace), Some(FaultKind::Stalled));
+    for (kinds, tasks) in [
+        ([Some(FaultKind::LowSpace), None], [2, 2]),
+        ([full, None], [0, 4]),
+        ([full, full], [2, 2]),
+        ([full, stalled], [4, 0]),
+    ] {
+        assert_eq!(plan_with_faults(&mut state(4), kinds), tasks, "{kinds:?}");
+    }
+}
+
+#[test]
+fn unstarted_tasks_leave_a_sick_node_only_for_a_healthy_one() {
+    let (mut state, stalled) = (state(4), Some(FaultKind::Stalled));
+    let ids = |state: &State| state.tasks().map(|task| task.id).collect::<BTreeSet<_>>();
+    assert_eq!(plan_with_faults(&mut state, [None, None]), [2, 2]);
+
+    let before = ids(&state);
+    plan_with_faults(&mut state, [stalled, stalled]);
+    assert_eq!(ids(&state), before);
+
+    assert_eq!(plan_with_faults(&mut state, [stalled, None]), [0, 4]);
+}
+
+#[test]
+fn a_job_stays_on_a_sick_node_that_may_be_starting_it() {
+    let mut state = state(0);
+    let mode = ServiceMode::ReplicatedJob {
+        max_concurrent: 2,
+        total_completions: 2,
+    };
+    let (id, spec) = (
+        testing::service_id(2),
+        Box::new(testing::service_spec("job", mode)),
+    );
+    apply(&mut state, vec![Change::CreateService { id, spec }]).unwrap();
+
+    for kind in [None, Some(FaultKind::Stalled)] {
+        assert_eq!(plan_with_faults(&mut state, [kind, None]), [1, 1]);
     }
 }

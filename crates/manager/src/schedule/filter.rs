@@ -87,6 +87,11 @@ impl Request {
             .find(|filter| !self.passes(*filter, index, info))
     }
 
+    /// Returns whether the node passes all filters, and is not sick.
+    pub(crate) fn fits_healthy(&self, index: &NodeIndex, info: &NodeInfo) -> bool {
+        !index.sick_nodes().contains(&info.node.id) && self.rejected_by(index, info).is_none()
+    }
+
     /// Returns whether `node` meets the requirements that do not depend on its load.
     pub(crate) fn suits(&self, node: &Node) -> bool {
         self.meets_constraints(node) && self.has_platform(node) && self.has_devices(node)

@@ -37,6 +37,7 @@ pub(crate) struct NodeIndex {
     outgoing: BTreeMap<(ServiceId, NodeId), BTreeSet<TaskId>>,
     failures: IdMap<(ServiceId, Version), Vec<Failure>>,
     encrypted: BTreeSet<NetworkId>,
+    sick: BTreeSet<NodeId>,
     pub(crate) encrypts_all: bool,
 }
 
@@ -141,6 +142,11 @@ impl NodeIndex {
         });
         info.node = node.clone();
         info.removed = false;
+        if node.is_sick() {
+            self.sick.insert(node.id);
+        } else {
+            self.sick.remove(&node.id);
+        }
         let key = (info.total, node.id);
         if takes_new_tasks(node) {
             self.ready.insert(key);
@@ -149,7 +155,12 @@ impl NodeIndex {
         }
     }
 
+    pub(crate) fn sick_nodes(&self) -> &BTreeSet<NodeId> {
+        &self.sick
+    }
+
     pub(crate) fn remove_node(&mut self, id: NodeId) {
+        self.sick.remove(&id);
         if let Some(info) = self.nodes.get_mut(&id) {
             info.removed = true;
             self.ready.remove(&(info.total, id));
@@ -491,6 +502,12 @@ pub(crate) fn host_ports(ports: &[PortConfig]) -> Vec<(Protocol, u16)> {
         .iter()
         .filter(|p| p.mode == PublishMode::Host && p.published != 0);
     host.map(|p| (p.protocol, p.published)).collect()
+}
+
+/// Returns whether the node is so sick that it can neither start nor stop a task.
+pub(crate) fn is_broken(node: &Node) -> bool {
+    let mut faults = node.description.extensions.faults.iter();
+    node.is_lagging() || faults.any(|fault| fault.kind.prevents_writes())
 }
 
 pub(crate) fn takes_new_tasks(node: &Node) -> bool {

@@ -155,7 +155,7 @@ impl Branch {
                         let untouched = index.count_of(request.service, node) == 0
                             && !failing.contains_key(&node);
                         let info = index.get(node).filter(|_| untouched);
-                        if info.is_some_and(|info| request.rejected_by(index, info).is_none()) {
+                        if info.is_some_and(|info| request.fits_healthy(index, info)) {
                             return Some(node);
                         }
                     }
@@ -222,7 +222,7 @@ fn pop_fitting(
 ) -> Option<NodeId> {
     while let Some(Reverse(rank)) = heap.pop() {
         let info = index.get(rank.node);
-        if info.is_some_and(|info| request.rejected_by(index, info).is_none()) {
+        if info.is_some_and(|info| request.fits_healthy(index, info)) {
             return Some(rank.node);
         }
     }

@@ -23,6 +23,8 @@ pub enum VolumeError {
     HomeLost { name: String, node: String },
     #[error("node {node} accepts no tasks; choose a node that is ready and active")]
     Unavailable { node: String },
+    #[error("node {node} is sick: {fault}")]
+    Sick { node: String, fault: String },
     #[error(
         "node {node} does not meet the constraints of service {service}, which uses the volume"
     )]

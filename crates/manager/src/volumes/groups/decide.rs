@@ -328,6 +328,7 @@ impl<'a> Case<'a> {
             (
                 failed.contains(&id),
                 self.older_copy(node).is_some(),
+                node.is_sick() && current != Some(id),
                 recorded != Some(id),
                 planned != Some(id),
                 Reverse(volumes.count()),

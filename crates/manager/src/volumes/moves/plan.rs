@@ -172,6 +172,7 @@ fn target(
         suitable.map(|info| info.node.id).min_by_key(|node| {
             let arriving = arriving.get(node).copied().unwrap_or(0);
             (
+                index.sick_nodes().contains(node),
                 Some(*node) == failed,
                 !group
                     .volumes

@@ -68,6 +68,13 @@ pub fn move_volume(
     if !takes_new_tasks(target) {
         return Err(VolumeError::Unavailable { node });
     }
+    // Data may still leave a node that is sick itself.
+    if let Some(fault) = target.sickness()
+        && !existing_node(state, from)?.is_sick()
+    {
+        let fault = fault.to_owned();
+        return Err(VolumeError::Sick { node, fault });
+    }
     if let Some(user) = group.users.iter().find(|user| !user.request.suits(target)) {
         let service = user.service.spec.name.clone();
         return Err(VolumeError::Unsuitable { node, service });

@@ -154,6 +154,13 @@ impl<'a> Inheritance<'a> {
         }
 
         let copy = copy_on(home, name);
+        // An empty volume does not keep its slot on a node that cannot start the task.
+        if crate::schedule::is_broken(home)
+            && copy.is_some_and(|copy| copy.is_empty)
+            && !self.is_essential()
+        {
+            return Ok(None);
+        }
         if home.status.state == NodeState::Down {
             let may_wait = self.is_essential()
                 && !self.has_lost_named_data(home)

@@ -185,11 +185,15 @@ impl Placement {
             let copy = names
                 .iter()
                 .find(|name| copy_on(&info.node, name).is_some());
-            (copy, index.rank(task.service, info.node.id, 0))
+            (
+                copy,
+                info.node.is_sick(),
+                index.rank(task.service, info.node.id, 0),
+            )
         });
         match ranks.min() {
-            Some((None, rank)) => Site::Preferred(rank.node),
-            Some((Some(name), rank)) if self.policy > VolumePolicy::Prefer => {
+            Some((None, _, rank)) => Site::Preferred(rank.node),
+            Some((Some(name), _, rank)) if self.policy > VolumePolicy::Prefer => {
                 let node = node_name(state, rank.node);
                 Site::Wait(format!(
                     "every suitable node has an older copy of its volume {name}. Remove the copy on {node}, \

@@ -19,7 +19,7 @@ use super::{
     unit::Member,
 };
 use crate::{
-    schedule::takes_new_tasks,
+    schedule::{is_broken, takes_new_tasks},
     volumes::{
         copies::{outage, replication, split},
         fence::guests::exclusion,
@@ -130,7 +130,10 @@ impl Tracker {
         if choices.len() + reasons.len() < candidates.len() {
             return None;
         }
-        let newest = choices.into_iter().max_by(|a, b| a.1.cmp(&b.1));
+        let is_healthy = |node: NodeId| state.node(&node).is_some_and(|node| !node.is_sick());
+        let newest = choices
+            .into_iter()
+            .max_by(|a, b| (&a.1, is_healthy(a.0)).cmp(&(&b.1, is_healthy(b.0))));
         Some(newest.ok_or_else(|| FailoverError::Unusable(reasons.join("; "))))
     }
 
@@ -141,6 +144,9 @@ impl Tracker {
                 Some("has a damaged replica, which is used only if you name the node")
             }
             (Some(node), _) if !takes_new_tasks(node) => Some("is not ready and active"),
+            (Some(node), _) if is_broken(node) && !is_named => {
+                Some("is sick, and is used only if you name it")
+            }
             (Some(node), _) => {
                 (!self.unit.suits(node)).then_some("does not meet the tasks' constraints")
             }
@@ -258,13 +264,16 @@ impl Tracker {
         };
 
         // The node was up at the failover, so nobody has confirmed that it is off.
-        self.election.blocker = outage::problem(state, busy).map(|problem| {
-            let name = node_name(state, busy);
-            format!(
-                "a task may still be running on {name}, which {problem}. \
+        let is_stuck = state.node(&busy).is_some_and(|node| is_broken(node));
+        self.election.blocker = outage::problem(state, busy)
+            .or_else(|| is_stuck.then_some("is sick and may need to be turned off"))
+            .map(|problem| {
+                let name = node_name(state, busy);
+                format!(
+                    "a task may still be running on {name}, which {problem}. \
                  If that machine is off: shoal node rm --force {name}"
-            )
-        });
+                )
+            });
     }
 }
 

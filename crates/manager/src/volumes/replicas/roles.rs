@@ -116,6 +116,8 @@ impl Unit {
                 node.id != self.home
                     && !self.roles.contains_key(&node.id)
                     && takes_new_tasks(node)
+                    && (!node.is_sick()
+                        || state.node(&self.home).is_some_and(|home| home.is_sick()))
                     && is_useful(node)
             });
             let best = candidates.min_by_key(|node| {
@@ -127,7 +129,7 @@ impl Unit {
                 let volumes = state.volumes();
                 let load =
                     volumes.filter(|v| v.body.home == Some(node.id) || has_replica(v, node.id));
-                (is_new, load.count(), node.id)
+                (node.is_sick(), is_new, load.count(), node.id)
             });
             roles.extend(best.map(|node| (node.id, ReplicaState::Seeding)));
             return;

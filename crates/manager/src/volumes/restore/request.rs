@@ -157,6 +157,7 @@ fn best_node<'a>(state: &'a State, name: &str) -> Option<&'a Node> {
                 // A constraint may name the lost node. The volume moves once the user has changed it.
                 requests.iter().filter(|r| !r.suits(node)).count(),
                 !companions.contains(&node.id),
+                node.is_sick(),
                 node.description.extensions.missing_programs.len(),
                 copy_on(node, name).is_some(),
                 homes.count(),

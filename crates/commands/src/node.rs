@@ -18,7 +18,7 @@ use crate::{
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, list},
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, human, printable, table},
     service::{TaskListArgs, node_id, print_tasks},
     session::{Session, refusal},
 };
@@ -174,7 +174,15 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     nodes.sort_by(|a, b| human::natural(&a.description.hostname, &b.description.hostname));
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &swarm)).collect();
     let format = session.list_format(args, "nodesFormat");
-    table::print(&format, args.quiet, &COLUMNS, &rows)
+    table::print(&format, args.quiet, &COLUMNS, &rows)?;
+
+    for node in nodes.iter().filter(|_| !args.quiet) {
+        if let Some(cause) = node.sickness() {
+            let warning = format!("WARNING: node {} is sick: {cause}", node.name());
+            output::note(printable::one_line(&warning));
+        }
+    }
+    Ok(())
 }
 
 fn row(node: &Node, swarm: &SwarmInfo) -> Row {

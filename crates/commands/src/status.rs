@@ -164,7 +164,7 @@ pub(crate) fn count_of(problems: u64) -> String {
     }
 }
 
-/// Finds the problems that a node knows without a manager: its membership and its own containers.
+/// Finds the problems that a node knows without a manager: its membership, faults and containers.
 async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
     let problem =
         |kind: &str, object_type: &str, object: &str, message: &str, command: String| Problem {
@@ -191,6 +191,23 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
             command,
         ));
     }
+
+    // Not every token may run the diagnosis.
+    if let Ok(diagnosis) = api.doctor().await
+        && !diagnosis.sickness.is_empty()
+    {
+        let command = "shoal doctor".to_owned();
+        problems.push(problem(
+            "node_sick",
+            "node",
+            &info.name,
+            &diagnosis.sickness,
+            command,
+        ));
+        // Listing them may wait for the disk.
+        return Ok((problems, "The containers were not checked.".to_owned()));
+    }
+
     for (filter, kind, action) in [
         (
             ("status", "restarting"),

@@ -236,11 +236,20 @@ impl Membership for SwarmMembership {
         exposure::warnings(&agent.description(), &peers, &self.unfiltered)
     }
 
+    fn fault(&self) -> Option<shoal_types::object::NodeFault> {
+        self.node.agent().faults().into_iter().next()
+    }
+
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         Box::pin(async {
             let shoal_node_agent::Diagnosis { findings, warnings } =
                 self.node.agent().doctor().await;
-            Diagnosis { findings, warnings }
+            let fault = self.fault().filter(|fault| fault.kind.is_critical());
+            Diagnosis {
+                findings,
+                sickness: fault.map(|fault| fault.message).unwrap_or_default(),
+                warnings,
+            }
         })
     }
 }

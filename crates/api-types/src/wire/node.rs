@@ -69,6 +69,13 @@ object! {
 }
 
 impl Node {
+    /// Returns why the node does not work although it is connected.
+    pub fn sickness(&self) -> Option<&str> {
+        let status = &self.status;
+        (status.state == NodeState::Ready && !status.message.is_empty())
+            .then_some(status.message.as_str())
+    }
+
     /// The name in the node's spec, or else its hostname.
     pub fn name(&self) -> &str {
         if self.spec.name.is_empty() {

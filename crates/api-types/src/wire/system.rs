@@ -149,6 +149,7 @@ object! {
     /// The response to `GET /doctor`.
     Diagnosis {
         findings: Vec<String> = "Findings";
+        sickness: String = "Sickness" omitempty;
         warnings: Vec<String> = "Warnings";
     }
 

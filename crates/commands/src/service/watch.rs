@@ -289,8 +289,17 @@ fn activity<'a>(progress: &'a Progress, tasks: &'a [Task]) -> Option<&'a str> {
         .iter()
         .filter(|task| task.desired_state != TaskState::Shutdown);
     wanted.find_map(|task| match task.status.state {
+        TaskState::Assigned
+        | TaskState::Accepted
+        | TaskState::Preparing
+        | TaskState::Ready
+        | TaskState::Starting
+            if !task.status.err.is_empty() =>
+        {
+            Some(task.status.err.as_str())
+        }
         TaskState::Preparing => pull_progress(task).or(Some("fetching the image")),
-        TaskState::Starting if !task.status.err.is_empty() => Some(task.status.err.as_str()),
+
         TaskState::Starting if progress.is_job => None,
         TaskState::Starting => Some("waiting for a task to pass its health check or open its port"),
         _ => None,

@@ -98,6 +98,16 @@ impl Backend {
 
     /// Returns the BuildKit server, unless the node only simulates tasks.
     pub(crate) fn require_builder(&self) -> ApiResult<&Server> {
+        // A full disk is no obstacle here, because its build cache must remain prunable.
+        if let Some(fault) = self.membership.fault()
+            && fault.kind.prevents_writes()
+        {
+            return Err(ApiError::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!("this node cannot build: {}", fault.message),
+            ));
+        }
+
         let server = self.real_engine().map(|_| &self.buildkit);
         server.ok_or_else(|| ApiError::not_yet("building images on this node"))
     }

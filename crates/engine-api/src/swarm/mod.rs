@@ -126,6 +126,11 @@ pub trait Membership: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the most severe fault that the node's self-check has found.
+    fn fault(&self) -> Option<shoal_types::object::NodeFault> {
+        None
+    }
+
     /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;
 }

@@ -25,9 +25,11 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
             && filters.labels("label", &description.engine_labels)
             && filters.labels("node.label", &spec.labels)
     });
-    let swarm = backend.managed_swarm()?;
+    let (swarm, usage) = (backend.managed_swarm()?, manager.usage());
     Ok(Json(
-        nodes.map(|node| convert::node(node, &swarm)).collect(),
+        nodes
+            .map(|node| with_sickness(convert::node(node, &swarm), usage.sickness(node)))
+            .collect(),
     ))
 }
 
@@ -37,7 +39,19 @@ pub(crate) async fn inspect(
 ) -> ApiResult<Json<wire::Node>> {
     let state = backend.manager()?.state().await?;
     let node = find::node(&state, &id)?;
-    Ok(Json(convert::node(node, &backend.managed_swarm()?)))
+    let shown = convert::node(node, &backend.managed_swarm()?);
+    let usage = backend.manager()?.usage();
+    Ok(Json(with_sickness(shown, usage.sickness(node))))
+}
+
+/// Docker has no state for a sick node, so it is a ready node with a message.
+fn with_sickness(mut node: wire::Node, sickness: Option<&str>) -> wire::Node {
+    if let Some(cause) = sickness
+        && node.status.state == wire::NodeState::Ready
+    {
+        cause.clone_into(&mut node.status.message);
+    }
+    node
 }
 
 pub(crate) async fn update(

@@ -101,6 +101,7 @@ pub(super) fn node_error(node: &Node) -> Option<&str> {
     match &node.description.extensions.router {
         _ if node.status.state == NodeState::Down => Some("the node is down"),
         Some(RouterStatus::Failed { reason }) => Some(reason),
+        _ if node.is_lagging() => Some(&node.status.message),
         _ => None,
     }
 }

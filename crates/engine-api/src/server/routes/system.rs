@@ -118,7 +118,26 @@ pub(crate) fn architecture(machine: &str) -> &str {
 pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let mut node = backend.info.borrow().clone();
     node.warnings.extend(disk::warning(&node.data_root));
-    let containers = backend.engine.statuses().await?;
+
+    // The supervisor may wait for a stalled disk, and most commands begin with this request.
+    let mut statuses = std::pin::pin!(backend.engine.statuses());
+    let containers = loop {
+        if let Ok(statuses) =
+            tokio::time::timeout(std::time::Duration::from_secs(1), &mut statuses).await
+        {
+            break statuses?;
+        }
+        if let Some(fault) = backend.membership.fault()
+            && fault.kind.prevents_writes()
+        {
+            node.warnings.push(format!(
+                "WARNING: the containers are not counted, because {}",
+                fault.message
+            ));
+            break Vec::new();
+        }
+    };
+
     let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
     let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use axum::extract::Path;
 use shoal_manager::State as Cluster;
-use shoal_types::object::{NodeState, Task};
+use shoal_types::{
+    TaskState,
+    object::{NodeState, Task},
+};
 
 use crate::{
     convert,
@@ -117,6 +120,17 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
         && !task.status.state.is_terminal()
     {
         shown.status.err = format!("node {} was lost", node.description.hostname);
+    }
+
+    // Nor can a sick node explain why a task does not start or stop.
+    let is_changing = task.status.state < TaskState::Running || !task.desired.wants_run();
+    if is_changing
+        && !task.status.state.is_terminal()
+        && shown.status.err.is_empty()
+        && let Some(node) = node
+        && let Some(cause) = node.sickness()
+    {
+        shown.status.err = format!("node {} is sick: {cause}", node.description.hostname);
     }
     shown
 }

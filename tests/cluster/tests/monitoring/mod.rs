@@ -8,6 +8,7 @@ mod log_drivers;
 mod logs;
 mod metrics;
 mod problems;
+mod sick_nodes;
 mod task_events_slow;
 mod usage;
 mod web_browser_slow;

@@ -18,7 +18,8 @@ fn wait_problems(host: &Host, kinds: &[&str]) -> String {
     wait_for(&format!("the problems {kinds:?}"), status, |text| {
         let found = text.lines().filter_map(|line| line.split(':').next());
         // These depend on the test machine's disk and speed.
-        let found = found.filter(|kind| !matches!(*kind, "disk_full" | "replica_lagging"));
+        let found =
+            found.filter(|kind| !matches!(*kind, "disk_full" | "node_sick" | "replica_lagging"));
         found.eq(kinds.iter().copied())
     })
 }

@@ -130,6 +130,11 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
 
     let addresses = addresses(&api.endpoint().to_string(), &connected, &access);
     let mut address = addresses.first();
+    if access.managers.len() > 1 {
+        output::note(
+            "Hint: for a job that outlives one server, add the other managers to SHOAL_HOST with commas, or use a name that resolves to all. See: shoal ci status",
+        );
+    }
     if let Some((name, stack, text)) = &created {
         let answers = join_all(addresses.iter().map(|address| answers(address, text))).await;
         match answers.iter().position(|has_answered| *has_answered) {

@@ -68,7 +68,9 @@ pub(crate) fn for_transport(error: &ClientError) -> &'static str {
         ClientError::Transport { source, .. } if source.is_parse() => {
             "\nThat port does not serve the API; port 2377 is only for traffic between nodes. If the daemon uses TLS, set SHOAL_TOKEN to an access token, or add --tlsverify"
         }
-        ClientError::Unreachable { .. } if !cfg!(target_os = "linux") => {
+        ClientError::Unreachable { endpoint, .. }
+            if !cfg!(target_os = "linux") && !matches!(endpoint, Endpoint::Token(..)) =>
+        {
             "\nThe daemon runs only on Linux. Select a server with --host ssh://USER@HOST, or set one up with: shoal node add USER@HOST"
         }
         // This completes the command at the end of the message.

@@ -20,7 +20,8 @@ pub enum Endpoint {
     Tcp(String),
     /// `tcp://host:port`, when certificates are given.
     Tls(String, TlsFiles),
-    /// `tcp://host:port`, when a token is given. Each request carries the token.
+    /// `tcp://host:port`, when a token is given. Each request carries the token. Commas separate
+    /// the addresses of several managers.
     Token(String, Box<AccessToken>),
     /// A transport that the caller provides, such as SSH.
     Custom(Arc<dyn Dialer>),

@@ -20,9 +20,7 @@ pub enum ClientError {
     },
     #[error("a name or ID cannot be empty")]
     EmptyName,
-    #[error(
-        "Cannot connect to the Shoal daemon at {endpoint}. Is the daemon running? Start it with: shoal daemon"
-    )]
+    #[error("Cannot connect to the Shoal daemon at {endpoint}{}", advice(.endpoint, .source))]
     Unreachable {
         endpoint: Endpoint,
         #[source]
@@ -65,6 +63,16 @@ pub enum ClientError {
     TooLong { limit: usize },
     #[error(transparent)]
     Frame(#[from] FrameError),
+}
+
+fn advice(endpoint: &Endpoint, error: &io::Error) -> String {
+    match endpoint {
+        Endpoint::Token(..) => format!(
+            ": {error}\nIf that server was replaced, set SHOAL_HOST to the managers that \"shoal ci status\" \
+             lists, separated by commas. Otherwise, check that the firewalls admit this port"
+        ),
+        _ => ". Is the daemon running? Start it with: shoal daemon".to_owned(),
+    }
 }
 
 impl ClientError {

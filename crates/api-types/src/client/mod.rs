@@ -3,6 +3,7 @@
 //! Each method of [`Client`] returns a [`Call`], which is sent when it is awaited. Calls over SSH or with a
 //! token share one connection. A stream never blocks another call, and dropping it tells the daemon to stop producing it.
 
+mod addresses;
 mod call;
 mod calls;
 mod connection;

@@ -17,13 +17,11 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use super::tls;
+use super::{addresses, connection::connect_tcp, tls};
 use crate::wire::AccessToken;
 
-pub(super) async fn connect(
-    address: &str,
-    token: &AccessToken,
-) -> io::Result<TlsStream<TcpStream>> {
+/// `list` has one or more addresses, separated by commas.
+pub(super) async fn connect(list: &str, token: &AccessToken) -> io::Result<TlsStream<TcpStream>> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Verifier {
         token: token.clone(),
@@ -35,7 +33,15 @@ pub(super) async fn connect(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
-    tls::handshake(address, config).await.map_err(explain)
+
+    let config = &config;
+    addresses::first(list, |(name, address)| async move {
+        let stream = connect_tcp(&address.to_string()).await?;
+        tls::handshake(&name, stream, config.clone())
+            .await
+            .map_err(explain)
+    })
+    .await
 }
 
 /// Adds the likely cause to the error of a handshake.

@@ -36,7 +36,7 @@ impl TlsFiles {
     }
 
     pub(super) async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
-        handshake(address, self.config()?).await
+        handshake(address, connect_tcp(address).await?, self.config()?).await
     }
 
     fn config(&self) -> io::Result<ClientConfig> {
@@ -61,12 +61,13 @@ impl TlsFiles {
 
 pub(super) async fn handshake(
     address: &str,
+    stream: TcpStream,
     config: ClientConfig,
 ) -> io::Result<TlsStream<TcpStream>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_matches(['[', ']']).to_owned();
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let stream = connect_tcp(address).await?;
+
     TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await

@@ -101,7 +101,8 @@ impl Context {
                 "only a context with an ssh:// host can have fallbacks",
             ));
         } else if host.contains("://") {
-            parse_host(&host)?;
+            host.split(',')
+                .try_for_each(|own| parse_host(own.trim()).map(drop))?;
             host
         } else {
             parse_host(&host)?.to_string()

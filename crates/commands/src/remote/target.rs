@@ -25,6 +25,7 @@ use crate::{
     output,
 };
 
+const MAX_ADDRESSES: usize = 16;
 const SHOAL_SOCKET: &str = "/run/shoal/shoal.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
@@ -128,6 +129,12 @@ impl Selection {
     /// Returns its managers in a form that can be compared. A missing context has none.
     pub(crate) fn addresses(&self, config: &Config) -> Result<Vec<String>> {
         let hosts = match self {
+            Self::Host(host) if is_list(host) => {
+                return Ok(parse_list(host)?
+                    .iter()
+                    .map(|own| format!("tcp://{own}"))
+                    .collect());
+            }
             Self::Host(host) => vec![host.clone()],
             Self::Context(name) if name != DEFAULT => match Store::new(config)?.load(name)? {
                 Some(context) => [
@@ -286,6 +293,17 @@ impl<'a> Target<'a> {
         fallbacks: &[String],
         tls: Option<TlsFiles>,
     ) -> Result<Endpoint> {
+        if is_list(host) {
+            let token = self.token()?.ok_or_else(|| {
+                CliError::message(
+                    "several addresses need SHOAL_TOKEN. For SSH, use a context with --fallback",
+                )
+            })?;
+            return Ok(Endpoint::Token(
+                parse_list(host)?.join(","),
+                Box::new(token),
+            ));
+        }
         if !host.starts_with("ssh://") {
             let endpoint = parse_host(host)?;
             if let Endpoint::Tcp(address) = &endpoint
@@ -341,6 +359,26 @@ impl<'a> Target<'a> {
         }
         Some(files)
     }
+}
+
+fn is_list(host: &str) -> bool {
+    host.contains(',') && !host.starts_with("unix://") && !host.starts_with('/')
+}
+
+/// Parses the comma-separated addresses at which managers accept tokens.
+fn parse_list(hosts: &str) -> Result<Vec<String>> {
+    let parse = |(index, host): (usize, &str)| match parse_host(host) {
+        Ok(Endpoint::Tcp(address)) if index < MAX_ADDRESSES => Ok(secure_port(&address, host)),
+        _ => Err(CliError::message(format!(
+            "invalid list of managers: write up to {MAX_ADDRESSES} addresses as tcp://HOST[:PORT],tcp://HOST[:PORT]"
+        ))),
+    };
+    hosts
+        .split(',')
+        .map(str::trim)
+        .enumerate()
+        .map(parse)
+        .collect()
 }
 
 /// Replaces the default port 2375 with the TLS port 2376, unless the user wrote the port.
@@ -442,6 +480,19 @@ mod tests {
         assert_eq!(chosen(), Endpoint::Unix(docker.clone()));
         std::fs::write(&shoal, "").unwrap();
         assert_eq!(chosen(), Endpoint::Unix(shoal.clone()));
+    }
+
+    #[test]
+    fn a_list_has_a_limited_number_of_tcp_addresses() {
+        assert_eq!(parse_list("tcp://a, b:1").unwrap(), ["a:2376", "b:1"]);
+        for bad in [
+            "a,",
+            "a,ssh://b",
+            "a,/run/s",
+            &["a"; MAX_ADDRESSES + 1].join(","),
+        ] {
+            assert!(parse_list(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

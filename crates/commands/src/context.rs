@@ -60,7 +60,7 @@ pub(crate) struct ContextArgs {
     /// Daemon endpoint: host=ADDRESS[,ca=FILE,cert=FILE,key=FILE]
     #[arg(long, value_name = "string")]
     docker: Option<String>,
-    /// SSH address of a manager to use if the host is unreachable; replaces the list, and "" clears it
+    /// SSH address of a manager to use if the host is unreachable or not a manager; replaces the list, and "" clears it
     #[arg(long, value_name = "list")]
     fallback: Vec<String>,
     #[arg(value_name = "CONTEXT")]
@@ -182,6 +182,7 @@ fn save(store: &Store, existing: Option<Context>, args: ContextArgs) -> Result {
     }
     store.save(&context)?;
     if fields.is_some() {
+        store.forget_managers(&args.name)?;
         store.remove_tls_files(&args.name)?;
     }
     for (path, content) in files {

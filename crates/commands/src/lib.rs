@@ -122,6 +122,7 @@ fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
         tls: &global.tls,
         reach: remote::Reach::of(matches),
         is_interactive: true,
+        is_environment: false,
     };
     match cli.command {
         TopCommand::Completion { shell } => output::write(complete::script(shell, extension)),

@@ -21,6 +21,7 @@ use crate::{
     output::{self, Columns, Row, human, printable, table},
     service::{TaskListArgs, node_id, print_tasks},
     session::{Session, refusal},
+    stack::retry::retry,
 };
 
 #[derive(Debug, Subcommand)]
@@ -133,6 +134,26 @@ async fn set_role(api: &Client, nodes: &[String], role: NodeRole) -> Result {
         })?;
     }
     Ok(())
+}
+
+/// Sets or removes a label, despite elections and concurrent updates.
+async fn set_label(api: &Client, id: &str, key: &str, value: Option<&str>) -> Result {
+    let update = async |_| loop {
+        let mut node = api.edit_node(id).await?;
+        let before = match value {
+            Some(value) => node.spec.labels.insert(key.to_owned(), value.to_owned()),
+            None => node.spec.labels.remove(key),
+        };
+        if before.as_deref() == value {
+            return Ok(());
+        }
+
+        match api.update_node(&node).await.map_err(CliError::from) {
+            Err(error) if error.is_out_of_sequence() => {}
+            result => return result,
+        }
+    };
+    Box::pin(retry(update)).await
 }
 
 fn edit(spec: &mut NodeSpec, args: &UpdateArgs) -> Result {

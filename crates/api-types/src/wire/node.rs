@@ -8,6 +8,9 @@ use super::{
     time::Time,
 };
 
+/// The node label with the SSH address at which `shoal node add` has reached the server.
+pub const LOGIN_LABEL: &str = "shoal.ssh";
+
 object! {
     Node {
         id: String = "ID";

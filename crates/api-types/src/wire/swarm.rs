@@ -260,5 +260,8 @@ object! {
     Peer {
         node_id: String = "NodeID";
         addr: String = "Addr";
+        /// Only managers report this and `Login`. Docker lacks both.
+        hostname: String = "Hostname" omitempty;
+        login: String = "Login" omitempty;
     }
 }

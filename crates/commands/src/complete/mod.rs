@@ -82,6 +82,7 @@ fn look_up(kind: names::Kind, found: &words::Completions) -> Result<Vec<String>>
         tls: &TlsFlags::default(),
         reach: Reach::Node,
         is_interactive: false,
+        is_environment: false,
     };
     let config = Config::load(None);
     let (prefix, cluster) = match &found.project {

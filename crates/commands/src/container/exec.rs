@@ -90,7 +90,7 @@ pub(crate) async fn exec(session: &Session, args: &ExecArgs) -> Result {
         .labels
         .as_ref()
         .is_some_and(|labels| labels.contains_key("com.docker.swarm.task.id"));
-    if crate::remote::dialer::uses_fallback() && !is_task {
+    if crate::remote::uses_fallback() && !is_task {
         return Err(CliError::message(format!(
             "{} is not a task, so it may be another container than on the context's host: select its node with --host",
             args.container

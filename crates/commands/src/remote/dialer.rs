@@ -4,51 +4,52 @@ use std::{
     fmt, io,
     pin::Pin,
     process::Stdio,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use futures_util::future::BoxFuture;
-use shoal_api_types::client::{Connection, Dialer, Endpoint};
+use shoal_api_types::{
+    client::{Connection, Dialer, Endpoint},
+    wire::{Info, SwarmInfo, json},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     process::{Child, ChildStdin},
     sync::Mutex,
 };
 
-use super::ssh::{Ssh, quote};
-use crate::{
-    error::{CliError, Result},
-    output,
+use super::{
+    search::Search,
+    ssh::{Ssh, quote},
 };
+use crate::{error::Result, output::printable::one_line};
 
 /// The exit status of a shell that did not find the command.
 const NOT_FOUND: i32 = 127;
 
-static USES_FALLBACK: AtomicBool = AtomicBool::new(false);
+/// The daemon closes the connection after this request, which ends the relay.
+const INFO_REQUEST: &[u8] = b"GET /info HTTP/1.0\r\nHost: api.shoal.localhost\r\n\r\n";
+pub(super) const PROGRAM: &str = "shoal";
 
-/// Returns whether this command has connected to a fallback instead of its context's host.
-pub(crate) fn uses_fallback() -> bool {
-    USES_FALLBACK.load(Ordering::Relaxed)
+/// What to do about the other managers of the host's cluster.
+#[derive(Debug)]
+pub(super) enum Fallbacks {
+    None,
+    /// If the host is unreachable, the error suggests this one.
+    Suggest(String),
+    Use(Search),
 }
 
-/// Returns an endpoint for the first of `hosts` whose daemon is reachable. `program` is the shell command for `shoal` there.
-pub(crate) fn endpoint(hosts: Vec<Arc<Ssh>>, program: &str) -> Endpoint {
-    endpoint_with_hint(hosts, program, None)
+/// Returns an endpoint for the daemon of `host`. `program` is the shell command for `shoal` there.
+pub(crate) fn endpoint(host: Arc<Ssh>, program: &str) -> Endpoint {
+    endpoint_with(host, program, Fallbacks::None)
 }
 
-/// Like [`endpoint`]. If no host is reachable, the error suggests `unused_fallback`.
-pub(super) fn endpoint_with_hint(
-    hosts: Vec<Arc<Ssh>>,
-    program: &str,
-    unused_fallback: Option<String>,
-) -> Endpoint {
+pub(super) fn endpoint_with(host: Arc<Ssh>, program: &str, fallbacks: Fallbacks) -> Endpoint {
     Endpoint::Custom(Arc::new(SshDialer {
-        unused_fallback,
-        hosts,
+        host,
+        fallbacks,
         program: program.to_owned(),
         selected: Mutex::new(None),
     }))
@@ -56,68 +57,98 @@ pub(super) fn endpoint_with_hint(
 
 #[derive(Debug)]
 struct SshDialer {
-    unused_fallback: Option<String>,
-    hosts: Vec<Arc<Ssh>>,
+    host: Arc<Ssh>,
+    fallbacks: Fallbacks,
     program: String,
     /// A command stays with one host, because later requests depend on that node's images, builds and exec sessions.
     selected: Mutex<Option<Arc<Ssh>>>,
 }
 
+/// A server whose daemon has answered.
+pub(super) struct Selected {
+    pub(super) ssh: Arc<Ssh>,
+    /// A relay that has started during the probe, on a connection that was already open.
+    spare: Option<Relay>,
+}
+
+fn relay_command(ssh: &Ssh, program: &str) -> String {
+    let socket = ssh.address().socket.as_ref();
+    let host = socket.map(|path| format!(" --host {}", quote(&format!("unix://{path}"))));
+    format!("{program}{} system dial-stdio", host.unwrap_or_default())
+}
+
+/// Opens the shared connection, and checks that the relay reaches the daemon. Returns the response
+/// to `request`, which may be empty.
+async fn probe(ssh: Arc<Ssh>, program: &str, request: &[u8]) -> Result<(Selected, Vec<u8>)> {
+    let (line, opened_at) = (relay_command(&ssh, program), ssh.opened_at());
+    let spare = opened_at.and_then(|_| Relay::start(ssh.clone(), program).ok());
+    let output = ssh.exchange(&line, request, !request.is_empty()).await?;
+
+    match output.status.code() {
+        Some(0) if output.stdout.is_empty() || output.stdout.starts_with(b"HTTP/") => {
+            // The probe replaces a connection that has died.
+            let spare = spare.filter(|_| ssh.opened_at() == opened_at);
+            Ok((Selected { ssh, spare }, output.stdout))
+        }
+        Some(0) => Err(ssh.failure(
+            "the login shell prints text. Make its startup files silent for non-interactive sessions",
+        )),
+        Some(NOT_FOUND) => Err(ssh.failure(
+            "shoal is not installed there, or is not in the PATH. Install it with: shoal node add USER@HOST",
+        )),
+        _ => {
+            // 0.2.0 reports an unknown command with the same status as an unreachable daemon.
+            let has_relay = ssh.run(&format!("{line} --help"), b"").await?.status.success();
+            let hint = if has_relay { "" } else { "\nIf the server has Shoal 0.2.0 or older, upgrade it with: shoal node add USER@HOST" };
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(ssh.failure(&format!("{}{hint}", stderr.trim())))
+        }
+    }
+}
+
+/// Asks for the daemon's place in its swarm within the probe, which saves a round trip.
+pub(super) async fn identify(ssh: Arc<Ssh>) -> Result<(Selected, SwarmInfo)> {
+    let (selected, response) = probe(ssh, PROGRAM, INFO_REQUEST).await?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+
+    match json::from_slice::<Info>(body.as_bytes()) {
+        Ok(info) if head.split(' ').nth(1) == Some("200") => Ok((selected, info.swarm)),
+        _ => {
+            let reason = format!(
+                "its daemon failed to describe itself. {:.200}",
+                one_line(body.trim())
+            );
+            Err(selected.ssh.failure(reason.trim_end()))
+        }
+    }
+}
+
 impl SshDialer {
-    fn relay_command(&self, ssh: &Ssh) -> String {
-        let socket = ssh.address().socket.as_ref();
-        let host = socket.map(|path| format!(" --host {}", quote(&format!("unix://{path}"))));
-        let host = host.unwrap_or_default();
-        format!("{}{host} system dial-stdio", self.program)
-    }
-
-    /// Opens the shared connection, and checks that the relay reaches the daemon. It sends no request.
-    async fn probe(&self, ssh: &Ssh) -> Result {
-        let output = ssh.run(&self.relay_command(ssh), b"").await?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        match output.status.code() {
-            Some(0) if output.stdout.is_empty() => Ok(()),
-            Some(0) => Err(ssh.failure(
-                "the login shell prints text. Make its startup files silent for non-interactive sessions",
-            )),
-            Some(NOT_FOUND) => Err(ssh.failure(
-                "shoal is not installed there, or is not in the PATH. Install it with: shoal node add USER@HOST",
-            )),
-            _ => {
-                // 0.2.0 reports an unknown command with the same status as an unreachable daemon.
-                let help = format!("{} --help", self.relay_command(ssh));
-                let has_relay = ssh.run(&help, b"").await?.status.success();
-                let hint = if has_relay { "" } else { "\nIf the server has Shoal 0.2.0 or older, upgrade it with: shoal node add USER@HOST" };
-                Err(ssh.failure(&format!("{}{hint}", stderr.trim())))
-            }
-        }
-    }
-
-    async fn select(&self) -> Result<Arc<Ssh>> {
+    async fn select(&self) -> Result<Selected> {
         let mut selected = self.selected.lock().await;
-        if let Some(ssh) = &*selected {
-            if ssh.is_closed() {
-                self.probe(ssh).await?;
+        let open = |ssh: &Arc<Ssh>| probe(ssh.clone(), &self.program, b"");
+        let found = match (&*selected, &self.fallbacks) {
+            (Some(ssh), _) if ssh.is_closed() => open(ssh).await?.0,
+            (Some(ssh), _) => Selected {
+                ssh: ssh.clone(),
+                spare: None,
+            },
+            (None, Fallbacks::Use(search)) => search.run(&self.host).await?,
+            (None, Fallbacks::None) => open(&self.host).await?.0,
+            (None, Fallbacks::Suggest(other)) => {
+                let hint = format!(
+                    "\nThis command acts on one node, so it uses no fallback. To run it on another manager: shoal --host {other} ..."
+                );
+                open(&self.host)
+                    .await
+                    .map_err(|error| error.wrap("", hint))?
+                    .0
             }
-            return Ok(ssh.clone());
-        }
-        let mut errors = Vec::new();
-        for ssh in &self.hosts {
-            if let Err(error) = self.probe(ssh).await {
-                errors.push(error);
-                continue;
-            }
-            if !errors.is_empty() {
-                USES_FALLBACK.store(true, Ordering::Relaxed);
-                let (errors, address) = (CliError::Several(errors), ssh.address());
-                output::note(format!("WARNING: {errors}\nUsing {address} instead"));
-            }
-            *selected = Some(ssh.clone());
-            return Ok(ssh.clone());
-        }
+        };
 
-        errors.extend(self.unused_fallback.iter().map(|fallback| CliError::message(format!("This command acts on one node, so it uses no fallback. To run it on another manager: shoal --host {fallback} ..."))));
-        Err(CliError::Several(errors))
+        *selected = Some(found.ssh.clone());
+        Ok(found)
     }
 }
 
@@ -125,19 +156,11 @@ impl Dialer for SshDialer {
     fn dial(&self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async {
             let selected = self.select().await;
-            let ssh = selected.map_err(|error| io::Error::other(error.to_string()))?;
-            let mut command = ssh.background_command(&self.relay_command(&ssh));
-            command
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::null());
-            let child = command.spawn()?;
-            #[cfg(target_os = "linux")]
-            if let (Some(input), Some(output)) = (&child.stdin, &child.stdout) {
-                crate::platform::enlarge_pipe(input);
-                crate::platform::enlarge_pipe(output);
-            }
-            Ok(Connection::new(Relay { child, _ssh: ssh }))
+            let Selected { ssh, spare } =
+                selected.map_err(|error| io::Error::other(error.to_string()))?;
+            spare
+                .map_or_else(|| Relay::start(ssh, &self.program), Ok)
+                .map(Connection::new)
         })
     }
 
@@ -148,8 +171,7 @@ impl Dialer for SshDialer {
 
 impl fmt::Display for SshDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = self.hosts.first();
-        first.map_or(Ok(()), |ssh| write!(f, "{}", ssh.address()))
+        write!(f, "{}", self.host.address())
     }
 }
 
@@ -162,6 +184,22 @@ struct Relay {
 }
 
 impl Relay {
+    fn start(ssh: Arc<Ssh>, program: &str) -> io::Result<Self> {
+        let mut command = ssh.background_command(&relay_command(&ssh, program));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        let child = command.spawn()?;
+
+        #[cfg(target_os = "linux")]
+        if let (Some(input), Some(output)) = (&child.stdin, &child.stdout) {
+            crate::platform::enlarge_pipe(input);
+            crate::platform::enlarge_pipe(output);
+        }
+        Ok(Self { child, _ssh: ssh })
+    }
+
     fn stdin(self: Pin<&mut Self>) -> Option<Pin<&mut ChildStdin>> {
         self.get_mut().child.stdin.as_mut().map(Pin::new)
     }

@@ -2,11 +2,14 @@
 
 pub(crate) mod address;
 pub(crate) mod dialer;
+pub(crate) mod managers;
+mod search;
 pub(crate) mod ssh;
 mod store;
 mod target;
 
 pub(crate) use self::{
+    search::uses_fallback,
     store::{Context, DEFAULT, Store},
     target::{Reach, Selection, Target, TlsFlags, default_host},
 };

@@ -3,6 +3,7 @@
 use std::{
     path::PathBuf,
     process::{Output, Stdio},
+    time::SystemTime,
 };
 
 use tokio::{io::AsyncWriteExt, process::Command};
@@ -45,6 +46,13 @@ impl Ssh {
         }
     }
 
+    /// Returns another server with the same settings.
+    pub(super) fn for_address(&self, address: SshAddress) -> Self {
+        let mut ssh = Self::new(address);
+        ssh.is_interactive = self.is_interactive;
+        ssh
+    }
+
     pub(crate) fn address(&self) -> &SshAddress {
         &self.address
     }
@@ -57,6 +65,16 @@ impl Ssh {
 
     /// Runs `line` with `input` as its standard input. Fails only if `ssh` itself does.
     pub(crate) async fn run(&self, line: &str, input: &[u8]) -> Result<Output> {
+        self.exchange(line, input, false).await
+    }
+
+    /// Like [`Self::run`]. With `holds_input`, the command never sees the end of its input.
+    pub(super) async fn exchange(
+        &self,
+        line: &str,
+        input: &[u8],
+        holds_input: bool,
+    ) -> Result<Output> {
         let mut command = self.command(line);
         command
             .stdin(Stdio::piped())
@@ -70,12 +88,12 @@ impl Ssh {
         })?;
         let stdin = child.stdin.take();
         let send = async {
-            if let Some(mut stdin) = stdin {
-                // The exit status reports a command that ended without reading its input.
-                let _ = stdin.write_all(input).await;
-            }
+            let mut stdin = stdin?;
+            // The exit status reports a command that ended without reading its input.
+            let _ = stdin.write_all(input).await;
+            holds_input.then_some(stdin)
         };
-        let ((), output) = tokio::join!(send, child.wait_with_output());
+        let (_stdin, output) = tokio::join!(send, child.wait_with_output());
         let output = output.map_err(CliError::file("failed to read the output of ssh"))?;
         if output.status.code().is_none_or(|code| code == SSH_FAILED) {
             return Err(self.failure(String::from_utf8_lossy(&output.stderr).trim()));
@@ -86,6 +104,11 @@ impl Ssh {
     pub(super) fn failure(&self, reason: &str) -> CliError {
         let reason = reason.replace('\r', "");
         CliError::message(format!("failed to connect to {}: {reason}", self.address))
+    }
+
+    /// Returns when the shared connection was opened, if it is open.
+    pub(super) fn opened_at(&self) -> Option<SystemTime> {
+        self.control.as_ref()?.metadata().ok()?.modified().ok()
     }
 
     /// Whether the shared connection is closed, for example after it was idle.

@@ -3,6 +3,7 @@
 //! ```text
 //! contexts/meta/<SHA-256 of the name>/meta.json
 //! contexts/tls/<SHA-256 of the name>/docker/{ca,cert,key}.pem
+//! shoal-managers/<SHA-256 of a context's name, or of an environment's host>
 //! shoal-context        the name of Shoal's current context
 //! ```
 
@@ -16,7 +17,10 @@ use serde_json::{Map, Value};
 use shoal_api_types::client::TlsFiles;
 use shoal_image_name::digest::Digest;
 
-use super::address::{SshAddress, parse_host};
+use super::{
+    address::{SshAddress, parse_host},
+    managers::Known,
+};
 use crate::{
     config::{Config, write_private},
     error::{CliError, Result},
@@ -120,6 +124,14 @@ impl Context {
         self.shoal_fallbacks().unwrap_or_default()
     }
 
+    /// The host and the fallbacks, unless the host is not an SSH address.
+    pub(crate) fn ssh_addresses(&self) -> Vec<SshAddress> {
+        let fallbacks = self.fallbacks().iter().map(String::as_str);
+        let all = std::iter::once(self.host()).chain(fallbacks);
+        let ssh = all.filter(|host| host.starts_with("ssh://"));
+        ssh.filter_map(|host| host.parse().ok()).collect()
+    }
+
     pub(crate) fn description(&self) -> &str {
         let metadata = self.metadata.as_ref();
         metadata.map_or("", |metadata| metadata.description.as_str())
@@ -194,7 +206,34 @@ impl Store {
     pub(crate) fn remove(&self, name: &str) -> Result {
         let path = self.path("meta", name);
         if_exists(fs::remove_dir_all(&path), &path)?;
+        self.forget_managers(name)?;
         self.remove_tls_files(name)
+    }
+
+    /// The file with the known managers of a context, or of an environment's host.
+    pub(crate) fn managers_file(&self, name: &str) -> PathBuf {
+        self.directory
+            .join("shoal-managers")
+            .join(Digest::of(name.as_bytes()).hex())
+    }
+
+    pub(crate) fn forget_managers(&self, name: &str) -> Result {
+        let path = self.managers_file(name);
+        if_exists(fs::remove_file(&path), &path).map(drop)
+    }
+
+    /// Forgets that `servers` have led to any cluster, because they have founded another one.
+    pub(crate) fn forget_servers(&self, servers: &[SshAddress]) -> Result {
+        let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+        for context in self.list().unwrap_or_default() {
+            let file = self.managers_file(&context.name);
+            let mut known = Known::load(&file);
+            if servers.iter().any(|own| known.nodes.contains_key(own)) {
+                known.nodes.retain(|address, _| !servers.contains(address));
+                known.save(&file)?;
+            }
+        }
+        servers.iter().try_for_each(|own| self.forget_managers(own))
     }
 
     /// The paths of a context's certificates. The files may not exist.

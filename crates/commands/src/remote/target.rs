@@ -15,7 +15,9 @@ use shoal_api_types::{
 
 use super::{
     address::{SshAddress, parse_host},
-    dialer::endpoint_with_hint,
+    dialer::{Fallbacks, PROGRAM, endpoint_with},
+    managers::Known,
+    search::Search,
     ssh::Ssh,
     store::{DEFAULT, Store},
 };
@@ -55,6 +57,8 @@ pub(crate) struct TlsFlags {
 pub(crate) enum Reach {
     /// Any manager, so a context's fallbacks apply.
     Cluster,
+    /// Like `Cluster`, but the selected node will do if no manager answers.
+    PreferCluster,
     /// Only the selected node. On another node, a command such as `volume rm` would change different objects.
     Node,
     /// The daemon of this machine, whatever the current context is.
@@ -65,14 +69,15 @@ impl Reach {
     pub(crate) fn of(matches: &ArgMatches) -> Self {
         match matches.subcommand() {
             // On a fallback, `exec` accepts only the containers of tasks.
+            Some(("exec", _)) => Self::PreferCluster,
             Some((
-                "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "exec" | "migrate"
-                | "node" | "project" | "route" | "router" | "secret" | "service" | "stack"
-                | "status" | "token" | "web",
+                "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "migrate" | "node"
+                | "project" | "route" | "router" | "secret" | "service" | "stack" | "status"
+                | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {
-                Self::Cluster
+                Self::PreferCluster
             }
             Some(("volume", volume)) => match volume.subcommand() {
                 Some((
@@ -107,6 +112,8 @@ pub(crate) struct Target<'a> {
     pub(crate) reach: Reach,
     /// Whether `ssh` may prompt for a password or a host key.
     pub(crate) is_interactive: bool,
+    /// `host` is an environment's, so it stands for a cluster instead of one server.
+    pub(crate) is_environment: bool,
 }
 
 pub(crate) enum Selection {
@@ -140,6 +147,11 @@ impl Selection {
                 Some(context) => [
                     vec![context.host().to_owned()],
                     context.fallbacks().to_vec(),
+                    // An environment may still name a server that was retired.
+                    Known::load(&Store::new(config)?.managers_file(name))
+                        .nodes
+                        .into_keys()
+                        .collect(),
                 ]
                 .concat(),
                 None => Vec::new(),
@@ -199,6 +211,7 @@ impl<'a> Target<'a> {
         Self {
             host,
             context,
+            is_environment: true,
             ..self
         }
     }
@@ -230,7 +243,9 @@ impl<'a> Target<'a> {
             }
             Selection::Context(_) | Selection::Default => default_host(),
         };
-        let endpoint = self.endpoint(&host, &[], self.tls_files(config))?;
+        let store = Store::new(config).ok().filter(|_| self.is_environment);
+        let file = store.map(|store| store.managers_file(&host));
+        let endpoint = self.endpoint(&host, &[], file, self.tls_files(config))?;
         Ok((DEFAULT.to_owned(), endpoint))
     }
 
@@ -283,6 +298,7 @@ impl<'a> Target<'a> {
         self.endpoint(
             context.host(),
             context.fallbacks(),
+            Some(store.managers_file(name)),
             has_tls.then_some(files),
         )
     }
@@ -291,6 +307,7 @@ impl<'a> Target<'a> {
         &self,
         host: &str,
         fallbacks: &[String],
+        managers_file: Option<PathBuf>,
         tls: Option<TlsFiles>,
     ) -> Result<Endpoint> {
         if is_list(host) {
@@ -318,18 +335,22 @@ impl<'a> Target<'a> {
                 (endpoint, _) => endpoint,
             });
         }
-        let unused = fallbacks
-            .first()
-            .filter(|_| self.reach == Reach::Node)
-            .cloned();
-        let fallbacks = fallbacks.iter().filter(|_| self.reach == Reach::Cluster);
-        let mut hosts = Vec::new();
-        for address in std::iter::once(host).chain(fallbacks.map(String::as_str)) {
-            let mut ssh = Ssh::new(address.parse()?);
-            ssh.is_interactive = self.is_interactive;
-            hosts.push(Arc::new(ssh));
-        }
-        Ok(endpoint_with_hint(hosts, "shoal", unused))
+
+        let mut ssh = Ssh::new(host.parse()?);
+        ssh.is_interactive = self.is_interactive;
+        let fallbacks = match (self.reach, managers_file, fallbacks) {
+            (Reach::Cluster | Reach::PreferCluster, Some(file), _) => Fallbacks::Use(Search {
+                fallbacks: fallbacks
+                    .iter()
+                    .map(|own| own.parse::<SshAddress>())
+                    .collect::<Result<_, _>>()?,
+                file,
+                accepts_any: self.reach == Reach::PreferCluster,
+            }),
+            (Reach::Node, _, [first, ..]) => Fallbacks::Suggest(first.clone()),
+            _ => Fallbacks::None,
+        };
+        Ok(endpoint_with(Arc::new(ssh), PROGRAM, fallbacks))
     }
 
     /// Returns the token in `SHOAL_TOKEN`. It is not a flag, because other users can read a command line.
@@ -425,6 +446,7 @@ mod tests {
             tls: &TlsFlags::default(),
             reach,
             is_interactive: false,
+            is_environment: false,
         };
         let variable = |name: &str| {
             let found = variables.iter().find(|(key, _)| *key == name);
@@ -510,7 +532,7 @@ mod tests {
             ("volume ls --cluster", Reach::Cluster),
             ("volume import --node b data", Reach::Cluster),
             ("volume home data b", Reach::Cluster),
-            ("exec web.1 sh", Reach::Cluster),
+            ("exec web.1 sh", Reach::PreferCluster),
             ("backup ls", Reach::Cluster),
             ("volume failover data", Reach::Cluster),
             ("volume restore --from latest data", Reach::Cluster),

@@ -27,13 +27,6 @@ pub(super) struct Selection {
     context: Option<Context>,
 }
 
-fn ssh_addresses(context: &Context) -> Vec<SshAddress> {
-    let fallbacks = context.fallbacks().iter().map(String::as_str);
-    let all = std::iter::once(context.host()).chain(fallbacks);
-    let ssh = all.filter(|host| host.starts_with("ssh://"));
-    ssh.filter_map(|host| host.parse().ok()).collect()
-}
-
 fn is_same(a: &SshAddress, b: &SshAddress) -> bool {
     a.host == b.host && a.port == b.port
 }
@@ -59,7 +52,7 @@ impl Selection {
         } else {
             // If all of the context's managers are listed, they may be stopped, or reinstalled and empty.
             let context = store.get(&session.context)?;
-            let own = ssh_addresses(&context);
+            let own = context.ssh_addresses();
             let is_listed = !own.is_empty() && own.iter().all(|own| is_among(own, servers));
             (!is_listed, Some(context))
         };
@@ -90,7 +83,7 @@ impl Selection {
     /// Selects the servers' own swarm.
     fn of_servers(store: Store, name: Option<&str>, servers: &[SshAddress]) -> Result<Self> {
         let overlaps = |context: &Context| {
-            let own = ssh_addresses(context);
+            let own = context.ssh_addresses();
             own.iter().any(|address| is_among(address, servers))
         };
         let first = &servers[0];
@@ -130,7 +123,7 @@ impl Selection {
         let Some(mut context) = self.context.filter(|own| own.host().starts_with("ssh://")) else {
             return Ok(());
         };
-        let mut addresses = ssh_addresses(&context);
+        let mut addresses = context.ssh_addresses();
         addresses.retain(|address| !is_new_swarm && !is_among(address, workers));
         for manager in managers {
             // The user may have changed.
@@ -145,6 +138,11 @@ impl Selection {
         };
         context.set_hosts(host, addresses.collect())?;
         self.store.save(&context)?;
+        if is_new_swarm {
+            self.store.forget_managers(&context.name)?;
+            self.store.forget_servers(managers)?;
+        }
+
         if self.becomes_current {
             self.store.set_current(&context.name)?;
             output::line(format!("The current context is {}.", context.name))?;

@@ -371,6 +371,11 @@ async fn add(
         &with_role(Role::Worker),
         is_new_swarm,
     )?;
+    all(servers
+        .iter()
+        .map(|server| swarm.publish_login(server).boxed_local())
+        .collect())
+    .await?;
     if listed_members > 0 {
         network.verify(&hosts).await?;
     }

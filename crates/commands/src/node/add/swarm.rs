@@ -8,8 +8,8 @@ use std::{
 use shoal_api_types::{
     client::{Client, Filters},
     wire::{
-        InitRequest, JoinRequest, LocalNodeState, Node, NodeRole, NodeState, Reachability,
-        SwarmInfo,
+        InitRequest, JoinRequest, LOGIN_LABEL, LocalNodeState, Node, NodeRole, NodeState,
+        Reachability, SwarmInfo,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -153,6 +153,18 @@ impl Swarm {
         })
         .await?;
         self.join(host, managers).await
+    }
+
+    /// Tells other clients how to reach the server, for the time when it is a manager.
+    pub(super) async fn publish_login(&self, server: &Server) -> Result {
+        let id = server.api.info().await?.swarm.node_id;
+        crate::node::set_label(
+            &self.api,
+            &id,
+            LOGIN_LABEL,
+            Some(&server.address().to_string()),
+        )
+        .await
     }
 
     /// Waits until both the server and the managers report that its node is working.

@@ -26,7 +26,6 @@ use crate::{
     opts::{BadValue, Consent, GoDuration},
     output::{self, printable::one_line},
     session::Session,
-    stack::retry::retry,
 };
 
 const POLL: Duration = Duration::from_secs(1);
@@ -206,17 +205,6 @@ async fn check_recovered(
 }
 
 async fn set_label(api: &Client, server: &Server, is_rebooting: bool) -> Result {
-    let update = async |_| loop {
-        let mut node = api.edit_node(&server.node.id).await?;
-        if is_rebooting {
-            node.spec.labels.insert(LABEL.into(), server.boot.clone());
-        } else {
-            node.spec.labels.remove(LABEL);
-        }
-        match api.update_node(&node).await.map_err(CliError::from) {
-            Err(error) if error.is_out_of_sequence() => {}
-            result => return result,
-        }
-    };
-    retry(update).boxed_local().await
+    let boot = is_rebooting.then_some(server.boot.as_str());
+    super::set_label(api, &server.node.id, LABEL, boot).await
 }

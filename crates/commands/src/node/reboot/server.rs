@@ -36,7 +36,7 @@ impl Server {
     /// private one can belong to another machine in the client's network.
     async fn connect(ssh: Ssh, nodes: &[Node]) -> Result<Self> {
         let ssh = Arc::new(ssh);
-        let api = Client::new(endpoint(vec![ssh.clone()], "shoal"));
+        let api = Client::new(endpoint(ssh.clone(), "shoal"));
         let id = api.info().await?.swarm.node_id;
         let Some(node) = nodes.iter().find(|node| node.id == id) else {
             let text = format!("{} is not a node of this swarm", ssh.address());

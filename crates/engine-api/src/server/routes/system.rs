@@ -317,6 +317,7 @@ fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
     let managers = managers.map(|(id, addr)| wire::Peer {
         node_id: id.to_string(),
         addr: addr.clone(),
+        ..wire::Peer::default()
     });
     let mut info = wire::SwarmInfo {
         node_id: swarm.node.to_string(),
@@ -333,6 +334,17 @@ fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
     };
     // The local state is available even without a leader.
     let state = control.local_state();
+    for peer in info.remote_managers.iter_mut().flatten() {
+        if let Some(node) = peer.node_id.parse().ok().and_then(|id| state.node(&id)) {
+            peer.hostname.clone_from(&node.description.hostname);
+            peer.login = node
+                .spec
+                .labels
+                .get(wire::LOGIN_LABEL)
+                .cloned()
+                .unwrap_or_default();
+        }
+    }
     info.nodes = state.nodes().count() as u64;
     info.managers = state.nodes().filter(|n| n.manager.is_some()).count() as u64;
     info.cluster = state

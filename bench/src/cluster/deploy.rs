@@ -15,6 +15,11 @@ const DEPLOY: &str = "shoal deploy --yes --quiet";
 /// Gives the file an old modification time, because the builder does not cache recent files.
 const CHANGE: &str = "date +%N >version; touch -d \"$(tail -c 5 version) hours ago\" version";
 
+const KEPT_OPEN: (&str, &str) = (
+    "second status, connection kept open",
+    "SHOAL_SSH_PERSIST=5s shoal status",
+);
+
 /// A case, and its script.
 const COMMANDS: [(&str, &str); 4] = [
     ("one request", "shoal config ls"),
@@ -49,6 +54,7 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
         ("deploy, one changed file", &changed),
     ];
     small.extend(COMMANDS);
+    small.push(KEPT_OPEN);
     let large = vec![("deploy of 30 services, no change", DEPLOY)];
 
     for (services, cases) in [(3, small), (30, large)] {
@@ -63,6 +69,14 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
             run(1, DEPLOY)?;
 
             for (case, script) in &cases {
+                if *case == KEPT_OPEN.0 {
+                    if transport.name != "SSH" {
+                        continue;
+                    }
+                    run(0, script)?;
+                    run(1, script)?;
+                }
+
                 let case = format!("{case}, {}", transport.name);
                 let mut series = [0, 1].map(|_| Series::new(&case, Unit::Seconds));
                 for link in (0..plan.trials(side, 7, 0)).flat_map(|round| order(round, 2)) {

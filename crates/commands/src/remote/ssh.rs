@@ -3,14 +3,16 @@
 use std::{
     path::PathBuf,
     process::{Output, Stdio},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
+use shoal_image_name::digest::Digest;
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::address::SshAddress;
 use crate::{
     error::{CliError, Result, lower_os},
+    opts::GoDuration,
     platform,
 };
 
@@ -32,6 +34,8 @@ pub(crate) struct Ssh {
     address: SshAddress,
     /// The control socket of the shared connection. Without one, each command opens its own connection.
     control: Option<PathBuf>,
+    /// How long the idle connection stays open for later processes, instead of being closed by `drop`.
+    persistence: Option<Duration>,
     /// Whether `ssh` may prompt for a password or a host key.
     pub(crate) is_interactive: bool,
 }
@@ -42,6 +46,7 @@ impl Ssh {
         Self {
             address,
             control: platform::ssh_control_directory().map(|directory| directory.join(name)),
+            persistence: None,
             is_interactive: true,
         }
     }
@@ -50,7 +55,27 @@ impl Ssh {
     pub(super) fn for_address(&self, address: SshAddress) -> Self {
         let mut ssh = Self::new(address);
         ssh.is_interactive = self.is_interactive;
-        ssh
+        ssh.persistent(self.persistence)
+    }
+
+    /// Shares the connection with other processes, if there is a `time` to keep it for.
+    pub(super) fn persistent(mut self, time: Option<Duration>) -> Self {
+        let Some(path) = self.control.take_if(|_| time.is_some()) else {
+            return self;
+        };
+
+        // The resolved configuration names the socket, so an edited alias gets a new connection.
+        let mut resolve = std::process::Command::new("ssh");
+        resolve.args(["-G", "--", &self.address.host]);
+        let mut key = resolve
+            .output()
+            .map(|output| output.stdout)
+            .unwrap_or_default();
+        key.extend(self.address.to_string().bytes());
+
+        self.control = Some(path.with_file_name(&Digest::of(&key).hex()[..32]));
+        self.persistence = time;
+        self
     }
 
     pub(crate) fn address(&self) -> &SshAddress {
@@ -60,7 +85,11 @@ impl Ssh {
     /// Returns a command that runs `line` in the server's shell. It may prompt on the terminal if it opens the connection.
     pub(crate) fn command(&self, line: &str) -> Command {
         // If this process is killed, the idle connection closes after a minute.
-        self.command_with(&["ControlMaster=auto", "ControlPersist=60"], line)
+        let seconds = self.persistence.map_or(60, |time| time.as_secs());
+        self.command_with(
+            &["ControlMaster=auto", &format!("ControlPersist={seconds}")],
+            line,
+        )
     }
 
     /// Runs `line` with `input` as its standard input. Fails only if `ssh` itself does.
@@ -148,12 +177,33 @@ impl Ssh {
 
 impl Drop for Ssh {
     fn drop(&mut self) {
-        if let Some(path) = self.control.as_ref().filter(|path| path.exists()) {
+        if let Some(path) = self
+            .control
+            .as_ref()
+            .filter(|path| self.persistence.is_none() && path.exists())
+        {
             let mut command = std::process::Command::new("ssh");
             command.args(["-O", "exit", "-S"]).arg(path);
             // After a failure, the idle timeout closes the connection.
             let _ = command.arg("--").arg(&self.address.host).output();
         }
+    }
+}
+
+/// Parses the value of `SHOAL_SSH_PERSIST`.
+pub(super) fn parse_persistence(text: &str) -> Result<Option<Duration>> {
+    let nanos = text
+        .parse::<GoDuration>()
+        .ok()
+        .and_then(|time| u64::try_from(time.0).ok());
+    match nanos.map(Duration::from_nanos) {
+        Some(time) if time.is_zero() => Ok(None),
+        Some(time) if (Duration::from_secs(1)..=Duration::from_hours(24)).contains(&time) => {
+            Ok(Some(time))
+        }
+        _ => Err(CliError::message(
+            "SHOAL_SSH_PERSIST: expected 0 or a duration from 1s to 24h, such as 10m",
+        )),
     }
 }
 
@@ -165,6 +215,18 @@ pub(crate) fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connection_is_never_kept_without_a_limit() {
+        assert_eq!(parse_persistence("0").unwrap(), None);
+        assert_eq!(
+            parse_persistence("10m").unwrap(),
+            Some(Duration::from_mins(10))
+        );
+        for bad in ["yes", "500ms", "-1s", "25h"] {
+            assert!(parse_persistence(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn a_quoted_word_reaches_the_command_unchanged() {

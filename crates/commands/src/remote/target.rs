@@ -18,7 +18,7 @@ use super::{
     dialer::{Fallbacks, PROGRAM, endpoint_with},
     managers::Known,
     search::Search,
-    ssh::Ssh,
+    ssh::{Ssh, parse_persistence},
     store::{DEFAULT, Store},
 };
 use crate::{
@@ -336,7 +336,9 @@ impl<'a> Target<'a> {
             });
         }
 
-        let mut ssh = Ssh::new(host.parse()?);
+        let persistence =
+            variable("SHOAL_SSH_PERSIST").map_or(Ok(None), |text| parse_persistence(&text))?;
+        let mut ssh = Ssh::new(host.parse()?).persistent(persistence);
         ssh.is_interactive = self.is_interactive;
         let fallbacks = match (self.reach, managers_file, fallbacks) {
             (Reach::Cluster | Reach::PreferCluster, Some(file), _) => Fallbacks::Use(Search {

@@ -145,6 +145,21 @@ fn remote_commands_take_few_round_trips_however_many_services_there_are() {
         remote.assert_at_most(1, "project logs", &["started"]);
     }
 
+    // A connection that is kept open needs no second login.
+    let logins = || {
+        servers
+            .server(0)
+            .sshd_log()
+            .matches("Accepted publickey")
+            .count()
+    };
+    let before = logins();
+    let script =
+        "export SHOAL_SSH_PERSIST=1m; shoal context create kept --docker host=ssh://root@node1
+        shoal -c kept node ls; shoal -c kept node ls; shoal -c kept ps";
+    servers.try_sh(script).success(script);
+    assert_eq!(logins(), before + 1);
+
     // Each service waits for the one before it. Without replicas, they are quick to deploy.
     let mut project = PROJECT.to_owned();
     for number in 1..28 {

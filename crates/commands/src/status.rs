@@ -111,6 +111,12 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
             plural(counts.expiring_tokens, "access token")
         ));
     }
+    if counts.managers == 2 && stack.is_empty() && shows_hints {
+        output::note(
+            "Hint: with two managers, the loss of either stops all changes. Add a third with \"shoal node add\" or \"shoal node promote\"",
+        );
+    }
+
     let mut summary = format!("{prefix}{}", totals(&counts));
     if shows_hints && !overview.maintenance.is_empty() {
         for maintenance in &overview.maintenance {

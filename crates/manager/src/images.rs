@@ -53,6 +53,19 @@ fn file_images(state: &State) -> BTreeSet<&str> {
         .collect()
 }
 
+/// Returns the images that only recorded deployments and restore points use, each with its ID. A
+/// record does not say which are cluster images, but nodes find only those by the pinned digest.
+fn recorded_images(state: &State) -> BTreeMap<&str, &str> {
+    if !state.supports(FeatureLevel::CHANGES) {
+        return BTreeMap::new();
+    }
+    let current: BTreeSet<&str> = state.service_images().collect();
+    crate::deployments::images(state)
+        .filter(|name| !current.contains(name) && project_files::id_of(name).is_none())
+        .filter_map(|name| Some((name, digest_of(name)?)))
+        .collect()
+}
+
 fn status(node: &Node, id: &str) -> Option<CopyStatus> {
     node.description.extensions.images.get(id).copied()
 }
@@ -101,7 +114,9 @@ pub fn holders(state: &State, id: &str) -> Vec<NodeId> {
 
 /// Returns whether `node` is asked to keep a copy of the cluster image `id`.
 pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
-    let is_used = spec_with(state, id).is_some() || file_images(state).contains(id);
+    let is_used = spec_with(state, id).is_some()
+        || file_images(state).contains(id)
+        || recorded_images(state).values().any(|own| *own == id);
     is_used && copy_targets(state, id).contains(&node)
 }
 
@@ -195,6 +210,17 @@ impl ImagePlan {
                 origin: None,
                 targets: copy_targets(state, id),
             });
+        }
+        for (reference, id) in recorded_images(state) {
+            all.insert(reference.to_owned(), ImageRole::Report);
+            if state.nodes().any(|node| holds(node, id)) {
+                cluster_images.push(ClusterImage {
+                    reference: reference.to_owned(),
+                    id: id.to_owned(),
+                    origin: None,
+                    targets: copy_targets(state, id),
+                });
+            }
         }
         for reference in crate::deployments::images(state) {
             all.entry(reference.to_owned()).or_insert(ImageRole::Keep);

@@ -4,6 +4,7 @@ pub(crate) mod add;
 mod health;
 mod reboot;
 mod remove;
+mod retire;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
@@ -42,6 +43,8 @@ pub(crate) enum NodeCommand {
     Ps(PsArgs),
     /// Reboot servers over SSH, one at a time
     Reboot(reboot::RebootArgs),
+    /// Move a node's tasks, data and role to other nodes, and remove it
+    Retire(retire::RetireArgs),
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
@@ -108,6 +111,7 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
         NodeCommand::Reboot(args) => Box::pin(reboot::run(session, &args)).await,
+        NodeCommand::Retire(args) => Box::pin(retire::run(session, &args)).await,
         NodeCommand::Rm(args) => remove::run(session, &args.nodes, args.force).await,
         NodeCommand::Update(args) => {
             let mut node = api.edit_node(&args.node).await?;

@@ -188,7 +188,13 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
         let command = "shoal swarm unlock".to_owned();
         problems.push(problem("node_locked", "node", &info.name, message, command));
     } else if !swarm.error.is_empty() {
-        let command = "journalctl -u shoal -n 50".to_owned();
+        let command = match swarm.local_node_state {
+            LocalNodeState::Inactive => {
+                "shoal context update CONTEXT --docker host=ssh://USER@MANAGER"
+            }
+            _ => "journalctl -u shoal -n 50",
+        }
+        .to_owned();
         problems.push(problem(
             "node_disconnected",
             "node",

@@ -114,10 +114,14 @@ pub fn holders(state: &State, id: &str) -> Vec<NodeId> {
 
 /// Returns whether `node` is asked to keep a copy of the cluster image `id`.
 pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
-    let is_used = spec_with(state, id).is_some()
+    is_used(state, id) && copy_targets(state, id).contains(&node)
+}
+
+/// Returns whether a spec or a rollback needs the cluster image `id`.
+pub(crate) fn is_used(state: &State, id: &str) -> bool {
+    spec_with(state, id).is_some()
         || file_images(state).contains(id)
-        || recorded_images(state).values().any(|own| *own == id);
-    is_used && copy_targets(state, id).contains(&node)
+        || recorded_images(state).values().any(|own| *own == id)
 }
 
 /// Returns the nodes that should have a copy of the cluster image `id`: managers first, then nodes that have it already.
@@ -133,6 +137,7 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
     }
     live.sort_by_cached_key(|node| {
         let preference = (
+            crate::retirement::record::find(state, node.id).is_none(),
             !node.is_sick() || holds(node, id),
             node.is_manager(),
             holds(node, id),

@@ -44,6 +44,7 @@ mod propose;
 mod reconcile;
 mod recovery;
 mod replicate;
+pub mod retirement;
 mod root_rotation;
 mod routing;
 mod schedule;

@@ -112,6 +112,8 @@ extensions! {
         200 => files_salt: Option<crate::object::Sensitive>, level EXTENSIONS;
         /// The size in bytes of a container's log if nothing else limits it, or 0.
         201 => log_limit: u64, level CHANGES;
+        /// The latest retirements of nodes, oldest first.
+        230 => retirements: Vec<crate::object::Retirement>, level CHANGES;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

@@ -15,6 +15,7 @@ mod operation;
 mod point;
 mod recovery;
 mod replication;
+mod retirement;
 pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
@@ -64,6 +65,7 @@ pub use point::{
 };
 pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
+pub use retirement::Retirement;
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 pub use stack::{

@@ -64,6 +64,37 @@ object! {
         addr: String = "Addr" omitempty;
     }
 
+    /// The options of a retirement's next step. Docker lacks this object.
+    RetireRequest {
+        /// Continues despite `Losses`.
+        force: bool = "Force" omitempty;
+        /// Counts the current wait as a loss, unless it is for a move or for the managers.
+        give_up: bool = "GiveUp" omitempty;
+        /// Also demotes and removes the node. Otherwise, the steps end once it is `Empty`.
+        finish: bool = "Finish" omitempty;
+        /// The first response's `Since`. A move that has failed since then is a loss.
+        since: i64 = "Since" omitempty;
+    }
+
+    /// What remains of a node's retirement. Docker lacks this object.
+    RetirePlan {
+        id: String = "ID";
+        /// The request has started the first one, unless `Losses` prevented that. Empty at the end.
+        steps: Vec<String> = "Steps";
+        /// What cannot move, each with its remedy.
+        losses: Vec<String> = "Losses";
+        notes: Vec<String> = "Notes";
+        since: i64 = "Since";
+        /// The first step is a volume's move.
+        is_moving: bool = "Moving" omitempty;
+        /// Only the demotion and the removal remain.
+        is_empty: bool = "Empty" omitempty;
+        /// The node was retired with `Force`.
+        is_forced: bool = "Forced" omitempty;
+        /// The node was down, so only its last report was checked.
+        was_down: bool = "WasDown" omitempty;
+    }
+
     ManagerStatus {
         leader: bool = "Leader" omitempty;
         reachability: Reachability = "Reachability" omitempty;

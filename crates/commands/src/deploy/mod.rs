@@ -32,7 +32,7 @@ mod places;
 mod plan_tests;
 mod platforms;
 mod prepare;
-mod probe;
+pub(crate) mod probe;
 mod program;
 mod proxies;
 mod pull_policy;

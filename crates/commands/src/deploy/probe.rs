@@ -181,7 +181,7 @@ impl Response {
 }
 
 /// Returns the sorted addresses of a host, or none if the lookup fails.
-pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
+pub(crate) async fn resolve(host: &str) -> Vec<IpAddr> {
     let found = limited(CONNECT_TIMEOUT, lookup_host((host, 0))).await;
     let mut addresses: Vec<IpAddr> = found.into_iter().flatten().map(|a| a.ip()).collect();
     if addresses.is_empty() {

@@ -119,16 +119,20 @@ async fn remove_from_context(session: &Session, node: &Node) -> Result {
     Ok(())
 }
 
+pub(super) fn names_node(address: &SshAddress, node: &Node) -> bool {
+    let hostname = node.description.hostname.as_str();
+    address.host == node.status.addr
+        || address.host == hostname
+        || address.host.split('.').next() == Some(hostname)
+}
+
 /// Finds the only address that names `node`, unless no other would remain.
 fn position(hosts: &[String], node: &Node) -> Option<usize> {
-    let names_node = |address: SshAddress| {
-        let hostname = node.description.hostname.as_str();
-        address.host == node.status.addr
-            || address.host == hostname
-            || address.host.split('.').next() == Some(hostname)
-    };
-
-    let mut found = (0..hosts.len()).filter(|index| hosts[*index].parse().is_ok_and(names_node));
+    let mut found = (0..hosts.len()).filter(|index| {
+        hosts[*index]
+            .parse()
+            .is_ok_and(|own| names_node(&own, node))
+    });
     found
         .next()
         .filter(|_| found.next().is_none() && hosts.len() > 1)

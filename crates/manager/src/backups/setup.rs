@@ -124,6 +124,28 @@ impl Backups {
         Ok(untested)
     }
 
+    /// Returns the target, if it is a directory that the newest node besides `retiring` cannot use.
+    pub fn unshared_directory(&self, retiring: NodeId) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let state = self.0.local_state();
+            let settings = &state.backup_config()?.body;
+            let Ok(Location::Directory(path)) = settings.target.location() else {
+                return None;
+            };
+
+            let other = state
+                .nodes()
+                .filter(|own| own.id != retiring && !node::is_down(&state, own.id))
+                .max_by_key(|own| own.meta.created_at)?
+                .id;
+            let repository = repository::probe(settings);
+            self.test(other, Action::Probe { repository })
+                .await
+                .err()
+                .map(|_| path.to_owned())
+        })
+    }
+
     /// A marker on an empty mount point would later hide that the share is not mounted.
     async fn withdraw(&self, leader: NodeId, settings: &BackupSettings) {
         let target = settings.target.clone();

@@ -32,6 +32,13 @@ pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
             for node in managers(&state, &port.store.members()) {
                 again |= !repair(&port, node).await;
             }
+            for removal in crate::retirement::record::removals(&state) {
+                again |= port
+                    .store
+                    .propose(crate::propose::command(vec![removal]))
+                    .await
+                    .is_err();
+            }
         }
         // All arms are cancel-safe.
         tokio::select! {

@@ -48,6 +48,8 @@ pub enum Unavailable {
     Read(ReadError),
     #[error("too many concurrent changes; try again")]
     Contention,
+    #[error("a node is reconnecting; try again")]
+    Reconnecting,
 }
 
 fn no_leader(leader: &Option<RaftId>) -> String {

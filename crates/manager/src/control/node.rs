@@ -2,15 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_raft_store::{Applied, Change, MembershipError, State};
+use shoal_raft_store::{Applied, Change, MembershipError, ProposeError, State};
 use shoal_types::{
     NodeId, RaftId, Version,
-    object::NodeState,
+    object::{Node, NodeState},
     spec::{NodeSpec, Role},
 };
 use tokio::time::sleep;
 
 use super::{error::ControlError, handle::Control};
+use crate::retirement::{Action, record};
 
 /// How long to wait for a demoted manager to leave the Raft group. This is usually quick, unless its removal would
 /// break the quorum.
@@ -38,8 +39,41 @@ impl Control {
         }
 
         crate::recovery::drop_overridden(&node.spec, &mut spec);
-        self.propose(Change::UpdateNodeSpec { id, version, spec })
+        let mut changes = Vec::from_iter(record::cancellation(&state, node, &spec));
+        changes.push(Change::UpdateNodeSpec { id, version, spec });
+        self.send(changes)
             .await
+            .map_err(|error| self.explained(error))
+    }
+
+    /// Performs a step of the retirement of `node`, which was planned in `state`.
+    pub async fn retire_node(
+        &self,
+        state: &State,
+        node: &Node,
+        action: &Action,
+        is_forced: bool,
+    ) -> Result<(), ControlError> {
+        if let (Action::Release, Some(manager)) = (action, &node.manager) {
+            self.check_demotion(manager.raft).await?;
+        }
+
+        let changes = action.changes(
+            state,
+            node,
+            is_forced,
+            rand::random(),
+            shoal_transport::clock::now(),
+        )?;
+        if changes.is_empty() {
+            return Ok(());
+        }
+        match self.send(changes).await {
+            Ok(_) => Ok(()),
+            // The next request plans from the newer state.
+            Err(ProposeError::Rejected(_)) => Err(super::Unavailable::Contention.into()),
+            Err(error) => Err(self.explained(error)),
+        }
     }
 
     /// Checks that the leader will be able to remove the manager from the Raft group after its demotion.

@@ -53,7 +53,7 @@ pub(super) fn restart_ended(
     let lost = over
         .last()
         .filter(|task| is_vacant && may_return(view, task));
-    let kept = serves.or(lost.map(|task| task.id));
+    let kept = serves.or_else(|| lost.map(|task| task.id));
     for task in over.iter().filter(|task| Some(task.id) != kept) {
         plan.retire(task, Desired::Shutdown);
     }
@@ -167,7 +167,7 @@ fn restart_delay(view: &ServiceView<'_>, task: &Task) -> Duration {
 pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
     let spec = &view.service.spec;
     matches!(spec.mode, ServiceMode::Replicated { .. })
-        && starts_first(view.state, view.service, spec.update.order)
+        && starts_first(view.state, view.service, leaving_order(view, task))
         && task.desired == Desired::Running
         && task.status.state == TaskState::Running
         && view.node_of(task).is_some_and(|node| {
@@ -175,6 +175,30 @@ pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
             (is_drained || view.is_away_from_group(task)) && node.status.state != NodeState::Down
         })
         && !view.is_evicted(task)
+}
+
+/// A retirement loses no request of a stateless service. Only `shoal deploy` starts first by
+/// default, so a single replica of a project that stops first does so on purpose.
+fn leaving_order(view: &ServiceView<'_>, task: &Task) -> UpdateOrder {
+    let spec = &view.service.spec;
+    let is_server = !spec.endpoint.ports.is_empty() || !spec.extensions.routes.is_empty();
+    let may_overlap = (view.service.replicas() > Some(1)
+        || (is_server && !spec.extensions.compose))
+        && spec
+            .task
+            .container
+            .mounts
+            .iter()
+            .all(|mount| mount.read_only);
+    let retirement = task
+        .node
+        .and_then(|node| crate::retirement::record::find(view.state, node));
+
+    if may_overlap && retirement.is_some() {
+        UpdateOrder::StartFirst
+    } else {
+        spec.update.order
+    }
 }
 
 /// Stops the slot's other tasks once an up-to-date task is running or, in a stop-first update, is ready to start.

@@ -83,6 +83,20 @@ fn the_shoal_and_docker_clis_can_use_the_same_ssh_context() {
     expect(laptop("shoal -c prod node ls"), 0, &["node1"]);
     server.sh("shoal context rm --force self");
 
+    // A server that has left does not answer for its cluster. A new cluster there is adopted.
+    server.sh("shoal swarm leave --force");
+    expect(
+        laptop("shoal -c prod status"),
+        1,
+        &["is not part of a swarm", "No manager"],
+    );
+    server.sh("shoal swarm init --advertise-addr 127.0.0.1");
+    expect(
+        laptop("shoal -c prod node ls"),
+        0,
+        &["another cluster", "Leader"],
+    );
+
     let script = "shoal context use prod; shoal context rm theirs prod";
     expect(laptop(script), 1, &["theirs\n", "\"prod\" is in use"]);
     let script = "shoal context rm --force prod; shoal context show; shoal -c prod node ls";

@@ -13,4 +13,6 @@ mod reboot_slow;
 mod refusals;
 mod release_downloads;
 mod released;
+mod retire;
+mod retire_slow;
 mod swarm_options;

@@ -14,7 +14,7 @@ use serde_json::json;
 ///
 /// The volume stores a start counter, and each start appends its value to a ledger outside the
 /// volume. A repeated number in the ledger reveals a start on an empty or outdated volume.
-const POSTGRES: &str = r#"
+pub(crate) const POSTGRES: &str = r#"
 set -e
 mkdir -p /var/run/postgresql
 chown postgres:postgres "$PGDATA" /var/run/postgresql

@@ -75,6 +75,19 @@ impl Client {
         )
     }
 
+    /// Performs the next step of a node's retirement. Docker lacks this endpoint.
+    pub fn retire_node(
+        &self,
+        node: &str,
+        request: &wire::RetireRequest,
+        dry_run: bool,
+    ) -> Call<wire::RetirePlan> {
+        self.post(&["nodes", node, "retire"])
+            .flag("dryRun", dry_run)
+            .json(request)
+            .decode()
+    }
+
     pub fn remove_node(&self, node: &str, force: bool) -> Call<()> {
         self.delete(&["nodes", node]).flag("force", force)
     }

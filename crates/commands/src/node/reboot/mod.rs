@@ -52,7 +52,7 @@ pub(crate) struct RebootArgs {
     nodes: Vec<String>,
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, BadValue> {
+pub(super) fn parse_timeout(text: &str) -> Result<Duration, BadValue> {
     let nanos = text.parse::<GoDuration>().ok();
     nanos
         .and_then(|nanos| u64::try_from(nanos.0).ok())

@@ -124,6 +124,11 @@ fn status() -> Vec<Operation> {
                  changes, or after 20 seconds.",
             )
             .returns(200, json::<wire::Overview>()),
+        Operation::new("POST /nodes/{id}/retire", "retireNode")
+            .doc("Performs the next step of a node's retirement. Repeat it until no step remains.")
+            .optional::<bool>("dryRun", "Changes nothing.")
+            .accepts(json::<wire::RetireRequest>())
+            .returns(200, json::<wire::RetirePlan>()),
         Operation::new("POST /swarm/reset-clock", "resetClock")
             .doc("Sets the cluster's time back to the leader's clock."),
     ]

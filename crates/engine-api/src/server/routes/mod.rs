@@ -29,6 +29,7 @@ mod points;
 mod port_forward;
 mod recovery;
 mod registry_auth;
+mod retirement;
 mod route_labels;
 mod route_status;
 mod secrets;

@@ -81,8 +81,17 @@ fn already_member() -> ApiError {
 }
 
 pub(crate) async fn leave(backend: Backend, query: Query) -> ApiResult<()> {
+    if query.flag("retired") {
+        return super::retirement::leave(&backend).await;
+    }
+    // A server that has joined again since its retirement, or that now runs alone, is in use.
+    let was_retired = tokio::fs::remove_file(super::retirement::marker(&backend))
+        .await
+        .is_ok();
+
     let force = query.flag("force");
     match backend.membership.swarm() {
+        SwarmState::Inactive if was_retired => return Ok(()),
         SwarmState::Inactive => {
             return Err(ApiError::unavailable("This node is not part of a swarm"));
         }

@@ -151,6 +151,16 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
         .plugins
         .volume
         .extend(backend.engine.volume_plugins().await);
+
+    let mut swarm = swarm_info(
+        backend.membership.swarm(),
+        backend.membership.traffic_warnings(),
+    );
+    if swarm.local_node_state == wire::LocalNodeState::Inactive
+        && super::retirement::marker(&backend).exists()
+    {
+        RETIRED.clone_into(&mut swarm.error);
+    }
     Ok(Json(wire::Info {
         containers: total,
         containers_running: running,
@@ -158,10 +168,7 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
         containers_stopped: total - running - paused,
         images: backend.engine.list_images().len() as u64,
         driver: backend.engine.runtime().storage_driver().name().to_owned(),
-        swarm: swarm_info(
-            backend.membership.swarm(),
-            backend.membership.traffic_warnings(),
-        ),
+        swarm,
         ..described
     }))
 }
@@ -307,6 +314,9 @@ fn swarm_info(state: SwarmState, warnings: Vec<String>) -> wire::SwarmInfo {
         ..wire::SwarmInfo::default()
     }
 }
+
+const RETIRED: &str = "this server was retired from its swarm. Connect to one of the current managers. \
+To use it without a swarm, run \"shoal swarm leave\"";
 
 const TWO_MANAGERS: &str = "\
 WARNING: Running Swarm in a two-manager configuration: if either is lost, the

@@ -11,8 +11,9 @@ use super::{
     deployment_history, deployments, dry_run, failover, feature_gate, host_paths,
     images::{self, cluster, transfer},
     log_search, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
-    plugins, points, port_forward, recovery, registry_auth, services, stacks, swarm, swarm_router,
-    swarm_volumes, system, tasks, tokens, traffic, usage, variables, volume_snapshots, volumes,
+    plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks, swarm,
+    swarm_router, swarm_volumes, system, tasks, tokens, traffic, usage, variables,
+    volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -235,6 +236,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/nodes/{id}"                      Cluster,     Inspect(Shared) => nodes::inspect;
         DELETE "/nodes/{id}"                      Cluster,     Admin   => nodes::remove;
         POST   "/nodes/{id}/update"               Cluster,     Admin   => nodes::update;
+        POST   "/nodes/{id}/retire"     both(retirement::forward), Admin   => retirement::step;
 
         GET    "/services"                        Cluster,     Inspect(Filtered) => services::list;
         POST   "/services/create"       both(cluster::forward_spec), Deploy(Filtered) => services::create;

@@ -7,6 +7,7 @@ mod groups;
 mod maintenance;
 mod operations;
 mod outages;
+mod retirement;
 mod spread;
 mod world;
 mod writers;

@@ -57,6 +57,8 @@ fn services(host: &Host, api: &mut Client<'_>) {
     let node = shoal(host, "node ls --quiet");
     api.call("shareImage", &[("name", "mine"), ("from", node.trim())]);
     api.call("listImageCopies", &[WEB]);
+    let only_node = api.attempt("retireNode", &[("id", node.trim())], b"{}");
+    assert!(only_node.unwrap_err().to_string().contains("no quorum"));
 
     let job = api.send_json("createOneOff", &[("id", "job")], json!({}));
     shoal(host, &format!("service rm {}", job["ID"].as_str().unwrap()));

@@ -1,0 +1,206 @@
+//! The retirement of node 1, which is the only manager.
+
+use shoal_raft_store::Change;
+use shoal_types::{
+    Timestamp,
+    image::CopyStatus,
+    object::{ManagerStatus, NodeState},
+    spec::{
+        Availability, Role, ServiceMode,
+        VolumePolicy::{Prefer, Stay},
+    },
+};
+
+use super::{
+    on_node,
+    world::{World, spec},
+};
+use crate::{
+    retirement::{self, Action, Inventory, Plan, record},
+    testing::node_id,
+};
+
+fn cluster() -> World {
+    let mut world = World::current();
+    for id in [2, 3].map(node_id) {
+        let node = world.state.node(&id).unwrap();
+        let (version, mut spec) = (node.meta.version, node.spec.clone());
+        spec.role = Role::Worker;
+        world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    }
+
+    world.create(spec("db", 1, Prefer, &["data", "wal"]));
+    assert_eq!(world.running("db"), [1]);
+    world
+}
+
+fn plan(world: &World, inventory: Option<&Inventory>) -> Plan {
+    let node = world.state.node(&node_id(1)).unwrap();
+    retirement::plan(&world.state, node, inventory, Timestamp::EPOCH, world.now).unwrap()
+}
+
+/// Performs steps until the next one is `last`.
+fn advance(world: &mut World, last: &Action) {
+    for round in 0..30 {
+        let mut plan = plan(world, None);
+        assert!(plan.losses.is_empty(), "{plan:?}");
+        match plan.steps.remove(0).0 {
+            action if action == *last => return,
+            Action::AwaitMove | Action::Await => {
+                // As a node does, the source gives an unclaimed volume its epoch.
+                if let Some(volume) = world.state.volume("unused") {
+                    world.store(1, "unused", Some(volume.body.first_epoch));
+                }
+                world.finish_moves();
+            }
+            Action::AwaitManagers => {
+                let manager = Some(ManagerStatus {
+                    raft: shoal_types::RaftId(3),
+                    addr: String::new(),
+                });
+                world.commit(vec![Change::SetNodeManager {
+                    id: node_id(3),
+                    manager,
+                }]);
+            }
+            action => {
+                let node = world.state.node(&node_id(1)).unwrap();
+                let changes = action.changes(&world.state, node, false, [round; 17], world.now);
+                world.commit(changes.unwrap());
+            }
+        }
+        world.change_leader();
+        world.settle();
+    }
+    panic!("{:?}", plan(world, None));
+}
+
+#[test]
+fn used_stopped_and_unused_volumes_move_and_one_worker_is_promoted() {
+    let mut world = cluster();
+    for name in ["unused", "old"] {
+        world.store(1, name, Some(0));
+    }
+    world.create(spec("stopped", 1, Stay, &["old"]));
+    world.update("stopped", |spec| {
+        spec.mode = ServiceMode::Replicated { replicas: 0 }
+    });
+
+    advance(&mut world, &Action::Remove);
+    assert!(
+        !["data", "wal", "old", "unused"]
+            .map(|name| world.home(name))
+            .contains(&1)
+    );
+    assert_eq!(world.running("db"), [world.home("data")]);
+    assert_eq!(
+        world.state.nodes().filter(|node| node.is_manager()).count(),
+        1
+    );
+
+    assert!(record::removals(&world.state).is_empty());
+    world.set_state(1, NodeState::Down);
+    assert_eq!(record::removals(&world.state).len(), 1);
+
+    let node = world.state.node(&node_id(1)).unwrap();
+    let mut active = node.spec.clone();
+    active.availability = Availability::Active;
+    let cancellation = record::cancellation(&world.state, node, &active);
+    world.commit(Vec::from_iter(cancellation));
+    assert!(record::removals(&world.state).is_empty());
+}
+
+#[test]
+fn a_failed_move_leaves_the_database_running() {
+    let mut world = cluster();
+    advance(&mut world, &Action::AwaitMove);
+    world.transfer();
+    world.fail_transfers();
+    world.settle();
+
+    assert!(
+        plan(&world, None)
+            .losses
+            .first()
+            .unwrap()
+            .contains("failed to move")
+    );
+    assert_eq!(world.running("db"), [1]);
+}
+
+#[test]
+fn the_plan_names_what_cannot_move() {
+    type Obstacle = fn(&mut World);
+    let obstacles: [(&str, Obstacle); 6] = [
+        ("container shell", |_| {}),
+        ("volume 0123", |_| {}),
+        ("service db suits no other", |world| {
+            world.update("db", |spec| spec.task.placement.constraints = on_node(1));
+        }),
+        ("volume data has a copy there", |world| {
+            world.set_state(1, NodeState::Down);
+        }),
+        ("host path /srv", |world| {
+            world.describe(1, |own| {
+                own.extensions
+                    .host_paths
+                    .insert(("shop".into(), "/srv".into()));
+            });
+        }),
+        ("service big fits on no other", |world| {
+            let mut big = spec("big", 3, Prefer, &[]);
+            big.task.reservations.memory_bytes = 600 << 20;
+            world.create(big);
+        }),
+    ];
+    let inventory = Inventory {
+        containers: vec!["shell".to_owned()],
+        volumes: ["0123".to_owned()].into(),
+    };
+
+    for (expected, obstacle) in obstacles {
+        let mut world = cluster();
+        obstacle(&mut world);
+        let losses = plan(&world, Some(&inventory)).losses;
+        assert!(
+            losses.iter().any(|loss| loss.starts_with(expected)),
+            "{expected}: {losses:?}"
+        );
+    }
+}
+
+#[test]
+fn the_last_copy_of_an_image_delays_the_release() {
+    let (mut world, id) = (cluster(), format!("sha256:{:064}", 1));
+    let report = |world: &mut World, node| {
+        world.describe(node, |own| {
+            own.extensions
+                .images
+                .insert(id.clone(), CopyStatus::Present);
+        });
+    };
+    let mut idle = spec("idle", 0, Prefer, &[]);
+    idle.task.container.image = format!("idle@{id}");
+    idle.task.extensions.image_origin = Some(node_id(1));
+    world.create(idle);
+    report(&mut world, 1);
+
+    advance(&mut world, &Action::Await);
+    report(&mut world, 2);
+    report(&mut world, 3);
+    advance(&mut world, &Action::Release);
+}
+
+#[test]
+fn a_stateless_replica_runs_until_its_successor_does() {
+    let mut world = cluster();
+    advance(&mut world, &Action::Set(Availability::Drain));
+    world.set_availability(2, Availability::Pause);
+    world.set_availability(3, Availability::Pause);
+    world.create(spec("web", 2, Prefer, &[]));
+
+    world.set_availability(1, Availability::Drain);
+    assert_eq!(world.running("web"), [1, 1]);
+    world.set_availability(2, Availability::Active);
+    assert_eq!(world.running("web"), [2, 2]);
+}

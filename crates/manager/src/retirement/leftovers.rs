@@ -1,0 +1,100 @@
+//! Finds what a retiring node has that the cluster cannot move.
+
+use std::collections::BTreeSet;
+
+use shoal_types::{
+    Slot, host_path,
+    object::{PointSource, kind},
+};
+
+use super::{plan::Planner, tasks::is_replicated};
+use crate::{
+    schedule::Request,
+    volumes::{mounts::next_task, nodes::copy_on, sets::host_paths},
+};
+
+/// The facts that only the node itself knows.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// The standalone containers.
+    pub containers: Vec<String>,
+    /// The volumes that have files on the server.
+    pub volumes: BTreeSet<String>,
+}
+
+impl Planner<'_> {
+    pub(super) fn find_leftovers(&mut self) {
+        self.find_host_paths();
+
+        if let Some(inventory) = self.inventory {
+            for name in &inventory.containers {
+                self.lose(format!(
+                    "container {name} belongs to no service. Deploy it as one, or remove it there"
+                ));
+            }
+            for name in inventory
+                .volumes
+                .iter()
+                .filter(|own| !host_path::is_reserved(own))
+            {
+                if copy_on(self.node, name).is_none_or(|copy| copy.has_options) {
+                    self.lose(format!(
+                        "volume {name} cannot move, because it belongs to one container or has driver options. \
+                         Copy its files to a named volume, and remove it there"
+                    ));
+                }
+            }
+        }
+
+        for record in self.state.list::<kind::LocalPoint>() {
+            let mut sources = record.body.point.volumes.values();
+            if sources.any(
+                |own| matches!(own, PointSource::Snapshot { node, .. } if *node == self.node.id),
+            ) {
+                self.plan.notes.insert(format!(
+                    "the restore point {} loses its snapshots on the node",
+                    record.name
+                ));
+            }
+        }
+        self.plan.notes.insert(
+            "the node's logs, its build cache, and images that no release uses stay behind"
+                .to_owned(),
+        );
+    }
+
+    fn find_host_paths(&mut self) {
+        let (state, node) = (self.state, self.node);
+        let mut paths = BTreeSet::new();
+        for (stack, path) in &node.description.extensions.host_paths {
+            let homes = state.get_by_name::<kind::Homes>(stack);
+            let nodes = homes.and_then(|own| own.body.paths.get(path));
+            if nodes.is_none_or(|nodes| nodes.contains(&node.id)) {
+                paths.insert(path.as_path());
+            }
+        }
+
+        for service in state.services() {
+            // A service without tasks may have run on any node that suits it.
+            let nodes: BTreeSet<_> = state
+                .tasks_of(service.id)
+                .filter_map(|task| task.node)
+                .collect();
+            let has_run =
+                nodes.contains(&node.id) || (nodes.is_empty() && !service.spec.extensions.compose);
+            if has_run && Request::of(&next_task(service, Slot(1))).suits(node) {
+                let is_alone = is_replicated(service) && nodes.len() == 1;
+                let needed =
+                    host_paths::of(&service.spec.task).filter(|own| own.is_written || is_alone);
+                paths.extend(needed.map(|own| own.path));
+            }
+        }
+
+        for path in paths {
+            self.lose(format!(
+                "{} cannot move. Copy its files to another node, and give its services the constraint node.hostname==NODE",
+                host_paths::describe(path)
+            ));
+        }
+    }
+}

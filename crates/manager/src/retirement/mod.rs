@@ -1,0 +1,16 @@
+//! Plans the retirement of a node. This module is pure.
+//!
+//! A plan lists the steps that remain in one state, and a request performs only the first. Named
+//! volumes move before the drain, because a drain stops a task whose volume fails to move.
+
+mod data;
+mod leftovers;
+mod plan;
+pub(crate) mod record;
+mod tasks;
+
+pub use self::{
+    leftovers::Inventory,
+    plan::{Action, Plan, plan},
+    record::retirements,
+};

@@ -1,0 +1,54 @@
+//! `shoal node retire`, through the socket of the node itself.
+
+use cluster_tests::{
+    Cluster,
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    wait_for,
+};
+
+#[test]
+fn the_only_manager_hands_its_data_and_role_to_a_worker() {
+    let cluster = Cluster::formed(1, 1);
+    let (old, new) = (cluster.host(0), cluster.host(1));
+    let retire = format!("node retire --yes {}", Cluster::hostname(0));
+
+    // Only the old node has the image and the volumes.
+    load_busybox(old);
+    shoal(
+        old,
+        "run --name seed --network none -v data:/a -v unused:/b busybox:1 touch /a/row /b/file",
+    );
+    let volumes = || shoal(old, "volume ls --cluster");
+    wait_for("the volumes", volumes, |all| {
+        all.contains("data") && all.contains("unused")
+    });
+    shoal(
+        old,
+        "service create -d --name db --stop-signal KILL --constraint node.role==manager \
+         --mount src=data,dst=/a busybox:1 sleep 1000",
+    );
+    cluster.wait_running(0, "db", 1);
+
+    refused(&try_shoal(old, &retire), "keep its server");
+    contains_all(
+        &shoal(old, &format!("{retire} --plan")),
+        &["promote", "move volume unused", "container seed"],
+    );
+    shoal(old, "rm seed");
+    contains_all(&shoal(old, &retire), &["The server may be deleted"]);
+
+    let nodes = || try_shoal(new, "node ls --quiet").stdout;
+    wait_for("the removal", nodes, |ids| ids.lines().count() == 1);
+    shoal(new, "exec db.1 ls /a/row");
+    contains_all(&shoal(new, "volume ls"), &["unused"]);
+
+    contains_all(&shoal(new, &retire), &["The server may be deleted"]);
+    refused(
+        &try_shoal(new, "node retire --yes no-such-node"),
+        "not found",
+    );
+    contains_all(&shoal(old, &retire), &["is retired"]);
+    let status = try_shoal(old, "status");
+    assert!(!status.status.success());
+    contains_all(&status.stdout, &["was retired"]);
+}

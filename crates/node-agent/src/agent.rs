@@ -8,6 +8,7 @@ mod devices;
 mod disk_work;
 mod host_paths;
 mod images;
+mod memory;
 mod private_images;
 mod reconcile;
 mod report_file;
@@ -257,6 +258,7 @@ impl Agent {
             tokio::spawn(lease::run(inner.context.clone())),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
+            tokio::spawn(inner.clone().report_starved_tasks()),
             tokio::spawn(inner.clone().watch_host()),
         ];
         Self { inner }

@@ -184,6 +184,8 @@ extensions! {
         220 => has_rebooted: bool, level BASE;
         /// The tasks, on any node, that do not answer this node's router.
         230 => silent_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
+        /// The running tasks that have lost a process because the node ran out of memory.
+        240 => starved_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -249,7 +251,7 @@ extensions! {
         /// stay the same and keep ascending when the cluster's clock is set back.
         53 => anonymous_generation: Option<crate::Timestamp>, level HOSTING;
         /// The task on another node that stops once this one has proven to work.
-        220 => relieves: Option<crate::TaskId>, level CHANGES;
+        220 => relieves: Option<crate::TaskId>, level EXTENSIONS;
         /// The task waits only for its restart delay, so its node may start it without a manager.
         221 => may_start_alone: bool, level EXTENSIONS;
     }

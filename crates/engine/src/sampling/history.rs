@@ -46,6 +46,7 @@ pub(crate) struct Counters {
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
     pub(crate) oom_kills: u64,
+    pub(crate) node_ran_out: bool,
 }
 
 impl Counters {
@@ -127,6 +128,10 @@ impl ContainerHistory {
         }
     }
 
+    pub(crate) fn node_ran_out(&self) -> bool {
+        self.last.is_some_and(|(counters, _)| counters.node_ran_out)
+    }
+
     /// Returns `None` unless the container was sampled at `tick`.
     pub(crate) fn usage(&self, tick: Tick) -> Option<TaskUsage> {
         let (_, newest) = self.fine.0.back().filter(|(at, _)| *at == tick.time)?;
@@ -200,6 +205,7 @@ mod tests {
             received_bytes: seconds * 100,
             sent_bytes: seconds * 200,
             oom_kills: 0,
+            node_ran_out: false,
         }
     }
 

@@ -32,6 +32,16 @@ impl Engine {
         histories.get(&id)?.usage(tick)
     }
 
+    /// Returns whether the container has lost a process because the node ran out of memory.
+    pub fn is_starved(&self, id: ContainerId) -> bool {
+        self.inner
+            .samples
+            .histories
+            .lock()
+            .get(&id)
+            .is_some_and(super::history::ContainerHistory::node_ran_out)
+    }
+
     /// Returns the sum of the histories of `containers`. Unknown containers are ignored.
     pub fn history(&self, containers: &[ContainerId], period: Period) -> History {
         let samples = &self.inner.samples;
@@ -113,6 +123,7 @@ fn counters(reading: &Reading) -> Counters {
         received_bytes: interfaces.clone().map(|t| t.received.bytes).sum(),
         sent_bytes: interfaces.map(|t| t.sent.bytes).sum(),
         oom_kills: memory.oom_kills,
+        node_ran_out: memory.node_ran_out,
     }
 }
 

@@ -13,6 +13,7 @@ mod findings;
 mod groups;
 mod hosts;
 mod limits;
+mod memory;
 pub(crate) mod problem;
 mod protection;
 mod responses;

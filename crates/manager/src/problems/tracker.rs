@@ -77,6 +77,7 @@ impl Tracker {
         super::stacks::check(&mut findings);
         super::tokens::check(&mut findings);
         routes::check(&mut findings);
+        super::memory::check(&mut findings, &mut self.failures);
         // The client of a one-off command reports its failure.
         for service in state.services().filter(|s| !s.spec.is_one_off()) {
             services::check(&mut findings, &mut self.failures, service);

@@ -56,6 +56,8 @@ pub struct MemoryStatistics {
     pub failures: u64,
     /// The number of processes that the OOM killer has ended.
     pub oom_kills: u64,
+    /// Those processes were killed because the node ran out of memory.
+    pub node_ran_out: bool,
     /// All of `memory.stat`, by the kernel's own names.
     pub details: BTreeMap<String, u64>,
 }
@@ -127,6 +129,7 @@ impl Statistics {
         };
         let inactive = |key: &str| Some((key.to_owned(), value_of(&memory, key)?));
         let inactive = inactive("total_inactive_file").or_else(|| inactive("inactive_file"));
+        let oom_kills = files.oom_kills();
         let usage = files.either("memory", "memory.usage_in_bytes", "memory.current");
         Self {
             cpu: CpuStatistics {
@@ -139,7 +142,8 @@ impl Statistics {
             },
             memory: MemoryStatistics {
                 usage: number(usage).unwrap_or(0),
-                oom_kills: files.oom_kills(),
+                oom_kills,
+                node_ran_out: oom_kills > 0 && group.stayed_within_memory_limit(),
                 details: inactive.into_iter().collect(),
                 ..MemoryStatistics::default()
             },
@@ -194,6 +198,7 @@ impl Files<'_> {
         let value = |v1: &str, v2: &str| number(self.either("memory", v1, v2));
         let events = || keys(&self.0.read_v2("memory.events").unwrap_or_default());
         let failures = number(self.v1("memory", "memory.failcnt"));
+        let oom_kills = self.oom_kills();
         let details = self.either("memory", "memory.stat", "memory.stat");
         MemoryStatistics {
             usage: value("memory.usage_in_bytes", "memory.current").unwrap_or(0),
@@ -202,7 +207,8 @@ impl Files<'_> {
             failures: failures
                 .or_else(|| events().get("max").copied())
                 .unwrap_or(0),
-            oom_kills: self.oom_kills(),
+            oom_kills,
+            node_ran_out: oom_kills > 0 && self.0.stayed_within_memory_limit(),
             details: keys(&details.unwrap_or_default()),
         }
     }
@@ -430,6 +436,8 @@ mod tests {
             assert_eq!((memory.working_set(), memory.oom_kills), (4066, 2));
         }
         assert_eq!(std::mem::take(&mut of_v1.cpu.per_cpu), [1000, 2000]);
+        // Only the second group's own limit has invoked the OOM killer.
+        assert!(std::mem::take(&mut of_v1.memory.node_ran_out));
         assert_eq!(of_v1, of_v2);
         assert_eq!(of_v2.cpu.total, 3000);
         assert_eq!(of_v2.cpu.throttled_time, 7000);

@@ -420,6 +420,30 @@ fn a_long_lived_token_is_listed_around_its_expiry() {
 }
 
 #[test]
+fn a_child_process_that_a_full_node_has_cost_is_listed_with_or_without_a_limit() {
+    for limit in [0, 600 << 20] {
+        let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = limit);
+        let task = world.task(1, Running, "");
+        let killed = TaskUsage {
+            oom_kills: 1,
+            ..TaskUsage::default()
+        };
+        world.report(|usage| usage.tasks = [(task, killed)].into());
+        let (id, mut description) = (node_id(1), Box::new(testing::node(1).description));
+        description.extensions.starved_tasks.insert(task);
+        world.apply(Change::SetNodeDescription { id, description });
+
+        assert!(
+            world
+                .only()
+                .ends_with("node-1 ran out of memory $ shoal top")
+        );
+        world.wait(600);
+        world.assert_healthy();
+    }
+}
+
+#[test]
 fn a_killed_child_process_and_a_wrong_clock_are_listed() {
     let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = 16 << 20);
     let task = world.task(1, Running, "");

@@ -23,6 +23,7 @@ mod timer;
 pub mod traffic;
 mod watchdog;
 
+pub use backend::connection::is_local_error;
 pub use limits::Limits;
 pub use probe::{ping, probe};
 pub use router::{Config, Router};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use crate::backend::connection::is_local;
+use crate::backend::connection::is_local_error;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::probe::ping;
 use crate::routing::target::Target;
@@ -44,7 +44,7 @@ async fn check(target: Arc<Target>, host: String, h2c: bool) {
             let answer = ping(socket, &host, h2c, backend.tls.is_some());
             timeout(PING_TIMEOUT, answer).await.is_ok()
         }
-        Ok(Err(error)) => is_local(&error),
+        Ok(Err(error)) => is_local_error(&error),
         Err(_) => false,
     };
     target.silence.end_ping(is_answered);

@@ -17,7 +17,10 @@ use shoal_types::{
 
 use super::{networks::network_assignment, ports::port_addresses};
 use crate::{
-    images::ImagePlan, private_images::PrivateImages, root_rotation, routing::router_assignment,
+    images::ImagePlan,
+    private_images::PrivateImages,
+    root_rotation,
+    routing::{router_assignment, silent_tasks},
 };
 
 /// Returns the generation of `state`.
@@ -61,17 +64,13 @@ impl NodeList {
                 key: node.description.extensions.tunnel_key,
             })
         };
-        let connected = state
-            .nodes()
-            .filter(|node| node.status.state == NodeState::Ready);
-        let silent = connected.flat_map(|node| &node.description.extensions.silent_tasks);
         Self {
             managers: managers(state),
             peers: state.nodes().filter_map(peer).collect(),
             all_proxy_ipv6: state.supports(FeatureLevel::NETWORKS),
             silent_tasks: state
                 .supports(FeatureLevel::CHANGES)
-                .then(|| silent.copied().collect()),
+                .then(|| silent_tasks(state).map(|(task, _)| task).collect()),
         }
     }
 

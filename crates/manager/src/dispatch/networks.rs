@@ -12,6 +12,7 @@ use shoal_types::{
 };
 
 use super::ports::ingress_ports;
+use crate::routing::keeps_unready;
 
 /// Returns whether the task should receive new connections. A task on a node that is down does not.
 pub(super) fn is_backend(state: &State, task: &Task, node: NodeId) -> bool {
@@ -102,11 +103,15 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
         }
     }
 
-    for service in services.values_mut().filter(|s| s.backends.is_empty()) {
-        let running = unready.remove(&service.id);
-        service.backends = running
-            .or_else(|| fallbacks.remove(&service.id))
-            .unwrap_or_default();
+    for service in services.values_mut() {
+        let unready = unready.remove(&service.id).unwrap_or_default();
+        if keeps_unready(service.backends.len(), unready.len()) {
+            service.backends.extend(unready);
+            service.backends.sort_unstable();
+        }
+        if service.backends.is_empty() {
+            service.backends = fallbacks.remove(&service.id).unwrap_or_default();
+        }
     }
 
     NetworkAssignment {

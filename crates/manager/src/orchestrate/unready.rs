@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use shoal_types::{
-    Desired, TaskState, Timestamp, Unready,
-    object::{NodeState, Task},
-};
+use shoal_types::{Desired, TaskState, Timestamp, Unready, object::Task};
 
 use super::{
     dirty::is_dirty,
@@ -17,7 +14,10 @@ use super::{
     slot::{SlotTasks, should_restart},
     view::ServiceView,
 };
-use crate::routing::{RunningTasks, maintenance_of};
+use crate::{
+    routing::{RunningTasks, maintenance_of, silent_tasks},
+    schedule::takes_new_tasks,
+};
 
 /// How long a task may be unready, unless a route allows a request to take longer.
 const PATIENCE: Duration = Duration::from_mins(5);
@@ -59,7 +59,10 @@ pub(super) fn decide(view: &ServiceView<'_>, slots: &[SlotTasks<'_>], plan: &mut
     let others_work = ready.iter().any(|task| is_old(task.meta.updated_at));
     let is_due = |task: &Task| {
         let may_help = match task.status.unready() {
-            Some(Unready::Hung) => true,
+            // An overloaded task misses its probes too, but routers still get responses from it.
+            Some(Unready::Hung) => {
+                others_work || silent_tasks(view.state).any(|(id, _)| id == task.id)
+            }
             Some(Unready::Failing) => others_work,
             Some(Unready::Paused) | None => false,
         };
@@ -67,7 +70,7 @@ pub(super) fn decide(view: &ServiceView<'_>, slots: &[SlotTasks<'_>], plan: &mut
         may_help
             && is_old(task.meta.updated_at)
             && !is_dirty(view, task)
-            && node.is_some_and(|node| node.status.state == NodeState::Ready && !node.is_sick())
+            && node.is_some_and(|node| takes_new_tasks(node) && !node.is_sick())
     };
 
     let due = slots.iter().flat_map(|slot| {

@@ -84,6 +84,7 @@ kinds! {
     Throttled: "throttled", "service", critical false;
     TaskUnready: "task_unready", "service", critical false;
     ReplicasConcentrated: "replicas_concentrated", "service", critical false;
+    TaskUnreachable: "task_unreachable", "service", critical false;
     TaskEnded: "task_ended", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;

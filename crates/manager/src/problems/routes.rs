@@ -11,14 +11,14 @@ use shoal_types::{
 };
 
 use super::{
-    findings::{Findings, quoted},
+    findings::{Findings, node_name, quoted},
     problem::ProblemKind,
     responses,
     tasks::{is_running, list_tasks, obstacle},
 };
 use crate::{
     certify::{default_certificate, issued_certificate, own_certificate_expiry},
-    routing::{Releases, RunningTasks, maintenance_of},
+    routing::{Releases, RunningTasks, maintenance_of, silent_tasks},
 };
 
 /// The time that a route may take to get its first task or certificate.
@@ -64,6 +64,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             }
         }
     }
+    check_silent(findings);
     for (url, (service, answers)) in urls {
         if !answers {
             let (message, command) = without_tasks(state, service);
@@ -96,6 +97,29 @@ fn check_readiness(findings: &mut Findings<'_>, service: &Service) {
             ProblemKind::TaskUnready
         };
         findings.add_service(kind, service, &message, list_tasks(service));
+    }
+}
+
+/// Reports a task that does not answer a router, although its own node finds no fault.
+fn check_silent(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    for (task, node) in silent_tasks(state) {
+        if let Some(task) = state.task(&task)
+            && let Some(service) = state.service(&task.service)
+            && is_running(state, task)
+            && task.status.unready().is_none()
+        {
+            let (node, task) = (node_name(state, node), task.name());
+            let message = format!("the router on node {node} gets no answer from {task}");
+            findings
+                .add_service(
+                    ProblemKind::TaskUnreachable,
+                    service,
+                    &message,
+                    list_tasks(service),
+                )
+                .delay(DELAY);
+        }
     }
 }
 

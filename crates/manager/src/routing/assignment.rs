@@ -76,12 +76,9 @@ fn secret<'a>(state: &'a State, name: &str) -> Option<&'a Secret> {
 }
 
 fn routed_service(state: &State, service: &Service, release: u64) -> RoutedService {
-    let running = RunningTasks::of(state, service.id);
+    let serving = RunningTasks::of(state, service.id).into_serving();
     let assign = |route: &Route| {
-        let tasks = running
-            .serving()
-            .iter()
-            .filter(|_| route.redirect.is_none());
+        let tasks = serving.iter().filter(|_| route.redirect.is_none());
         let users = route.auth.as_ref().map(|name| {
             let data = secret(state, name).map(|secret| &*secret.body.data);
             Sensitive(String::from_utf8_lossy(data.unwrap_or_default()).into_owned())

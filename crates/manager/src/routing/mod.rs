@@ -9,7 +9,9 @@ mod release;
 mod tests;
 
 pub(crate) use self::{
-    assignment::router_assignment, maintenance::end_orphaned_maintenance, readiness::is_running,
+    assignment::router_assignment,
+    maintenance::end_orphaned_maintenance,
+    readiness::{is_running, keeps_unready, silent_tasks},
     release::Releases,
 };
 pub use self::{idle::IdleServices, maintenance::maintenance_of, readiness::RunningTasks};

@@ -2,8 +2,8 @@
 
 use shoal_raft_store::State;
 use shoal_types::{
-    ServiceId, TaskState,
-    object::{NodeState, Task},
+    ServiceId, TaskId, TaskState,
+    object::{Node, NodeState, Task},
 };
 
 /// The tasks of a service that run, should keep running, and whose node is not down.
@@ -21,14 +21,13 @@ impl<'a> RunningTasks<'a> {
         Self { ready, unready }
     }
 
-    /// Returns the tasks that get requests. If none is ready, they probably share the cause, and
-    /// may still answer some requests.
-    pub(crate) fn serving(&self) -> &[&'a Task] {
-        if self.ready.is_empty() {
-            &self.unready
-        } else {
-            &self.ready
+    /// Returns the tasks that get requests, sorted by ID.
+    pub(crate) fn into_serving(mut self) -> Vec<&'a Task> {
+        if keeps_unready(self.ready.len(), self.unready.len()) {
+            self.ready.append(&mut self.unready);
+            self.ready.sort_unstable_by_key(|task| task.id);
         }
+        self.ready
     }
 
     /// Counts the tasks that are not ready, and quotes the error of one.
@@ -40,6 +39,23 @@ impl<'a> RunningTasks<'a> {
             "{ready} of {all} running tasks are ready; {name}: {error}"
         ))
     }
+}
+
+/// Returns whether the tasks that are not ready keep their traffic. If most fail, they probably
+/// share the cause and may still answer some requests, while the rest would be overloaded.
+pub(crate) fn keeps_unready(ready: usize, unready: usize) -> bool {
+    ready * 4 < ready + unready
+}
+
+/// Returns each task that does not answer a router, with that router's node.
+pub(crate) fn silent_tasks(state: &State) -> impl Iterator<Item = (TaskId, &Node)> {
+    let connected = state
+        .nodes()
+        .filter(|node| node.status.state == NodeState::Ready);
+    connected.flat_map(|node| {
+        let tasks = node.description.extensions.silent_tasks.iter();
+        tasks.map(move |task| (*task, &**node))
+    })
 }
 
 pub(crate) fn is_running(state: &State, task: &Task) -> bool {

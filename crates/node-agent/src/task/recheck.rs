@@ -3,7 +3,7 @@
 //! A route without `ready=` is pinged only after a router has got no answer, so that a working
 //! application receives no requests that its user did not ask for.
 
-use std::{io::ErrorKind, net::Ipv4Addr, time::Duration};
+use std::{collections::BTreeSet, io, net::Ipv4Addr, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use shoal_types::{Unready, spec::TaskRoute};
@@ -12,7 +12,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::readiness::{ATTEMPT_TIMEOUT, Probe, Readiness, check, connect};
+use super::readiness::{ATTEMPT_TIMEOUT, NotReady, Probe, Readiness, check, connect};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Replaces [`INTERVAL`] while a failure awaits its confirmation.
@@ -32,7 +32,9 @@ pub(super) fn start(
     routes: Vec<TaskRoute>,
     is_suspected: impl Fn() -> Option<bool> + Send + Sync + 'static,
 ) -> Probe {
-    let probed = routes.clone();
+    let (mut probed, mut seen) = (routes.clone(), BTreeSet::new());
+    probed.retain(|route| seen.insert((route.port, route.ready.clone())));
+
     let attempt = move |has_failed: bool| {
         let (routes, is_suspected) = (probed.clone(), is_suspected());
         async move {
@@ -84,19 +86,18 @@ async fn examine(pid: u32, addr: Ipv4Addr, routes: &[TaskRoute], is_suspected: b
         return Ok(());
     };
 
+    // A refused connection is a reaction too: the route may have the wrong port.
     let mut pings = Vec::new();
     for route in routes {
-        pings.push(reacts(pid, addr, route, PING_TIMEOUT));
+        pings.push(time::timeout(PING_TIMEOUT, ping(pid, addr, route)));
     }
-    let is_alive = join_all(pings).await.contains(&true);
-    Err((
-        if is_alive {
-            Unready::Failing
-        } else {
-            Unready::Hung
-        },
-        error,
-    ))
+    let is_hung = join_all(pings).await.iter().all(Result::is_err);
+    let kind = if is_hung {
+        Unready::Hung
+    } else {
+        Unready::Failing
+    };
+    Err((kind, error.to_string()))
 }
 
 async fn probe(
@@ -104,35 +105,52 @@ async fn probe(
     addr: Ipv4Addr,
     route: &TaskRoute,
     is_suspected: bool,
-) -> Result<(), String> {
-    if route.ready.is_some() {
-        check(pid, addr, route)
-            .await
-            .map_err(|error| error.to_string())
-    } else if is_suspected && !reacts(pid, addr, route, ATTEMPT_TIMEOUT).await {
-        Err(format!("no response on port {}", route.port))
+) -> Result<(), NotReady> {
+    let result = if route.ready.is_some() {
+        check(pid, addr, route).await
+    } else if is_suspected {
+        let pinged = time::timeout(ATTEMPT_TIMEOUT, ping(pid, addr, route)).await;
+        let port = route.port;
+        pinged
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(|error| NotReady::Io { port, error })
     } else {
         Ok(())
+    };
+
+    match result {
+        Err(error) if is_excused(&error) => Ok(()),
+        result => result,
     }
 }
 
-/// An error of this node, such as a lack of descriptors, is not held against the task.
-async fn reacts(pid: u32, addr: Ipv4Addr, route: &TaskRoute, timeout: Duration) -> bool {
-    let ping = async {
-        match connect(pid, addr, route.port).await {
-            Ok(socket) => {
-                shoal_router::ping(socket, &route.host, route.h2c, route.tls).await;
-                true
-            }
-            Err(error) => error.kind() != ErrorKind::ConnectionRefused,
-        }
-    };
-    time::timeout(timeout, ping).await.unwrap_or(false)
+/// A working application may turn the probes away, and this node may lack the resources for one.
+fn is_excused(failure: &NotReady) -> bool {
+    match failure {
+        NotReady::Status { status, .. } => matches!(status, 401 | 403 | 429),
+        NotReady::Io { error, .. } => shoal_router::is_local_error(error),
+        NotReady::Refused { .. } => false,
+    }
+}
+
+async fn ping(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> io::Result<()> {
+    let socket = connect(pid, addr, route.port).await?;
+    shoal_router::ping(socket, &route.host, route.h2c, route.tls).await;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rate_limit_or_a_login_does_not_end_the_readiness() {
+        let excused = [401, 404, 429, 503].map(|status| {
+            let (port, path) = (80, "/".to_owned());
+            is_excused(&NotReady::Status { port, path, status })
+        });
+        assert_eq!(excused, [true, false, true, false]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_lasting_failure_is_reported_and_one_success_ends_it() {

@@ -57,7 +57,7 @@ async fn connect_tcp(target: &Target) -> Result<TcpStream, Failure> {
             target.record_success();
             Ok(stream)
         }
-        Err(error) if is_local(&error) => Err(Failure::Overloaded),
+        Err(error) if is_local_error(&error) => Err(Failure::Overloaded),
         Err(error) => {
             let now = Instant::now();
             if target.backoff(now).is_none() {
@@ -70,8 +70,8 @@ async fn connect_tcp(target: &Target) -> Result<TcpStream, Failure> {
     }
 }
 
-/// Returns whether the router itself has run out of descriptors, ports or memory.
-pub(crate) fn is_local(error: &std::io::Error) -> bool {
+/// Returns whether this process has run out of descriptors, ports or memory.
+pub fn is_local_error(error: &std::io::Error) -> bool {
     use nix::errno::Errno::{self, EADDRNOTAVAIL, EMFILE, ENFILE, ENOMEM};
     let errno = error.raw_os_error().map(Errno::from_raw);
     matches!(errno, Some(EADDRNOTAVAIL | EMFILE | ENFILE | ENOMEM))

@@ -12,7 +12,22 @@ fn scene(tasks: &[Option<Unready>], condition: RestartCondition) -> Scene {
             task.spec.restart.condition = condition;
         });
     }
+    report_silent(&mut scene, &[1, 2, 3]);
     scene
+}
+
+fn report_silent(scene: &mut Scene, tasks: &[u32]) {
+    let (id, mut description) = (testing::node_id(1), Box::new(testing::node(1).description));
+    description.extensions.silent_tasks = tasks.iter().copied().map(testing::task_id).collect();
+    scene.apply(vec![Change::SetNodeDescription { id, description }]);
+}
+
+#[test]
+fn an_overloaded_task_stays_while_routers_get_its_responses() {
+    let mut scene = scene(&[Some(Hung)], RestartCondition::Any);
+    report_silent(&mut scene, &[]);
+    scene.pass_time(Duration::from_hours(1));
+    assert_eq!(scene.decide().actions, []);
 }
 
 #[test]

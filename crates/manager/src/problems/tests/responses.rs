@@ -135,3 +135,17 @@ fn a_hung_task_is_reported_at_once_and_is_critical_if_no_other_is_ready() {
         assert_eq!(world.keys(), [key]);
     }
 }
+
+#[test]
+fn a_ready_task_that_does_not_answer_a_router_is_reported() {
+    let mut world = routed(0);
+    let task = world.task(1, TaskState::Running, "");
+    let node = world.state.nodes().next().unwrap();
+    let (id, mut description) = (node.id, Box::new(node.description.clone()));
+    description.extensions.silent_tasks.insert(task);
+    world.apply(Change::SetNodeDescription { id, description });
+    world.assert_healthy();
+
+    world.wait(30);
+    assert_eq!(world.keys(), ["task_unreachable/web"]);
+}

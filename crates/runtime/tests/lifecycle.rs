@@ -229,6 +229,30 @@ async fn a_failed_container_creation_does_not_leak_resources() {
 }
 
 #[tokio::test]
+async fn a_failure_to_write_the_state_leaves_no_process_and_keeps_earlier_data() {
+    // The first file is written while the process waits, and the second while it mounts its root.
+    for is_log in [false, true] {
+        let node = Node::start().await;
+        let request = node.request(&["true"]);
+        let id = request.id.clone();
+        let places = node.runtime.places(&id);
+        let obstacle = if is_log {
+            places.log
+        } else {
+            places.etc.join("hosts")
+        };
+        std::fs::create_dir_all(&obstacle).expect("a directory");
+
+        let created = within(node.runtime.create(request)).await;
+        created.expect_err("the file is a directory");
+        assert!(obstacle.is_dir());
+
+        node.runtime.delete(&id).await.expect("delete the data");
+        node.finish().await;
+    }
+}
+
+#[tokio::test]
 async fn init_reaps_orphans_and_forwards_signals() {
     let node = Node::start().await;
     let mut request = node.shell(

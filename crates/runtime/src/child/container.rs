@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context, READY, explain_unmapped, fail};
+use super::gate::ClosedGate;
 use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimits, settle};
 use super::stage::Stage;
 use super::user_namespace::{self, UserNamespace};
@@ -26,10 +27,11 @@ pub(crate) fn run(
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
     users: Option<UserNamespace>,
+    gate: ClosedGate,
 ) -> ! {
     // Close all other inherited descriptors, which would keep the supervisor's sockets open after the supervisor exits.
     let kept = relay.iter().chain(users.iter().map(|users| &users.fd));
-    let kept: Vec<BorrowedFd<'_>> = kept.map(AsFd::as_fd).collect();
+    let kept: Vec<BorrowedFd<'_>> = kept.map(AsFd::as_fd).chain([gate.as_fd()]).collect();
     // This process's memory is a copy of the supervisor's. In a shared PID namespace, mark the process as not dumpable, so that
     // other processes cannot read that memory.
     let hidden = if plan.namespaces.owns(libc::CLONE_NEWPID) {
@@ -43,30 +45,36 @@ pub(crate) fn run(
     let Ok(mut report) = opened else {
         process::exit_now(128)
     };
-    let Err(failure) = build(plan, paths, cgroup, descriptors, relay, users, &mut report);
+
+    let Err(failure) = begin(plan, paths, cgroup, relay, users).and_then(|pipes| {
+        gate.pass();
+        let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
+        complete(plan, &view, cgroup, descriptors, None, &pipes, &mut report)
+    });
     fail(&failure, &mut report)
 }
 
-fn build(
+/// Performs the steps that do not need the state directory.
+fn begin(
     plan: &Plan,
     paths: &ContainerPaths,
     cgroup: &Cgroup,
-    descriptors: &Rlimit,
     relay: Option<OwnedFd>,
     users: Option<UserNamespace>,
-    report: &mut fs::File,
-) -> Result<std::convert::Infallible, ChildFailure> {
+) -> Result<Pipes, ChildFailure> {
     let pipes = Pipes {
         relay,
         users,
         ..Pipes::open(paths)?
     };
     settle(&plan.namespaces, cgroup)?;
+    if plan.namespaces.owns(libc::CLONE_NEWNET) {
+        process::loopback_up().context("bring up the loopback interface")?;
+    }
     if let Some(users) = &pipes.users {
         users.own_new_files()?;
     }
-    let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
-    complete(plan, &view, cgroup, descriptors, None, &pipes, report)
+    Ok(pipes)
 }
 
 /// Performs the plan-specific setup, and executes the program.
@@ -90,9 +98,6 @@ pub(super) fn complete(
     // Drop the remaining setup state here, so that no host file descriptor stays open.
     let opened = stage.map(|stage| stage.sysctls);
     let deferred = sysctl::write(&plan.sysctls, opened, users.is_some())?;
-    if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
-        process::loopback_up().context("bring up the loopback interface")?;
-    }
     // Docker creates a missing working directory, as root, with the daemon's umask.
     let made = fs::create_dir_all(&plan.process.cwd);
     if !is_staged {

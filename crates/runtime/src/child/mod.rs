@@ -7,6 +7,7 @@
 //!
 //! Ordering constraints:
 //! - cgroups before the cgroup namespace, whose root is its creator's current cgroup;
+//! - the state directory is used only after the supervisor has opened the [`Gate`];
 //! - host paths (bind sources, FIFOs, layers) are opened before `pivot_root`;
 //! - sysctls and the working directory before `/proc/sys` and the root become read-only;
 //! - a user namespace is entered after all mounts, which need the host's capabilities;
@@ -23,6 +24,7 @@ mod exec;
 mod external_runtime;
 mod failure;
 mod files;
+mod gate;
 mod hooks;
 mod in_root;
 mod init;
@@ -49,6 +51,7 @@ pub(crate) use container::run;
 pub(crate) use enter::{ExecSetup, Streams, enter};
 pub(crate) use external_runtime::{KeeperSetup, keep};
 pub(crate) use failure::{ChildFailure, READY};
+pub(crate) use gate::Gate;
 pub use in_root::open_subpath;
 pub(crate) use join::{BundleExecSetup, join};
 pub use populate::{needs_population, recover_population};

@@ -7,7 +7,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::container::{self, Container, Record, Stage};
 use super::directories::{
-    self, CGROUP_TIMEOUT, make_bundle, make_state, renew_state, step, write_etc,
+    self, CGROUP_TIMEOUT, fill_state, make_bundle, make_state, renew_state, step, write_etc,
 };
 use super::journal::Output;
 use super::log::note;
@@ -15,7 +15,7 @@ use super::sandbox::Sandbox;
 use super::spawn::{clone_inside, failed};
 use super::{adopt, relay, remap};
 use crate::cgroup::CgroupHost;
-use crate::child::UserNamespace;
+use crate::child::{Gate, UserNamespace};
 use crate::errors::chain;
 use crate::paths::{ContainerPaths, Paths};
 use crate::plan::{Confinement, Plan, Rlimit};
@@ -38,46 +38,45 @@ pub(super) fn make(
         adopt::discard(&plan.id, paths, cgroups);
     }
     let data = sandbox.as_mut().and_then(|sandbox| sandbox.data.take());
-    let (made_state, etc_written) =
+    let (made_state, is_prepared) =
         make_state(plan, &own, data).inspect_err(|_| sandbox.iter().for_each(Sandbox::destroy))?;
-    let moved = sandbox.and_then(|sandbox| {
-        let moved = create_in_sandbox(plan, &own, cgroups, descriptors, made_state, sandbox);
-        let failed = |failure: &Failure| {
-            note(&format!(
-                "failed to create the container in a sandbox: {failure:?}"
-            ));
+
+    let fill = || fill_state(plan, &own, made_state);
+    let create = || {
+        let Some(sandbox) = sandbox else {
+            return create_directly(plan, &own, cgroups, descriptors, made_state, &fill);
         };
-        moved.inspect_err(failed).ok()
-    });
-    // A container in a sandbox needs these files only when it starts.
-    let written = if etc_written {
-        Ok(())
-    } else {
-        write_etc(plan, &own)
-    };
-    let result = match (written, moved) {
-        (Ok(()), Some(container)) => Ok(container),
-        // Retry without the sandbox, which may just have been killed. An error in the plan will
-        // occur again.
-        (Ok(()), None) => {
-            let state = if etc_written {
-                Ok(())
-            } else {
-                renew_state(&own)
-            };
-            state.and_then(|()| create_directly(plan, &own, cgroups, descriptors, made_state))
+        if !is_prepared {
+            fill().inspect_err(|_| sandbox.destroy())?;
         }
-        (Err(failure), moved) => {
-            if let Some(container) = moved {
-                abandon(&container);
+        match create_in_sandbox(plan, &own, cgroups, descriptors, made_state, sandbox) {
+            Ok(container) => {
+                // A container in a sandbox needs these files only when it starts.
+                if is_prepared {
+                    write_etc(plan, &own).inspect_err(|_| abandon(&container))?;
+                }
+                Ok(container)
             }
-            Err(failure)
+            // Retry without the sandbox, which may just have been killed. An error in the plan will
+            // occur again.
+            Err(failure) => {
+                note(&format!(
+                    "failed to create the container in a sandbox: {failure:?}"
+                ));
+                if is_prepared {
+                    write_etc(plan, &own)?;
+                    renew_state(&own)?;
+                }
+                create_directly(plan, &own, cgroups, descriptors, made_state, &|| Ok(()))
+            }
         }
     };
+
+    let result = create();
     if result.is_err() {
         let groups = cgroups.of(&own.group());
         let _ = groups.kill();
-        let _ = groups.remove(CGROUP_TIMEOUT);
+        let _ = groups.remove_with_keeper(CGROUP_TIMEOUT);
         let _ = fs::remove_dir_all(&own.bundle);
         if made_state {
             let _ = crate::remove_tree(&own.state);
@@ -86,17 +85,20 @@ pub(super) fn make(
     result
 }
 
-/// Creates a container without a sandbox.
+/// Creates a container without a sandbox. `fill` completes its state directory, while its process
+/// joins the cgroups.
 fn create_directly(
     plan: &Plan,
     own: &ContainerPaths,
     cgroups: &mut CgroupHost,
     descriptors: &Rlimit,
     made_state: bool,
+    fill: &dyn Fn() -> Result<(), Failure>,
 ) -> Result<Container, Failure> {
     make_bundle(own)?;
     let mut record = record(plan, made_state);
-    write_records(plan, own, &record, descriptors)?;
+    write_record(own, &record)?;
+
     let mut name = plan.group.clone();
     if plan.other.is_some() {
         name = Some(cgroups.name_of_inner(name.as_ref().unwrap_or(&plan.id)));
@@ -116,7 +118,6 @@ fn create_directly(
     })?;
     let report =
         container::open_reader(&own.report_fifo()).map_err(step("open", &own.report_fifo()))?;
-    let (output, fifos) = open_output(plan, own)?;
     let relay = if plan.process.terminal {
         Some(relay::start(own).map_err(step("start the terminal relay in", &own.bundle))?)
     } else {
@@ -126,21 +127,45 @@ fn create_directly(
         Some(_) => group.open_keeper()?,
         None => group.open_v2()?,
     };
+
+    let gate = Gate::new().map_err(|error| failed("create a pipe", error))?;
     let (cloned, users) = clone_process(plan, directory.as_ref().map(AsFd::as_fd))?;
     let Cloned::Parent { pid, pidfd } = cloned else {
-        match &plan.other {
-            None => child::run(plan, own, &group, descriptors, relay, users),
-            Some(other) => child::keep(child::KeeperSetup {
-                plan,
-                other,
-                paths: own,
-                cgroup: &group,
-                group: name.into(),
-                descriptors,
-                relay,
-            }),
-        }
+        let gate = gate.in_child();
+        let Some(other) = &plan.other else {
+            child::run(plan, own, &group, descriptors, relay, users, gate)
+        };
+        gate.pass();
+        child::keep(child::KeeperSetup {
+            plan,
+            other,
+            paths: own,
+            cgroup: &group,
+            group: name.into(),
+            descriptors,
+            relay,
+        })
     };
+
+    let open_gate = || {
+        gate.open()
+            .map_err(|error| failed("write to a pipe", error))
+    };
+    let finish = || -> Result<_, Failure> {
+        fill()?;
+        if !record.kept {
+            open_gate()?;
+        }
+        write_confinement(plan, own, descriptors)?;
+        let output = open_output(plan, own)?;
+        // A keeper starts last, because killing it would leave the external runtime's state behind.
+        if record.kept {
+            open_gate()?;
+        }
+        Ok(output)
+    };
+    let (output, fifos) = finish().inspect_err(|_| process::kill_and_reap(pidfd.as_fd()))?;
+
     record.pid = pid;
     record.start_time = process_info::start_time(pid).unwrap_or(0);
     Ok(Container {
@@ -199,7 +224,8 @@ fn create_in_sandbox(
             let given = sandbox.give(plan, relay);
             given.map_err(step("send the container's plan to", &sandbox.paths.bundle))
         })
-        .and_then(|()| write_records(plan, &sandbox.paths, &record, descriptors))
+        .and_then(|()| write_record(&sandbox.paths, &record))
+        .and_then(|()| write_confinement(plan, &sandbox.paths, descriptors))
         .and_then(|()| {
             cgroups
                 .limit(&sandbox.cgroup, &plan.limits)
@@ -242,13 +268,16 @@ fn record(plan: &Plan, made_state: bool) -> Record {
 }
 
 /// Saves the state that another supervisor needs to adopt the container.
-fn write_records(
+fn write_record(paths: &ContainerPaths, record: &Record) -> Result<(), Failure> {
+    container::save(paths, record).map_err(step("write", &paths.record()))
+}
+
+/// Saves the settings that exec processes inherit.
+fn write_confinement(
     plan: &Plan,
     paths: &ContainerPaths,
-    record: &Record,
     descriptors: &Rlimit,
 ) -> Result<(), Failure> {
-    container::save(paths, record).map_err(step("write", &paths.record()))?;
     let confinement = Confinement {
         process: plan.process.clone(),
         seccomp: plan.seccomp.clone(),

@@ -22,7 +22,7 @@ use crate::state::Stream;
 pub(super) const CGROUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates the container's state directory, from `data` if that was prepared. Returns whether the directory is new, and
-/// whether the `/etc` files are already written.
+/// whether it was prepared. If it was, it lacks only [`write_etc`], and otherwise [`fill_state`].
 pub(super) fn make_state(
     plan: &Plan,
     own: &ContainerPaths,
@@ -33,14 +33,9 @@ pub(super) fn make_state(
         return Err(failed(NotFound.into()));
     }
     if data.is_some_and(|data| data.assign_to(own)) {
-        return Ok((true, false));
+        return Ok((true, true));
     }
-    let made = ensure_state(own)?;
-    let filled = fill_state(plan, own, made);
-    if filled.is_err() && made {
-        let _ = crate::remove_tree(&own.state);
-    }
-    filled.map(|()| (made, true))
+    Ok((ensure_state(own)?, false))
 }
 
 /// Creates the state directory if it is missing, and returns whether it is new.
@@ -51,7 +46,8 @@ fn ensure_state(own: &ContainerPaths) -> Result<bool, Failure> {
     }
 }
 
-fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failure> {
+/// Creates the contents of a state directory, or renews them unless it was just `made`.
+pub(super) fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failure> {
     if !made {
         remove_etc(own)?;
         renew_layer(own, plan.layer)?;

@@ -227,7 +227,11 @@ impl<W: Workload> Driver<'_, W> {
             Step::Stop(stop) => self.stop(stop, observed.paused).await?,
             Step::Wait { timeout } => {
                 let timeout = timeout.or_else(|| poll.then_some(POLL_INTERVAL));
-                self.wait(observed, timeout).await;
+                if let Some(exit) = self.wait(observed, timeout).await {
+                    // An inspection would wait while the supervisor removes the cgroups.
+                    (observed.phase, observed.paused) = (Some(Phase::Exited(exit)), false);
+                    return Ok(Flow::Unchanged);
+                }
             }
         }
         Ok(Flow::Inspect)
@@ -336,15 +340,22 @@ impl<W: Workload> Driver<'_, W> {
         Ok(())
     }
 
-    async fn wait(&mut self, observed: &Observation, timeout: Option<Duration>) {
+    /// Waits for any change. Returns the exit status if the container's exit ended the wait.
+    async fn wait(
+        &mut self,
+        observed: &Observation,
+        timeout: Option<Duration>,
+    ) -> Option<ExitStatus> {
         self.failures = 0;
         self.workload.settled(observed);
         let exited = self.workload.container().exited();
         let exited = async {
             // The error can be ignored here. If it persists, the next inspection of the container reports it.
-            if exited.await.is_err() {
+            let exit = exited.await.ok();
+            if exit.is_none() {
                 time::sleep(BACKOFF).await;
             }
+            exit
         };
         let probed = async {
             match &mut self.monitor {
@@ -354,10 +365,10 @@ impl<W: Workload> Driver<'_, W> {
         };
         // Every branch is cancel-safe. The next pass checks all of these conditions, whichever branch completes.
         tokio::select! {
-            () = exited, if observed.running().is_some() => {}
-            () = probed => {}
-            () = sleep_until(timeout.and_then(deadline_after)) => {}
-            () = self.workload.changed() => {}
+            exit = exited, if observed.running().is_some() => exit,
+            () = probed => None,
+            () = sleep_until(timeout.and_then(deadline_after)) => None,
+            () = self.workload.changed() => None,
         }
     }
 

@@ -62,6 +62,9 @@ pub struct Container {
     held: Option<Arc<Held>>,
     /// Its writable mounts, if this daemon created it.
     written: Vec<crate::blueprint::MountPoint>,
+    /// The supervisor is known not to have the container, because its ID is new or this handle has
+    /// deleted it. An inspection cannot tell: it omits a container that is still being created.
+    pub(crate) is_absent: bool,
 }
 
 impl Container {
@@ -76,6 +79,7 @@ impl Container {
             detached,
             held: None,
             written: Vec::new(),
+            is_absent: false,
         }
     }
 
@@ -105,6 +109,9 @@ impl Container {
 
     /// Returns the container's phase, or `None` if it does not exist, and whether it is paused.
     pub async fn inspect(&self) -> Result<(Option<Phase>, bool), StepError> {
+        if self.is_absent {
+            return Ok((None, false));
+        }
         let state = self.tools.runtime.state(self.id.as_str()).await;
         let state = state.map_err(StepError::transient)?;
         Ok(state.map_or((None, false), |state| (Some(state.phase), state.paused)))
@@ -167,6 +174,16 @@ impl Container {
         self.create_sandbox(blueprint, request, endpoints).await
     }
 
+    /// Creates the container if the runtime is fake, and returns whether it is.
+    pub fn create_fake(&mut self) -> bool {
+        let Some(fake) = self.tools.runtime.as_fake() else {
+            return false;
+        };
+        self.is_absent = false;
+        fake.create(self.id.as_str());
+        true
+    }
+
     /// Sends `request` to the runtime. If possible, attaches the container concurrently, which shortens its start.
     pub(crate) async fn create_sandbox(
         &mut self,
@@ -174,6 +191,7 @@ impl Container {
         request: CreateRequest,
         endpoints: &ContainerEndpoints,
     ) -> Result<(), StepError> {
+        self.is_absent = false;
         let early = !endpoints.endpoints.is_empty() && can_attach_early(blueprint, &request);
         let created = if early {
             // Cleared first, so that the addresses are released if this future is cancelled.
@@ -485,8 +503,16 @@ impl Container {
         if !keep.log {
             self.tools.forwarding.removed(&self.id).await;
         }
-        let deleted = self.tools.runtime.delete_keeping(self.id.as_str(), keep);
-        deleted.await.map_err(StepError::transient)
+
+        let (runtime, id) = (&self.tools.runtime, self.id.as_str());
+        let deleted = if self.is_absent {
+            runtime.remove_data(id, keep)
+        } else {
+            runtime.delete_keeping(id, keep)
+        };
+        deleted.await.map_err(StepError::transient)?;
+        self.is_absent = true;
+        Ok(())
     }
 
     /// Removes the container's anonymous volumes, then emits its `destroy` event.

@@ -116,8 +116,7 @@ async fn a_container_is_killed_only_if_it_outlives_the_stop_timeout() {
     for (signal, sent, seconds) in [(Some(Signal::TERM), 15, 0), (None, 9, 10)] {
         let (mut script, engine, _dir) = script().await;
         script.stop.signal = signal;
-        let fake = engine.runtime().as_fake().expect("a fake runtime");
-        fake.create(script.container.id().as_str());
+        assert!(script.container.create_fake());
         script.container.start().await.expect("it was created");
         let began = Instant::now();
         drive(&mut script).await;
@@ -133,4 +132,20 @@ async fn a_container_is_killed_only_if_it_outlives_the_stop_timeout() {
             [EventKind::Started, EventKind::Signalled { signal: sent }]
         );
     }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_deleted_container_is_not_inspected_until_it_is_created_again() {
+    let (Script { mut container, .. }, engine, _dir) = script().await;
+    let keep = shoal_runtime::Keep::default();
+    container.delete(keep).await.expect("a deletion");
+
+    // Only a request to the supervisor would find this container.
+    let fake = engine.runtime().as_fake().expect("a fake runtime");
+    fake.create(container.id().as_str());
+    assert!(matches!(container.inspect().await, Ok((None, _))));
+
+    assert!(container.create_fake());
+    assert!(matches!(container.inspect().await, Ok((Some(_), _))));
 }

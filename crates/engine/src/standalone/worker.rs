@@ -204,6 +204,7 @@ impl Worker {
         let mut container = Container::new(&engine, subject, run.end.is_some());
         container.events.skip_created();
         if is_new {
+            container.is_absent = true;
             container.events.emit(EventKind::Created);
         }
         Self {

@@ -65,11 +65,21 @@ impl Runtime {
         keep: Keep,
     ) -> BoxFuture<'a, Result<(), DeleteError>> {
         Box::pin(async move {
-            if crate::plan::check_id(id).is_err() {
-                return Err(OperationError::NotFound(id.to_owned()).into());
-            }
+            check_id(id)?;
             self.done(id, |id| Request::Delete { id }).await?;
             self.inner.release(id);
+            self.remove_data(id, keep).await
+        })
+    }
+
+    /// Removes the data of a container that is already deleted, except for what `keep` selects.
+    pub fn remove_data<'a>(
+        &'a self,
+        id: &'a str,
+        keep: Keep,
+    ) -> BoxFuture<'a, Result<(), DeleteError>> {
+        Box::pin(async move {
+            check_id(id)?;
             let own = self.inner.paths.container(id);
             let trash = self.inner.paths.trash();
             let number = self.inner.trash_number.fetch_add(1, Ordering::Relaxed);
@@ -105,6 +115,11 @@ impl Runtime {
         }
         tree_size(self.changes(id, false)?.path())
     }
+}
+
+/// An invalid id names no container, and must not become part of a path.
+fn check_id(id: &str) -> Result<(), OperationError> {
+    crate::plan::check_id(id).map_err(|_| OperationError::NotFound(id.to_owned()))
 }
 
 /// Removes a container's data. It is renamed first, so that a crash leaves no partial state.

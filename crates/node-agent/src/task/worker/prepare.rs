@@ -82,9 +82,8 @@ impl Worker {
     }
 
     async fn create(&mut self, task: &Task) -> Result<Creation, StepError> {
-        if let Some(fake) = self.context.engine.runtime().as_fake() {
+        if self.container.create_fake() {
             // A fake container needs no image, mounts or secrets.
-            fake.create(self.container.id().as_str());
             return Ok(Creation::Done);
         }
         let (engine, saved) = (&self.context.engine, &self.context.saved);

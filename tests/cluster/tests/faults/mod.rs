@@ -9,6 +9,7 @@ pub(crate) mod failover;
 mod failover_slow;
 mod harness;
 mod node_loss;
+mod outages;
 mod recovery;
 mod recovery_slow;
 mod service_crashes;

@@ -83,7 +83,7 @@ pub use manager::{
     ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
 pub use one_off::{OneOffCommand, one_off_job, undeployed_job};
-pub use orchestrate::{is_earlier_failure, is_outdated};
+pub use orchestrate::{is_earlier_failure, is_outdated, shown_desired};
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 pub use recovery::{RecoveredVolume, RecoveryPlan, RecoveryRequest, RecoverySource, Survivor};
 pub use routing::{RunningTasks, maintenance_of};

@@ -36,7 +36,7 @@ pub(super) fn measure(
     let (mut cpus, mut sampled, mut is_complete) = (0.0, 0, true);
     for task in state
         .tasks_of(service.id)
-        .filter(|task| task.desired.wants_run())
+        .filter(|task| crate::shown_desired(state, task).wants_run())
     {
         // A task that waits for a node has no load, and must not prevent its own removal.
         let Some(node) = task.node else {

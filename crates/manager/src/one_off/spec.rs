@@ -408,7 +408,7 @@ fn recent_node(state: &State, service: &Service) -> Option<NodeId> {
         .filter(|task| task.node.is_some());
     let first = placed.min_by_key(|task| {
         (
-            !task.desired.wants_run(),
+            !crate::shown_desired(state, task).wants_run(),
             task.slot.clone(),
             std::cmp::Reverse(task.meta.created_at),
         )

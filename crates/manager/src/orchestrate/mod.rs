@@ -32,7 +32,10 @@ use shoal_types::{
 
 use self::slot::{SlotTasks, sort_by_slot};
 
-pub use self::dirty::{is_earlier_failure, is_outdated};
+pub use self::{
+    dirty::{is_earlier_failure, is_outdated},
+    outage::shown_desired,
+};
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
     outage::end_after_reboot,

@@ -12,7 +12,7 @@ use shoal_types::{
 };
 
 use super::{dirty::is_dirty, view::ServiceView};
-use crate::volumes;
+use crate::{stacks::is_down, volumes};
 
 /// Returns whether the task's node is down, and the task could continue if that node returned.
 pub(super) fn may_return(view: &ServiceView<'_>, task: &Task) -> bool {
@@ -34,6 +34,29 @@ pub(super) fn may_return(view: &ServiceView<'_>, task: &Task) -> bool {
         && !view.is_away_from_group(task)
         && !volumes::has_lost_home(view.state, task)
         && view.state.supports(FeatureLevel::CHANGES)
+}
+
+/// Returns the desired state that clients see. They take a running task that should run for an
+/// available one, so a kept task and its successor look as they would in Swarm.
+pub fn shown_desired(state: &State, task: &Task) -> Desired {
+    let is_kept = |task: &Task| {
+        task.desired == Desired::Running && task.node.is_some_and(|node| is_down(state, node))
+    };
+    let mut slot = state
+        .tasks_of(task.service)
+        .filter(|other| other.slot == task.slot);
+
+    if is_kept(task) {
+        Desired::Shutdown
+    } else if task.desired == Desired::Ready
+        && task.node.is_none()
+        && !task.is_single_writer()
+        && slot.any(|other| is_kept(other))
+    {
+        Desired::Running
+    } else {
+        task.desired
+    }
 }
 
 /// Returns the changes that end the kept tasks of a node that returns without its containers. They

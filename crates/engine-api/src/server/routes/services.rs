@@ -135,14 +135,14 @@ pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus 
         } else if is_job {
             task.spec_version == service.spec_version
         } else {
-            task.desired.wants_run()
+            shoal_manager::shown_desired(state, task).wants_run()
         }
     });
     let (mut total, mut running, mut completed) = (0, 0, 0);
     for task in current {
         let node = task.node.and_then(|id| state.node(&id));
         let is_up = node.is_some_and(|node| node.status.state != NodeState::Down);
-        total += u64::from(is_up || node.is_none());
+        total += 1;
         running += u64::from(is_up && task.status.state == TaskState::Running);
         completed += u64::from(is_job && task.status.state == TaskState::Complete);
     }

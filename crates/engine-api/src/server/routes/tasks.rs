@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use shoal_manager::State as Cluster;
+use shoal_manager::{State as Cluster, shown_desired};
 use shoal_types::{
     TaskState,
     object::{NodeState, Task},
@@ -64,7 +64,10 @@ pub(crate) async fn list(
                 .is_none_or(|ids| task.meant_node().is_some_and(|n| ids.contains(&n)))
             && caller.sees(&task.service_labels)
             && filters.prefix("id", task.id.as_str())
-            && filters.exact("desired-state", task.desired.as_state().as_str())
+            && filters.exact(
+                "desired-state",
+                shown_desired(&state, task).as_state().as_str(),
+            )
             && filters.labels("label", &task.service_labels)
             && (filters.prefix("name", &task.name()) || filters.prefix("name", &task.service_name))
             && filters.exact("runtime", "container")
@@ -113,6 +116,7 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
         .service(&task.service)
         .map(|service| service.spec.mode);
     let mut shown = convert::task(task, mode, &|id| state.network(&id).map(|n| &**n));
+    shown.desired_state = shown_desired(state, task).as_state().as_str().into();
     // A task on a lost node cannot report an error, so the node's loss is shown instead.
     let node = task.node.and_then(|node| state.node(&node));
     if let Some(node) = node.filter(|node| node.status.state == NodeState::Down)

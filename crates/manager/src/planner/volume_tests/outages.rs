@@ -54,7 +54,14 @@ fn a_task_that_nothing_can_replace_continues_when_its_node_returns() {
 
 #[test]
 fn a_kept_task_counts_as_unavailable() {
-    let (world, _) = outage(World::current(), spec("db", 1, Follow, &["data"]));
+    let (world, kept) = outage(World::current(), spec("db", 1, Follow, &["data"]));
+    for task in world.state.tasks() {
+        assert_eq!(
+            crate::shown_desired(&world.state, task).wants_run(),
+            task.id != kept
+        );
+    }
+
     let problems = lasting_problems(&world.state, world.now);
     for kind in [ProblemKind::VolumeWaiting, ProblemKind::ReplicasMissing] {
         assert!(

@@ -49,7 +49,7 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
     let label = |key: &str| spec.labels.get(key).cloned().unwrap_or_default();
     let updated = scope.state.tasks_of(service.id).filter(|task| {
         task.status.state == TaskState::Running
-            && task.desired.wants_run()
+            && shoal_manager::shown_desired(scope.state, task).wants_run()
             && task.spec == spec.task
     });
     let schedule = convert::job_status(service).schedule;
@@ -140,7 +140,10 @@ pub(super) fn task_row(scope: &Scope<'_>, service: &Service, task: &Task) -> wir
         image: without_digest(&task.spec.container.image).to_owned(),
         image_digest: digest(&task.spec.container.image),
         state: state.into(),
-        desired_state: task.desired.as_state().as_str().into(),
+        desired_state: shoal_manager::shown_desired(scope.state, task)
+            .as_state()
+            .as_str()
+            .into(),
         since: task.status.at.into(),
         error: task.status.err.clone(),
         is_up_to_date: task.spec == service.spec.task,

@@ -93,12 +93,10 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
     }
     if scope.node.is_some() {
         for (service, task) in scope.tasks() {
-            let is_wanted = task.desired.wants_run() && !service.spec.mode.is_job();
+            let is_wanted = shoal_manager::shown_desired(scope.state, task).wants_run()
+                && !service.spec.mode.is_job();
             counts.desired_tasks += u64::from(is_wanted);
-            let node = task.node.and_then(|id| scope.state.node(&id));
-            let is_up = node.is_some_and(|node| node.status.state != NodeState::Down);
-            counts.running_tasks +=
-                u64::from(is_wanted && is_up && task.status.state == TaskState::Running);
+            counts.running_tasks += u64::from(is_wanted && task.status.state == TaskState::Running);
             add(&mut counts.used, used_by(scope.usage, task));
         }
     }

@@ -26,6 +26,7 @@ mod image_config;
 mod images;
 mod json_file;
 mod log_drivers;
+mod log_limit;
 mod logs;
 mod machine;
 mod names;

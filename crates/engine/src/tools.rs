@@ -1,14 +1,11 @@
 //! The parts of the node that all containers use.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
 use parking_lot::RwLock;
 use shoal_image::{Image, ImageStore};
 use shoal_network::Datapath;
-use shoal_runtime::{LogConfig, Rootfs, Runtime};
+use shoal_runtime::{Rootfs, Runtime};
 use shoal_types::spec::LogDriver;
 
 use crate::{
@@ -16,6 +13,7 @@ use crate::{
     defaults::Defaults,
     events::Events,
     log_drivers::Forwarding,
+    log_limit::LogLimit,
     volumes::{Volumes, mounted::Mounted},
 };
 
@@ -32,8 +30,7 @@ pub(crate) struct Tools {
     pub search: Vec<String>,
     /// The default log driver.
     pub log: LogDriver,
-    /// The swarm's limit for logs without `max-size`, or 0.
-    pub log_limit: AtomicU64,
+    pub log_limit: LogLimit,
     pub forwarding: Forwarding,
     pub defaults: RwLock<Arc<Defaults>>,
     pub stand_ins: StandIns,
@@ -45,27 +42,10 @@ impl Tools {
         self.defaults.read().clone()
     }
 
-    /// Applies the swarm's limit to a log that has no other.
-    pub(crate) fn limit_log(&self, log: &mut LogConfig) {
-        const FILES: u32 = 3;
-
-        let limit = self.log_limit.load(Ordering::Relaxed);
-        if limit > 0 && log.max_size.is_none() {
-            (log.max_size, log.max_files) = (Some(limit / u64::from(FILES)), FILES);
-        }
-    }
-
     pub(crate) fn rootfs(&self, image: &Image) -> Rootfs {
         Rootfs {
             layers_dir: self.images.layers_dir().to_owned(),
             lower: image.lower.clone(),
         }
-    }
-}
-
-impl crate::Engine {
-    /// Limits the logs of containers that start from now on without `max-size`. 0 removes the limit.
-    pub fn set_log_limit(&self, bytes: u64) {
-        self.inner.tools.log_limit.store(bytes, Ordering::Relaxed);
     }
 }

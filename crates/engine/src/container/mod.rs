@@ -239,7 +239,7 @@ impl Container {
             request.log.reserve = self.tools.defaults().logs.reserve_of(disk);
         }
 
-        self.tools.limit_log(&mut request.log);
+        self.tools.log_limit.apply(&mut request.log);
 
         let driver = LogDriver::on(driver, &self.tools.log);
         let process = request.spec.process().as_ref();

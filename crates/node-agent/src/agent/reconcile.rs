@@ -76,7 +76,6 @@ impl Inner {
             silent.mark_unchanged();
             let configs = network::per_node::configs(&set);
             self.engine.networks().set_swarm_configs(configs);
-            self.engine.set_log_limit(set.extensions.log_limit);
             let (effects, target) = self.plan(&set, &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {
@@ -229,6 +228,7 @@ impl Inner {
     }
 
     fn save(&self, set: &Assignments) -> bool {
+        self.engine.set_log_limit(set.extensions.log_limit);
         self.assign_logs(set);
 
         // Save this node's own task statuses. After the agent restarts, a running task then stays reachable until its new

@@ -379,18 +379,17 @@ impl Host {
     #[track_caller]
     pub fn supervisor_pid(&self) -> u32 {
         let run = self.path("run");
-        let pids = processes(|cmdline| {
-            cmdline.get(1).is_some_and(|arg| arg == "supervisor")
-                && cmdline.iter().any(|arg| arg.starts_with(&run))
-        });
-        // Containers that have not started their program yet still show their parent's command line.
-        let parents: Vec<u32> = pids
-            .iter()
-            .copied()
-            .filter(|pid| !pids.contains(&parent_of(*pid)))
-            .collect();
-        assert_eq!(parents.len(), 1, "exactly one supervisor: {pids:?}");
-        parents[0]
+        let candidates = || -> Vec<u32> {
+            let pids = processes(|cmdline| {
+                cmdline.get(1).is_some_and(|arg| arg == "supervisor")
+                    && cmdline.iter().any(|arg| arg.starts_with(&run))
+            });
+            let is_parent = |pid: &u32| !pids.contains(&parent_of(*pid));
+            pids.iter().copied().filter(is_parent).collect()
+        };
+        // A container shows the supervisor's command line until it starts its program. If it was
+        // adopted, its parent does not tell it apart.
+        wait_for("exactly one supervisor", candidates, |pids| pids.len() == 1)[0]
     }
 
     /// Runs and removes a service, so that the daemon creates its permanent cgroups and ingress

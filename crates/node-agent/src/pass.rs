@@ -161,7 +161,8 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Op
         let state = if let Some(worker) = view.workers.get(&task.id) {
             // A corrected route must reach the readiness probe.
             let has_new_routes = worker.task.extensions.routes != task.extensions.routes;
-            if worker.desired != Some(task.desired) || has_new_routes {
+            let has_new_writers = worker.task.is_single_writer() != task.is_single_writer();
+            if worker.desired != Some(task.desired) || has_new_routes || has_new_writers {
                 effects.push(Effect::Update(task.clone()));
             }
             worker.state

@@ -214,7 +214,7 @@ impl Saved {
     pub(crate) fn forget_run(&self, task: &TaskId) {
         for directory in [&self.healthy, &self.ended] {
             // If the end remains, the next agent only restarts the task once more.
-            let _ = fs::remove_file(directory.join(task.as_str()));
+            let _ = on_disk(|| fs::remove_file(directory.join(task.as_str())));
         }
     }
 

@@ -164,12 +164,27 @@ pub(super) fn empty_assignments(state: &State) -> Assignments {
     }
 }
 
+/// Marks a task whose service has become a single writer since, so that its node never starts it alone.
+fn with_current_writers(state: &State, task: &Arc<Task>) -> Arc<Task> {
+    let mut task = Arc::clone(task);
+    let service = state.service(&task.service);
+    if service.is_some_and(|service| service.spec.extensions.single_writer)
+        && !task.is_single_writer()
+    {
+        let label = shoal_types::spec::ServiceSpec::WRITERS_LABEL.to_owned();
+        Arc::make_mut(&mut task)
+            .service_labels
+            .insert(label, "one".to_owned());
+    }
+    task
+}
+
 /// Returns the assignments of `node`.
 pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -> Assignments {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
         .filter(|task| is_assigned(task) && !is_withheld(state, task))
-        .cloned()
+        .map(|task| with_current_writers(state, task))
         .collect();
     let mut networks: BTreeMap<NetworkId, &Arc<Network>> = state
         .networks()

@@ -505,6 +505,7 @@ fn same_for_node(a: &Task, b: &Task) -> bool {
     let on_host = |port: &PortConfig| port.mode == PublishMode::Host;
     a.id == b.id
         && a.desired == b.desired
+        && a.is_single_writer() == b.is_single_writer()
         && a.attachments == b.attachments
         && a.extensions == b.extensions
         && (has_ended(a) == has_ended(b) || !a.endpoint.ports.iter().any(on_host))

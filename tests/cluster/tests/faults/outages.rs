@@ -23,7 +23,7 @@ fn a_node_that_is_cut_off_keeps_and_restarts_its_own_tasks() {
             "db",
             "--volume-policy follow --mount source=db,target=/data",
         ),
-        ("writer", "--label shoal.writers=one --restart-delay 0s"),
+        ("writer", "--restart-delay 0s"),
         (
             "web",
             "--secret key --mount source=web,target=/data --route http://web.test:80",
@@ -34,7 +34,12 @@ fn a_node_that_is_cut_off_keeps_and_restarts_its_own_tasks() {
             manager,
             &format!("{CREATE} --name {name} {ON_WORKER} {options} shoal/hello"),
         );
-        cluster.wait_running(0, name, 1).remove(0)
+        let task = cluster.wait_running(0, name, 1).remove(0);
+        if name == "writer" {
+            // This replaces no task. The worker learns of it before it starts the next service.
+            shoal(manager, "service update -d --writers one writer");
+        }
+        task
     });
     let serves = || {
         worker

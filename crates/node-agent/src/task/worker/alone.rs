@@ -13,7 +13,7 @@ use tokio::time::{self, Instant};
 use tracing::warn;
 
 use super::{Assignment, Worker};
-use crate::{lease, restart, task::files};
+use crate::{lease, restart, task::files, volumes::mounted_by_task};
 
 /// The shortest delay doubles from the first value, which outlasts an election, to the second. A
 /// run that lasts for the second value resets it.
@@ -131,7 +131,19 @@ impl Worker {
             .chain(task.anonymous_volume())
             .any(|name| context.engine.volumes().is_untouched(&name));
 
+        // The task's successor may be writing to the same storage from another node.
+        let mut mounts = task.spec.container.mounts.iter();
+        let is_shared = mounts.any(|mount| mount.kind.plugin().is_some())
+            || mounted_by_task(task).iter().any(|name| {
+                context
+                    .engine
+                    .volumes()
+                    .get(name)
+                    .is_ok_and(|volume| volume.has_options())
+            });
+
         self.requests.removal().is_none()
+            && !is_shared
             && !was_sent
             && !lease::may_have_failed_over(context, task, &set)
             // A restarted daemon has no secrets.

@@ -26,6 +26,11 @@ impl Outbox {
         self.changed.notify_one();
     }
 
+    /// Returns whether no manager has accepted the task's newest status yet.
+    pub(crate) fn has(&self, task: &TaskId) -> bool {
+        self.waiting.lock().contains_key(task)
+    }
+
     /// Drops the status of a task that was removed.
     pub fn forget(&self, task: &TaskId) {
         self.waiting.lock().remove(task);

@@ -374,7 +374,7 @@ impl Workload for Worker {
         tokio::select! {
             () = self.requests.woken() => {}
             () = probed => {}
-            () = self.restarts.wait(&self.context.trouble) => {}
+            () = self.restarts.wait(|| self.context.absence(&self.id)) => {}
             () = OwnerWatch::changed(self.owner.as_mut()) => {}
             Ok(()) = self.assignments.changed(), if has_links => {}
             Ok(()) = self.taken.changed() => {}

@@ -6,18 +6,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use shoal_engine::{clock, container::StepError, runtime::Keep};
-use shoal_types::{Desired, TaskState, TaskStatus, object::Task};
+use shoal_types::{Desired, TaskId, TaskState, TaskStatus, object::Task};
 use tokio::time::{self, Instant};
 use tracing::warn;
 
-use super::{Assignment, Worker};
+use super::{Assignment, Worker, WorkerContext};
 use crate::{lease, restart, task::files, volumes::mounted_by_task};
 
 /// The shortest delay doubles from the first value, which outlasts an election, to the second. A
 /// run that lasts for the second value resets it.
 const DELAYS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
+/// How long a connected manager may take to store a status. Its disk may have failed.
+const COMMIT_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The restarts that the node has decided for one task.
@@ -83,20 +84,34 @@ impl Restarts {
         (should_start && !restart::needs_manager(task)).then_some(backoff.max(policy.delay))
     }
 
-    /// Resolves when the node has had no session for the whole delay. It is cancel-safe.
-    pub(super) async fn wait(&mut self, trouble: &Mutex<Option<String>>) {
+    /// Resolves when the managers have been absent for the whole delay. `absence` is like
+    /// [`WorkerContext::absence`]. It is cancel-safe.
+    pub(super) async fn wait(&mut self, absence: impl Fn() -> Option<Duration>) {
         let Some(delay) = self.delay.filter(|_| !self.is_due) else {
             return std::future::pending().await;
         };
         loop {
-            if trouble.lock().is_none() {
+            if let Some(patience) = absence() {
+                let since = self.alone_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= delay.max(patience) {
+                    self.is_due = true;
+                    return;
+                }
+            } else {
                 self.alone_since = None;
-            } else if self.alone_since.get_or_insert_with(Instant::now).elapsed() >= delay {
-                self.is_due = true;
-                return;
             }
             time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+impl WorkerContext {
+    /// Returns the shortest time to wait for the managers, unless they attend to `task`.
+    pub(super) fn absence(&self, task: &TaskId) -> Option<Duration> {
+        if self.trouble.lock().is_some() {
+            return Some(Duration::ZERO);
+        }
+        self.outbox.has(task).then_some(COMMIT_TIMEOUT)
     }
 }
 
@@ -237,9 +252,23 @@ mod tests {
             (true, 8, false),
             (true, 3, true),
         ] {
-            let trouble = Mutex::new(is_alone.then(String::new));
-            let waited = time::timeout(Duration::from_secs(seconds), restarts.wait(&trouble)).await;
+            let absence = || is_alone.then_some(Duration::ZERO);
+            let waited = time::timeout(Duration::from_secs(seconds), restarts.wait(absence)).await;
             assert_eq!(waited.is_ok(), is_due);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_that_stores_nothing_gets_more_time() {
+        let mut restarts = Restarts::default();
+        restarts.follow(&mut Assignment::Task(Arc::new(task())), TaskState::Failed);
+
+        for is_due in [false, true] {
+            let due = restarts.wait(|| Some(COMMIT_TIMEOUT));
+            assert_eq!(
+                time::timeout(Duration::from_secs(40), due).await.is_ok(),
+                is_due
+            );
         }
     }
 }

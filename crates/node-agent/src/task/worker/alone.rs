@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use shoal_engine::{clock, container::StepError, runtime::Keep};
-use shoal_types::{Desired, TaskId, TaskState, TaskStatus, object::Task};
+use shoal_types::{Desired, TaskId, TaskState, TaskStatus, Unready, object::Task};
 use tokio::time::{self, Instant};
 use tracing::warn;
 
@@ -32,6 +32,8 @@ pub(super) struct Restarts {
     began: Option<Instant>,
     /// The node has started a task that was waiting for its restart delay.
     is_promoted: bool,
+    /// The task has been reported as running.
+    has_run: bool,
     /// The time without a manager after which the task starts, if it is waiting for one.
     delay: Option<Duration>,
     alone_since: Option<Instant>,
@@ -42,6 +44,7 @@ impl Restarts {
     /// Updates the delay for the task's local `state`, and applies an earlier decision to start it.
     pub(super) fn follow(&mut self, assignment: &mut Assignment, state: TaskState) {
         self.delay = None;
+        self.has_run |= state == TaskState::Running;
         if let Assignment::Task(task) = assignment {
             if self.is_promoted && task.desired == Desired::Ready {
                 Arc::make_mut(task).desired = Desired::Running;
@@ -55,6 +58,16 @@ impl Restarts {
         if self.delay.is_none() {
             (self.alone_since, self.is_due) = (None, false);
         }
+    }
+
+    /// Returns the status for the managers. They would ignore an earlier state, and send requests
+    /// to a task that is starting again.
+    pub(super) fn reported(&self, mut status: TaskStatus) -> TaskStatus {
+        if self.has_run && status.state < TaskState::Running {
+            status.state = TaskState::Running;
+            status.err = format!("{}its node is restarting it", Unready::Failing.prefix());
+        }
+        status
     }
 
     fn note_end(&mut self, ran: Duration, window: Duration) {
@@ -226,6 +239,15 @@ mod tests {
             t.extensions.may_start_alone = true;
         }));
         assert!(!restarts(Ready, delay));
+    }
+
+    #[test]
+    fn a_task_that_starts_again_is_reported_as_not_ready() {
+        let mut restarts = Restarts::default();
+        assert_eq!(restarts.reported(TaskStatus::default()).unready(), None);
+
+        restarts.follow(&mut Assignment::Task(Arc::new(task())), TaskState::Running);
+        assert!(restarts.reported(TaskStatus::default()).unready().is_some());
     }
 
     #[test]

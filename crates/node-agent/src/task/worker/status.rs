@@ -130,6 +130,8 @@ impl Worker {
 
     pub(super) fn set_status(&self, status: TaskStatus) {
         self.update_local(|local| local.status = status.clone());
-        self.context.outbox.put(self.id, status);
+        self.context
+            .outbox
+            .put(self.id, self.restarts.reported(status));
     }
 }

@@ -15,6 +15,7 @@ mod ci_listener;
 mod config;
 mod directories;
 mod disk_pressure;
+mod executor;
 mod exposure;
 mod host_config;
 mod listen;
@@ -103,7 +104,7 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
     if provider.install_default().is_err() {
         bail!("failed to install the TLS provider: another one is already installed");
     }
-    let runtime = tokio::runtime::Runtime::new().context("failed to start the async runtime")?;
+    let runtime = executor::start().context("failed to start the async runtime")?;
     // The future is boxed to avoid compiling it once for each kind of runtime.
     let result = runtime.block_on(serve(config, reload, logging).boxed_local());
     // A hung name server or file system can block a thread forever. It is safe not to wait, because the files on disk are

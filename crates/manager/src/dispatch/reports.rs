@@ -24,12 +24,16 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
             () = hub.reports.added.notified() => {}
             () = stop.cancelled() => return,
         }
+        let mut has_failed = false;
         loop {
             match commit(&store, &hub).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(error = %error, "failed to commit the agents' reports");
+                    // A broken disk fails every attempt.
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!(error = %error, "failed to commit the agents' reports");
+                    }
                     tokio::select! {
                         () = tokio::time::sleep(RETRY) => {}
                         () = stop.cancelled() => return,

@@ -191,7 +191,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
     });
-    tokio::spawn(self_check::run(
+    let checks = tokio::spawn(self_check::run(
         agent.clone(),
         dirs.data.clone(),
         dirs.exec.clone(),
@@ -259,8 +259,11 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         reason = node.storage_failure() => failure = Some(reason),
         never = shoal_engine::runtime::release_idle_memory() => match never {},
     }
+    checks.abort();
     // If the disk has failed, the node's volumes should fail over.
-    if failure.is_none() {
+    if let Some(reason) = &failure {
+        Box::pin(self_check::report_storage_failure(&node, reason)).await;
+    } else {
         Box::pin(node.agent().end_leases(node::is_host_shutting_down())).await;
     }
     stop.cancel();

@@ -8,9 +8,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use shoal_engine::Machine;
 use shoal_node_agent::Agent;
+use shoal_types::object::{FaultKind, NodeFault};
 use tokio::{task::spawn_blocking, time};
 
 use self::judge::{Judge, Round};
+use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// An idle, healthy node writes to its data root once in this many rounds, to spare flash storage.
@@ -44,4 +46,29 @@ pub(crate) async fn run(agent: Agent, data_root: PathBuf, exec_root: PathBuf) {
         }));
         time::sleep(INTERVAL).await;
     }
+}
+
+/// Tells the other managers why this daemon exits. They would take it for an ordinary restart.
+pub(crate) async fn report_storage_failure(node: &Node, reason: &str) {
+    const POLL: Duration = Duration::from_millis(500);
+    /// Covers an election, and ends before a new leader marks the node as down.
+    const LIMIT: Duration = Duration::from_secs(6);
+
+    let Some(member) = node.member().filter(|member| member.has_other_managers()) else {
+        return;
+    };
+    node.agent().set_faults(vec![NodeFault {
+        kind: FaultKind::Unwritable,
+        message: format!("its daemon has stopped after a disk error: {reason}"),
+    }]);
+
+    let deliver = async {
+        member.shutdown().await;
+        time::sleep(POLL).await;
+        while node.agent().trouble().is_some() {
+            time::sleep(POLL).await;
+        }
+    };
+    // Without a leader, nobody can be told.
+    let _ = time::timeout(LIMIT, deliver).await;
 }

@@ -57,6 +57,24 @@ mod recovery_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_manager_reports_the_disk_error_that_ends_its_daemon() {
+        for offset in [0, 1] {
+            let mut cluster = Cluster::with_hosts(3, |_, host| Ok(small(host)));
+            cluster.form(3);
+            let broken = (cluster.leader(0) + offset) % 3;
+            let other = cluster.host((broken + 1) % 3);
+
+            cluster.host(broken).break_disk().unwrap();
+            wait_sick(other, "stopped after a disk error");
+
+            assert_eq!(cluster.host_mut(broken).wait_end(), Some(1));
+            cluster.host_mut(broken).cut_power();
+            cluster.host_mut(broken).boot();
+        }
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
     fn updates_do_not_wait_for_a_task_on_a_stalled_disk() {
         let cluster = Cluster::with_hosts(2, |_, host| Ok(small(host)));
         cluster.form(1);

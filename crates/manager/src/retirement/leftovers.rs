@@ -9,6 +9,7 @@ use shoal_types::{
 
 use super::{plan::Planner, tasks::is_replicated};
 use crate::{
+    deployments::data,
     schedule::Request,
     volumes::{mounts::next_task, nodes::copy_on, sets::host_paths},
 };
@@ -25,6 +26,7 @@ pub struct Inventory {
 impl Planner<'_> {
     pub(super) fn find_leftovers(&mut self) {
         self.find_host_paths();
+        self.find_detached_paths();
 
         if let Some(inventory) = self.inventory {
             for name in &inventory.containers {
@@ -61,6 +63,32 @@ impl Planner<'_> {
             "the node's logs, its build cache, and images that no release uses stay behind"
                 .to_owned(),
         );
+    }
+
+    /// A service that has moved away may have left its files. The record does not say on which node.
+    fn find_detached_paths(&mut self) {
+        let state = self.state;
+        for stack in state
+            .list::<kind::Config>()
+            .filter_map(|config| data::owner(config))
+        {
+            let mut entries = data::entries(state, stack);
+            entries.retain(|entry| entry.source.starts_with('/') && entry.alias.is_empty());
+
+            for entry in entries {
+                let text = format!(
+                    "host path {} may have files there that {} no longer uses",
+                    entry.source, entry.service
+                );
+                if entry.is_accepted || state.services_in_stack(stack).next().is_none() {
+                    self.plan.notes.insert(text);
+                } else {
+                    self.lose(format!(
+                        "{text}. Copy them, and accept the change as \"shoal status\" shows"
+                    ));
+                }
+            }
+        }
     }
 
     fn find_host_paths(&mut self) {

@@ -6,7 +6,7 @@ use shoal_types::{
     image::CopyStatus,
     object::{ManagerStatus, NodeState},
     spec::{
-        Availability, Role, ServiceMode,
+        Availability, Role, STACK_LABEL, ServiceMode,
         VolumePolicy::{Prefer, Stay},
     },
 };
@@ -16,6 +16,7 @@ use super::{
     world::{World, spec},
 };
 use crate::{
+    deployments::data,
     retirement::{self, Action, Inventory, Plan, record},
     testing::node_id,
 };
@@ -131,7 +132,19 @@ fn a_failed_move_leaves_the_database_running() {
 #[test]
 fn the_plan_names_what_cannot_move() {
     type Obstacle = fn(&mut World);
-    let obstacles: [(&str, Obstacle); 6] = [
+    let obstacles: [(&str, Obstacle); 7] = [
+        ("host path /old may have files", |world| {
+            let mut web = spec("shop_web", 0, Prefer, &[]);
+            web.labels
+                .extend([(STACK_LABEL.to_owned(), "shop".to_owned())]);
+            world.create(web);
+            let entry = data::Entry {
+                source: "/old".to_owned(),
+                ..data::Entry::default()
+            };
+            let id = shoal_types::Id::from_random([9; 17]);
+            world.commit(data::update(&world.state, "shop", &[entry], id));
+        }),
         ("container shell", |_| {}),
         ("volume 0123", |_| {}),
         ("service db suits no other", |world| {

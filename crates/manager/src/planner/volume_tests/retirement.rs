@@ -4,7 +4,7 @@ use shoal_raft_store::Change;
 use shoal_types::{
     Timestamp,
     image::CopyStatus,
-    object::{ManagerStatus, NodeState},
+    object::{FaultKind, ManagerStatus, NodeFault, NodeState},
     spec::{
         Availability, Role, STACK_LABEL, ServiceMode,
         VolumePolicy::{Prefer, Stay},
@@ -132,7 +132,16 @@ fn a_failed_move_leaves_the_database_running() {
 #[test]
 fn the_plan_names_what_cannot_move() {
     type Obstacle = fn(&mut World);
-    let obstacles: [(&str, Obstacle); 7] = [
+    let obstacles: [(&str, Obstacle); 8] = [
+        (
+            "volume data, wal cannot move: node node-1 is sick",
+            |world| {
+                let (kind, message) = (FaultKind::Unwritable, String::new());
+                world.describe(1, |own| {
+                    own.extensions.faults = vec![NodeFault { kind, message }]
+                });
+            },
+        ),
         ("host path /old may have files", |world| {
             let mut web = spec("shop_web", 0, Prefer, &[]);
             web.labels

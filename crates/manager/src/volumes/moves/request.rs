@@ -68,6 +68,16 @@ pub fn move_volume(
     if !takes_new_tasks(target) {
         return Err(VolumeError::Unavailable { node });
     }
+    // The source must mark its copy as sent. Otherwise the move stops a task that cannot start again.
+    let mut faults = existing_node(state, from)?
+        .description
+        .extensions
+        .faults
+        .iter();
+    if let Some(fault) = faults.find(|fault| fault.kind.prevents_writes()) {
+        let (node, fault) = (node_name(state, from), fault.message.clone());
+        return Err(VolumeError::Sick { node, fault });
+    }
     // Data may still leave a node that is sick itself.
     if let Some(fault) = target.sickness()
         && !existing_node(state, from)?.is_sick()

@@ -41,8 +41,18 @@ impl<'a> Planner<'a> {
     /// Reserves room on `node` for all of `tasks`, or for none.
     pub(super) fn book(&mut self, tasks: &[&Task], node: NodeId) -> bool {
         for (count, task) in tasks.iter().enumerate() {
+            // A change of the placement does not replace the tasks that still meet it.
+            let mut successor = Task::clone(task);
+            if let Some(service) = self.state.service(&task.service) {
+                successor.spec.clone_from(&service.spec.task);
+            }
+
             let info = self.index.get(node);
-            if info.is_none_or(|info| Request::of(task).rejected_by(&self.index, info).is_some()) {
+            if info.is_none_or(|info| {
+                Request::of(&successor)
+                    .rejected_by(&self.index, info)
+                    .is_some()
+            }) {
                 for earlier in &tasks[..count] {
                     self.index.remove_task(earlier.id);
                 }
@@ -51,7 +61,7 @@ impl<'a> Planner<'a> {
             self.index.remove_task(task.id);
             self.index.set_task(&Task {
                 node: Some(node),
-                ..Task::clone(task)
+                ..successor
             });
         }
 

@@ -241,12 +241,16 @@ fn inventory(usage: wire::DiskUsage) -> Inventory {
 
     // A task's own volume has only shipped files if it is read-only, and no use once the task has ended.
     let is_disposable = |volume: &wire::Volume| {
+        let uses = tasks.iter().flat_map(|task| {
+            let mounts = task.mounts.iter().filter(|own| own.name == volume.name);
+            mounts.map(move |own| own.rw && task.state.is_active())
+        });
+        // After a reboot, an ended task has no container.
+        let is_shipped = volume
+            .labels
+            .contains_key(shoal_types::project_files::PATH_LABEL);
         volume.labels.contains_key("com.docker.volume.anonymous")
-            && tasks.iter().any(|task| {
-                task.mounts
-                    .iter()
-                    .any(|own| own.name == volume.name && !(own.rw && task.state.is_active()))
-            })
+            && uses.max().map_or(is_shipped, |is_written| !is_written)
     };
     let volumes = usage
         .volumes

@@ -226,3 +226,14 @@ fn a_stateless_replica_runs_until_its_successor_does() {
     world.set_availability(2, Availability::Active);
     assert_eq!(world.running("web"), [2, 2]);
 }
+
+#[test]
+fn a_removed_constraint_is_no_obstacle() {
+    let mut world = cluster();
+    let mut web = spec("web", 1, Prefer, &[]);
+    web.task.placement.constraints = on_node(1);
+    world.create(web);
+    world.update("web", |spec| spec.task.placement.constraints.clear());
+
+    assert_eq!(plan(&world, None).losses.first(), None);
+}

@@ -21,6 +21,8 @@ pub struct Inventory {
     pub containers: Vec<String>,
     /// The volumes that have files on the server.
     pub volumes: BTreeSet<String>,
+    /// The tags of its images. A build on another node cannot use them as base images.
+    pub tags: Vec<String>,
 }
 
 impl Planner<'_> {
@@ -29,6 +31,11 @@ impl Planner<'_> {
         self.find_detached_paths();
 
         if let Some(inventory) = self.inventory {
+            if !inventory.tags.is_empty() {
+                let (shown, others) = inventory.tags.split_at(inventory.tags.len().min(20));
+                self.plan.notes.insert(format!("these image tags stay behind, so \"shoal save\" any that you cannot pull or build again: {}{}", shown.join(", "), if others.is_empty() { "" } else { ", and more" }));
+            }
+
             for name in &inventory.containers {
                 self.lose(format!(
                     "container {name} belongs to no service. Deploy it as one, or remove it there"

@@ -219,7 +219,7 @@ async fn inspect(backend: &Backend, node: &Node) -> ApiResult<(Option<Inventory>
         backend,
         node.id,
         Method::GET,
-        "/v1.51/system/df?type=container&type=volume",
+        "/v1.51/system/df?type=container&type=volume&type=image",
     )
     .await;
     let Some(usage) = body.and_then(|body| json::from_slice::<wire::DiskUsage>(&body).ok()) else {
@@ -261,6 +261,13 @@ fn inventory(usage: wire::DiskUsage) -> Inventory {
     Inventory {
         containers: standalone.iter().map(|own| own.name().to_owned()).collect(),
         volumes: volumes.map(|own| own.name).collect(),
+        tags: usage
+            .images
+            .into_iter()
+            .flatten()
+            .flat_map(|own| own.repo_tags)
+            .filter(|tag| !tag.starts_with('<'))
+            .collect(),
     }
 }
 

@@ -178,7 +178,10 @@ fn the_plan_names_what_cannot_move() {
     let inventory = Inventory {
         containers: vec!["shell".to_owned()],
         volumes: ["0123".to_owned()].into(),
+        tags: vec!["base:1".to_owned()],
     };
+    let notes = plan(&cluster(), Some(&inventory)).notes;
+    assert!(notes.iter().any(|note| note.ends_with(": base:1")));
 
     for (expected, obstacle) in obstacles {
         let mut world = cluster();

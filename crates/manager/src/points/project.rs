@@ -280,6 +280,20 @@ fn revived(before: &State, saved: &Service, networks: &Networks, draft: &Draft) 
         *diff = with_networks(diff, networks);
     }
 
+    // The node that the saved constraints select may have been retired.
+    let constraints = shoal_types::spec::Constraint::parse_all(&spec.task.placement.constraints)
+        .unwrap_or_default();
+    if let Some(current) = current
+        && !before
+            .nodes()
+            .any(|node| constraints.iter().all(|own| own.matches(node)))
+    {
+        spec.task
+            .placement
+            .constraints
+            .clone_from(&current.spec.task.placement.constraints);
+    }
+
     // The saved credentials may have expired.
     let container = &mut spec.task.container;
     if let Some(newer) = current.map(|current| &current.spec.task.container)
@@ -289,4 +303,35 @@ fn revived(before: &State, saved: &Service, networks: &Networks, draft: &Draft) 
         container.registry_auth.clone_from(&newer.registry_auth);
     }
     service
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn constraints_that_no_node_meets_give_way_to_the_current_ones() {
+        let mut draft = Draft::new(State::default(), shoal_types::Timestamp::EPOCH);
+        for change in testing::cluster_changes() {
+            draft.push(change).unwrap();
+        }
+        draft
+            .push(Change::CreateNode(Box::new(testing::node(1))))
+            .unwrap();
+        let id = testing::service_id(1);
+        let spec = Box::new(testing::service_spec(
+            "web",
+            shoal_types::spec::ServiceMode::Global,
+        ));
+        draft.push(Change::CreateService { id, spec }).unwrap();
+
+        for (host, kept) in [("node-1", 1), ("retired", 0)] {
+            let mut saved = Service::clone(draft.state.service(&id).unwrap());
+            saved.spec.task.placement.constraints = vec![format!("node.hostname=={host}")];
+
+            let service = revived(&draft.state, &saved, &Networks::new(), &draft);
+            assert_eq!(service.spec.task.placement.constraints.len(), kept);
+        }
+    }
 }

@@ -9,7 +9,6 @@ use shoal_types::{
 
 use super::{plan::Planner, tasks::is_replicated};
 use crate::{
-    deployments::data,
     schedule::Request,
     volumes::{mounts::next_task, nodes::copy_on, sets::host_paths},
 };
@@ -28,7 +27,6 @@ pub struct Inventory {
 impl Planner<'_> {
     pub(super) fn find_leftovers(&mut self) {
         self.find_host_paths();
-        self.find_detached_paths();
 
         if let Some(inventory) = self.inventory {
             if !inventory.tags.is_empty() {
@@ -72,32 +70,6 @@ impl Planner<'_> {
         );
     }
 
-    /// A service that has moved away may have left its files. The record does not say on which node.
-    fn find_detached_paths(&mut self) {
-        let state = self.state;
-        for stack in state
-            .list::<kind::Config>()
-            .filter_map(|config| data::owner(config))
-        {
-            let mut entries = data::entries(state, stack);
-            entries.retain(|entry| entry.source.starts_with('/') && entry.alias.is_empty());
-
-            for entry in entries {
-                let text = format!(
-                    "host path {} may have files there that {} no longer uses",
-                    entry.source, entry.service
-                );
-                if entry.is_accepted || state.services_in_stack(stack).next().is_none() {
-                    self.plan.notes.insert(text);
-                } else {
-                    self.lose(format!(
-                        "{text}. Copy them, and accept the change as \"shoal status\" shows"
-                    ));
-                }
-            }
-        }
-    }
-
     fn find_host_paths(&mut self) {
         let (state, node) = (self.state, self.node);
         let mut paths = BTreeSet::new();
@@ -106,6 +78,8 @@ impl Planner<'_> {
             let nodes = homes.and_then(|own| own.body.paths.get(path));
             if nodes.is_none_or(|nodes| nodes.contains(&node.id)) {
                 paths.insert(path.as_path());
+            } else if host_path::is_data(path) {
+                self.lose(format!("{} has earlier files of {stack} there. Copy what you need, and rename or unmount the directory", host_paths::describe(path)));
             }
         }
 

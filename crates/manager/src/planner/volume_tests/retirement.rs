@@ -4,9 +4,9 @@ use shoal_raft_store::Change;
 use shoal_types::{
     Timestamp,
     image::CopyStatus,
-    object::{FaultKind, ManagerStatus, NodeFault, NodeState},
+    object::{FaultKind, Homes, HomesState, ManagerStatus, NodeFault, NodeState},
     spec::{
-        Availability, Role, STACK_LABEL, ServiceMode,
+        Availability, Role, ServiceMode,
         VolumePolicy::{Prefer, Stay},
     },
 };
@@ -16,7 +16,6 @@ use super::{
     world::{World, spec},
 };
 use crate::{
-    deployments::data,
     retirement::{self, Action, Inventory, Plan, record},
     testing::node_id,
 };
@@ -138,21 +137,20 @@ fn the_plan_names_what_cannot_move() {
             |world| {
                 let (kind, message) = (FaultKind::Unwritable, String::new());
                 world.describe(1, |own| {
-                    own.extensions.faults = vec![NodeFault { kind, message }]
+                    own.extensions.faults = vec![NodeFault { kind, message }];
                 });
             },
         ),
-        ("host path /old may have files", |world| {
-            let mut web = spec("shop_web", 0, Prefer, &[]);
-            web.labels
-                .extend([(STACK_LABEL.to_owned(), "shop".to_owned())]);
-            world.create(web);
-            let entry = data::Entry {
-                source: "/old".to_owned(),
-                ..data::Entry::default()
+        ("host path /old has earlier files", |world| {
+            world.describe(1, |own| {
+                own.extensions.host_paths = [("shop".into(), "/old".into())].into();
+            });
+            let body = HomesState {
+                paths: [("/old".into(), [node_id(2)].into())].into(),
+                ..HomesState::default()
             };
             let id = shoal_types::Id::from_random([9; 17]);
-            world.commit(data::update(&world.state, "shop", &[entry], id));
+            world.commit(vec![Change::create_named(Homes::new(id, "shop", body))]);
         }),
         ("container shell", |_| {}),
         ("volume 0123", |_| {}),

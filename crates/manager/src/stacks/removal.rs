@@ -20,6 +20,8 @@ use crate::{ControlError, draft::Draft};
 
 /// How long clients can read the result of a removal.
 const RESULT_KEPT: Duration = Duration::from_mins(10);
+/// A waiting client gets the result even if the clock jumps.
+const MIN_RESULT_KEPT: Duration = Duration::from_secs(10);
 /// The most objects that a record lists as removed.
 const MAX_LISTED: usize = 1000;
 
@@ -178,7 +180,11 @@ pub(super) fn advance(
             .kept
             .values()
             .any(|reason| reason == PurgeRequest::EXTERNAL);
-        return if idle < RESULT_KEPT || is_needed {
+        // Each new leader measures `idle` from zero, so frequent elections would keep all records.
+        let is_old = idle >= RESULT_KEPT
+            || (idle >= MIN_RESULT_KEPT
+                && state.clock().since(stored.meta.updated_at) >= RESULT_KEPT);
+        return if !is_old || is_needed {
             Vec::new()
         } else {
             forget(stored)

@@ -304,3 +304,30 @@ fn the_options_of_an_existing_volume_cannot_change() {
     assert!(accepts(&world, "data device=/ignored") && accepts(&world, "data device=/old"));
     assert!(!accepts(&world, "data device=/new") && !accepts(&world, "data"));
 }
+
+#[test]
+fn elections_do_not_prolong_the_record_of_a_removal() {
+    let mut world = World::new();
+    let removal = shoal_types::object::StackRemoval {
+        is_finished: true,
+        ..Default::default()
+    };
+    let body = StackState {
+        removal: Some(removal),
+        ..StackState::default()
+    };
+    world.apply(replace(&world.0, "pr-1", Id::from_random([1; 17]), body));
+    world.wait(Duration::from_mins(1));
+    assert!(record(&world.0, "pr-1").is_some());
+
+    let later = Command {
+        at: Timestamp(1).after(DAY),
+        changes: vec![Change::RemoveNode { id: node_id(2) }],
+    };
+    world
+        .0
+        .apply(Version(world.0.version().0 + 1), &later)
+        .unwrap();
+    world.wait(Duration::from_mins(1));
+    assert!(record(&world.0, "pr-1").is_none());
+}

@@ -14,7 +14,7 @@ mod defaults;
 mod differences;
 mod file_modes;
 mod groups;
-mod hazards;
+pub(crate) mod hazards;
 mod history;
 mod host_paths;
 mod images;
@@ -42,7 +42,7 @@ mod renames;
 mod restore;
 mod rollback;
 mod route_keys;
-mod safety;
+pub(crate) mod safety;
 mod service_list;
 #[cfg(test)]
 mod simulation;

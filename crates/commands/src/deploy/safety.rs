@@ -20,13 +20,13 @@ use crate::{
 pub(crate) struct Safety {
     /// Accept this hazard, as the plan names it
     #[arg(long, value_name = "list", value_parser = hazard_id)]
-    pub(super) accept: Vec<String>,
+    pub(crate) accept: Vec<String>,
     /// Ask nothing, and refuse a plan that has a hazard
     #[arg(long)]
-    pub(super) safe: bool,
+    pub(crate) safe: bool,
 }
 
-fn hazard_id(text: &str) -> Result<String, BadValue> {
+pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
     match text.split_once(':') {
         Some((kind, subject)) if Kind::NAMES.contains(&kind) && !subject.is_empty() => {
             Ok(text.to_owned())
@@ -53,13 +53,18 @@ pub(super) fn flag(hazard: &Hazard) -> String {
     )
 }
 
+/// Returns the line that shows `hazard` in a plan.
+pub(crate) fn line(hazard: &Hazard) -> String {
+    format!("{} ({})", hazard.text, flag(hazard))
+}
+
 impl Safety {
     pub(super) fn accepts(&self, hazard: &Hazard) -> bool {
         self.accept.contains(&hazard.id)
     }
 
     /// With `--safe`, fails unless each hazard is accepted.
-    pub(super) fn check(&self, hazards: &[Hazard]) -> Result {
+    pub(crate) fn check(&self, hazards: &[Hazard]) -> Result {
         let mut flags: Vec<_> = hazards
             .iter()
             .filter(|hazard| self.safe && !self.accepts(hazard))
@@ -86,7 +91,7 @@ impl Safety {
 
     /// On a terminal, asks about each hazard. Returns the alias of a volume as soon as the user
     /// chooses to carry its data over, because that needs a new plan.
-    pub(super) fn ask(&mut self, hazards: &[Hazard]) -> Result<Option<DataEntry>> {
+    pub(crate) fn ask(&mut self, hazards: &[Hazard]) -> Result<Option<DataEntry>> {
         if self.safe || !io::stdin().is_terminal() {
             return Ok(None);
         }

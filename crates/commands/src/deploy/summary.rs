@@ -23,10 +23,7 @@ pub(super) struct Summary<'a> {
 
 impl Summary<'_> {
     pub(super) fn lines(&self) -> Vec<String> {
-        let hazards = self
-            .hazards
-            .iter()
-            .map(|hazard| format!("{} ({})", hazard.text, safety::flag(hazard)));
+        let hazards = self.hazards.iter().map(safety::line);
         let downtime = self
             .plan
             .steps

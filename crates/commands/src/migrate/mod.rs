@@ -37,7 +37,11 @@ use self::{
     target::Target,
 };
 use crate::{
-    deploy::adopt,
+    deploy::{
+        adopt,
+        hazards::Hazard,
+        safety::{Safety, hazard_id},
+    },
     error::{CliError, Result},
     opts::Consent,
     output::{self, printable},
@@ -53,6 +57,9 @@ const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {
+    /// Accept this hazard, as the plan names it
+    #[arg(long, value_name = "list", value_parser = hazard_id, conflicts_with = "undo")]
+    accept: Vec<String>,
     /// Linux program to run on the Docker host (default: the one that came with this client)
     #[arg(long, value_name = "file")]
     binary: Option<PathBuf>,
@@ -158,6 +165,7 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
             &plan.lines(target.node.name()),
         )?;
         refuse(plan.problems.iter())?;
+        accept(args, &plan.hazards)?;
         output::line(
             "Docker's containers stop for the last pass, and stay stopped. Their data is kept.",
         )?;
@@ -307,6 +315,21 @@ fn refuse<'a>(problems: impl Iterator<Item = &'a String>) -> Result {
         "" => Ok(()),
         problems => Err(CliError::message(format!("Cannot migrate:{problems}"))),
     }
+}
+
+/// Fails unless the user accepts each hazard. Unlike in a deployment, `--yes` accepts none: a
+/// migration is meant to change nothing about the application.
+fn accept(args: &MigrateArgs, hazards: &[Hazard]) -> Result {
+    if args.consent.preview.plan {
+        return Ok(());
+    }
+
+    let mut safety = Safety {
+        accept: args.accept.clone(),
+        safe: !args.consent.confirmation.is_interactive(),
+    };
+    safety.check(hazards)?;
+    safety.ask(hazards).map(drop)
 }
 
 /// Returns whether to apply the plan. Fails if the user declines.

@@ -18,7 +18,7 @@ use super::{
     target::Target,
 };
 use crate::{
-    deploy::adopt,
+    deploy::{adopt, hazards::Hazard, safety},
     error::{CliError, Result},
     names::NAMESPACE,
     output::human,
@@ -47,6 +47,7 @@ pub(super) struct Plan {
     pub(super) copies: BTreeMap<Destination, Origin>,
     pub(super) omitted: BTreeSet<String>,
     pub(super) problems: BTreeSet<String>,
+    pub(super) hazards: Vec<Hazard>,
 }
 
 /// Returns the projects and stacks that `names` select. No names select all that run.
@@ -162,6 +163,7 @@ pub(super) async fn make(
         copies: storage.copies,
         omitted: storage.omitted,
         problems: storage.problems,
+        hazards: storage.hazards,
     };
     check_volumes(target, &mut plan, leave).await?;
     Ok(plan)
@@ -260,6 +262,10 @@ impl Plan {
         }
         lines.push("Not carried:".to_owned());
         lines.extend(self.omitted.iter().map(|line| format!("  {line}")));
+
+        let hazards: BTreeSet<String> = self.hazards.iter().map(safety::line).collect();
+        lines.extend((!hazards.is_empty()).then(|| "Hazards:".to_owned()));
+        lines.extend(hazards.iter().map(|line| format!("  {line}")));
         lines
     }
 }

@@ -11,7 +11,10 @@ use super::protocol::{
     label, name_of, project_of,
 };
 use crate::{
-    deploy::paths::{data_volume, is_data_file},
+    deploy::{
+        hazards::Hazard,
+        paths::{data_volume, is_data_file},
+    },
     json::text,
     names::NAMESPACE,
     stack::migrated::{FROM_LABEL, OWN_LABEL},
@@ -59,6 +62,8 @@ pub(super) struct Storage<'a> {
     pub(super) omitted: BTreeSet<String>,
     /// What prevents the migration.
     pub(super) problems: BTreeSet<String>,
+    /// What prevents the migration unless the user accepts it.
+    pub(super) hazards: Vec<Hazard>,
 }
 
 impl<'a> Storage<'a> {
@@ -113,6 +118,7 @@ impl<'a> Storage<'a> {
             copies: BTreeMap::new(),
             omitted: BTreeSet::new(),
             problems: BTreeSet::new(),
+            hazards: Vec::new(),
         }
     }
 

@@ -33,7 +33,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// A service would no longer see its data.
     Detach,
     /// Two servers would open data that had one.
@@ -51,7 +51,8 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const NAMES: [&str; 7] = [
+    /// In the order of the variants.
+    pub(super) const NAMES: &[&str] = &[
         "detach",
         "writers",
         "downgrade",
@@ -71,12 +72,12 @@ impl Kind {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Hazard {
+pub(crate) struct Hazard {
     pub(super) kind: Kind,
     /// The argument of `--accept`. It names the change, so it accepts no other one in a later release.
-    pub(super) id: String,
+    pub(crate) id: String,
     pub(super) service: String,
-    pub(super) text: String,
+    pub(crate) text: String,
     /// What the cluster records if the plan goes ahead.
     pub(super) detached: Option<DataEntry>,
     /// The alias that would avoid the hazard.
@@ -84,7 +85,7 @@ pub(super) struct Hazard {
 }
 
 impl Hazard {
-    fn new(kind: Kind, subject: &str, service: &str, text: &str) -> Self {
+    pub(crate) fn new(kind: Kind, subject: &str, service: &str, text: &str) -> Self {
         Self {
             kind,
             id: kind.id(subject),

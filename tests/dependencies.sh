@@ -129,3 +129,29 @@ newest_clients() {
 
 # For tests/cluster/tests/project/migrate_slow.rs.
 docker_daemon() { unpack docker docker.io containerd runc iptables; }
+
+# Unpacks the Docker of another Debian release, without changing the system's package sources.
+# Its runc needs a newer C library, so the tests keep that of docker_daemon.
+#   debian_docker SUITE
+debian_docker() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/docker-$1 file mirror
+    [ ! -d "$directory" ] || return 0
+    local apt=$directory.new/apt
+    local options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
+        -o Dir::State::status=/dev/null -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
+
+    echo "unpacking the Docker of Debian $1"
+    rm -rf "$directory.new"
+    mkdir -p "$apt/lists/partial"
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    [ -n "$mirror" ] || { echo "apt has no source for Debian's packages: add one, and run apt-get update" >&2; return 1; }
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" >"$apt/sources.list"
+    apt-get "${options[@]}" update || return
+    (cd "$apt" && apt-get "${options[@]}" download docker.io docker-cli docker-buildx containerd) || return
+    for file in "$apt"/*.deb; do dpkg -x "$file" "$directory.new" || return; done
+    rm -rf "$apt"
+    mv "$directory.new" "$directory"
+}
+
+# dockerd 26 and the newest that Debian has, for tests/cluster/tests/project/migrate_slow/versions.rs.
+newer_docker_daemons() { debian_docker trixie && debian_docker sid; }

@@ -1,5 +1,7 @@
 //! `shoal migrate` from Debian's dockerd, with PostgreSQL under write load.
 
+mod compare;
+
 use std::{
     fs::File,
     io::{BufRead, BufReader},
@@ -21,21 +23,51 @@ const FILL: &str = "cd /files; echo 1 >owned; chown 70:71 owned; chmod 4750 owne
 const DESCRIBE: &str = "cd /files; busybox stat -c \"%N %u:%g %a %h %s %b %Y\" owned hard soft holes; \
     cat /anonymous/a /uploads/a /run/secrets/password /inline; echo $PRICE";
 
-/// Docker on `node1`, with the image `pg:15` and the projects' files in `/srv`.
+/// A version of dockerd that `tests/dependencies.sh` installs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Version {
+    /// 20.10 on Debian 12.
+    System,
+    /// 26.
+    Debian13,
+    Newest,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum ImageStore {
+    Classic,
+    Containerd,
+}
+
+/// Docker on a server, with the image `pg:15` and the projects' files in `/srv`.
 struct Docker<'a>(&'a Server);
 
 impl<'a> Docker<'a> {
+    /// Starts the system's version on `node1`.
     fn start(servers: &'a Servers) -> Self {
-        let (docker, cache) = (Self(servers.server(0)), cache().unwrap());
-        assert!(cache.join("docker").exists(), "run tests/run.sh --full");
-        docker.upload(&cache.join("docker/usr"), "/usr");
+        Self::on(servers.server(0), Version::System, ImageStore::Classic)
+    }
+
+    fn on(server: &'a Server, version: Version, store: ImageStore) -> Self {
+        let (docker, cache) = (Self(server), cache().unwrap());
+        let (newer, clients) = match version {
+            Version::System => (None, "python"),
+            Version::Debian13 => (Some("docker-trixie"), "python"),
+            Version::Newest => (Some("docker-sid"), "clients"),
+        };
+        for packages in ["docker"].into_iter().chain(newer) {
+            assert!(cache.join(packages).exists(), "run tests/run.sh --full");
+            docker.upload(&cache.join(packages).join("usr"), "/usr");
+        }
         docker.upload(Path::new(FILES), "/srv");
-        let compose = File::open(cache.join("python/bin/docker-compose")).unwrap();
+        let compose = File::open(cache.join(clients).join("bin/docker-compose")).unwrap();
         docker.feed(
             "cd /usr/local/bin; cat >docker-compose; chmod +x docker-compose",
             compose.into(),
         );
 
+        let features = serde_json::json!({"features": {"containerd-snapshotter": store == ImageStore::Containerd}});
+        server.write("/etc/docker/daemon.json", &features.to_string());
         docker.restart();
         docker.feed(
             "docker import -c 'ENV PGDATA=/data PATH=/usr/lib/postgresql/15/bin:/usr/bin:/bin' - pg:15",

@@ -16,7 +16,7 @@ use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// An idle, healthy node writes to its data root once in this many rounds, to spare flash storage.
-const WRITE_ROUNDS: u64 = 12;
+const WRITE_ROUNDS: u64 = 2;
 
 /// Runs until it is dropped. One probe runs at a time, so a stalled disk blocks only one thread.
 pub(crate) async fn run(agent: Agent, data_root: PathBuf, exec_root: PathBuf) {
@@ -71,4 +71,19 @@ pub(crate) async fn report_storage_failure(node: &Node, reason: &str) {
     };
     // Without a leader, nobody can be told.
     let _ = time::timeout(LIMIT, deliver).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_node_finds_blocked_writes_within_thirty_seconds() {
+        let (mut judge, mut rounds) = (Judge::default(), WRITE_ROUNDS + 1);
+        while judge.timed_out("/data".as_ref()).is_empty() {
+            rounds += 1;
+        }
+
+        assert!(rounds * INTERVAL.as_secs() < 30);
+    }
 }

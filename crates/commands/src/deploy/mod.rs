@@ -44,6 +44,7 @@ mod rollback;
 mod route_keys;
 pub(crate) mod safety;
 mod service_list;
+mod silence;
 #[cfg(test)]
 mod simulation;
 mod snapshots;
@@ -173,6 +174,13 @@ impl DeployArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
+    tokio::select! {
+        result = run_in_turn(session, args).boxed_local() => result,
+        never = silence::explain(&session.api).boxed_local() => match never {},
+    }
+}
+
+async fn run_in_turn(session: &Session, args: &DeployArgs) -> Result {
     let Some(wait) = args.lock_wait else {
         return attempt(session, args)
             .boxed_local()

@@ -22,6 +22,7 @@ pub(crate) use table::{Columns, Row};
 
 thread_local! {
     static IS_MUTED: Cell<bool> = const { Cell::new(false) };
+    static HAS_PRINTED: Cell<bool> = const { Cell::new(false) };
 }
 
 tokio::task_local! {
@@ -38,8 +39,14 @@ pub(crate) fn mute_thread() {
     IS_MUTED.set(true);
 }
 
+/// Returns whether this thread has printed anything since the previous call.
+pub(crate) fn take_has_printed() -> bool {
+    HAS_PRINTED.take()
+}
+
 /// Writes to standard output.
 pub fn write(bytes: impl AsRef<[u8]>) -> Result {
+    HAS_PRINTED.set(true);
     if IS_MUTED.get() {
         return Ok(());
     }
@@ -65,6 +72,7 @@ pub(crate) fn line(text: impl AsRef<str>) -> Result {
 
 /// Writes to standard error. Errors are ignored, because there is nowhere to report them.
 pub fn write_error(bytes: impl AsRef<[u8]>) {
+    HAS_PRINTED.set(true);
     if !IS_MUTED.get() {
         let _ = io::stderr().lock().write_all(bytes.as_ref());
     }

@@ -53,7 +53,38 @@ fn a_node_with_a_stalled_disk_keeps_routing_and_gives_up_new_tasks() {
 }
 
 mod recovery_slow {
+    use std::fs::{self, File};
+
     use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_deployment_says_that_it_waits_for_a_stalled_disk() {
+        let host = small(Host::new().unwrap()).into_local();
+        let (file, log) = (host.path("compose.yaml"), host.path("deploy.log"));
+        fs::write(&file, "services: {web: {image: shoal/hello}}").unwrap();
+
+        let stall = host.stall_disk().unwrap();
+        let mut command = host.in_network(cluster_tests::binary());
+        command.args([
+            "--host",
+            &host.socket(),
+            "deploy",
+            "--yes",
+            "-p",
+            "shop",
+            "-f",
+            &file,
+        ]);
+        let mut deployment = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
+        let printed = || fs::read_to_string(&log).unwrap();
+        wait_for("the cause", printed, |text| {
+            text.contains("does not respond")
+        });
+
+        drop(stall);
+        assert!(deployment.wait().unwrap().success(), "{}", printed());
+    }
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]

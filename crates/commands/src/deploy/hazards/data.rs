@@ -34,9 +34,16 @@ pub(super) fn detached(
 
     let hazards = places.iter().filter_map(|place| match new {
         Some(new) if sees(view, old, new, place) => {
-            let text = hidden(view, old, new, place).filter(|_| place.is_writable)?;
+            let cause = hidden(view, old, new, place);
+            // Nodes report the files that a project's service has left in a host path. Unlike an
+            // entry, that report ends when the service returns.
+            let is_reported =
+                cause.is_none() && old.labels.contains_key(options::COMPOSE) && !ignores_home(old);
+            let text = stranded(view, new, place)
+                .or(cause)
+                .filter(|_| place.is_writable)?;
             Some(Hazard {
-                detached: Some(entry_of(view, old, place)),
+                detached: (!is_reported).then(|| entry_of(view, old, place)),
                 ..Hazard::new(Kind::Detach, &place.source, &new.name, &text)
             })
         }
@@ -208,25 +215,24 @@ fn can_carry(view: &View<'_>, from: &Place, to: &Place) -> bool {
         && (to.subpath.is_empty() || to.subpath == from.subpath)
 }
 
+/// Describes the move of `new` away from the node that has the data of `place`.
+fn stranded(view: &View<'_>, new: &ServiceSpec, place: &Place) -> Option<String> {
+    let mut all = view.stranded.iter();
+    let left = all.find(|left| left.source.trim_end_matches('/') == place.source)?;
+    Some(format!(
+        "{} would move to {}, but its data in {place} stays on {}",
+        new.name, left.to, left.from
+    ))
+}
+
+fn ignores_home(spec: &ServiceSpec) -> bool {
+    let policy = spec.labels.get(options::VOLUMES);
+    policy.is_some_and(|policy| policy == "any") || spec.mode.global.is_some()
+}
+
 /// Describes why the program would miss the data of `place`, although its mount stays.
 fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) -> Option<String> {
     let name = &new.name;
-    if let Some(left) = view
-        .stranded
-        .iter()
-        .find(|left| left.source.trim_end_matches('/') == place.source)
-    {
-        return Some(format!(
-            "{name} would move to {}, but its data in {place} stays on {}",
-            left.to, left.from
-        ));
-    }
-    let ignores_home = |spec: &ServiceSpec| {
-        spec.labels
-            .get(options::VOLUMES)
-            .is_some_and(|policy| policy == "any")
-            || spec.mode.global.is_some()
-    };
     if ignores_home(new) && !ignores_home(old) && place.device.is_none() {
         return Some(format!(
             "{name} may start on a node that lacks its data in {place}"

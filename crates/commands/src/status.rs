@@ -61,7 +61,7 @@ pub(crate) async fn run(session: &Session, args: &StatusArgs) -> Result {
         for problem in &problems {
             output::line(describe(problem, width, now))?;
         }
-        output::line(format!("{}. {summary}", count_of(problems.len() as u64)))?;
+        output::line(summary)?;
     } else {
         let rows: Vec<Row> = problems.iter().map(row).collect();
         table::print(&args.format, false, &COLUMNS, &rows)?;
@@ -129,7 +129,13 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         let stacks = plural(overview.maintenance.len() as u64, "stack");
         summary = format!("{summary}, {stacks} in maintenance");
     }
-    Ok((problems, summary + "."))
+    Ok(counted(problems, &(summary + ".")))
+}
+
+/// Puts the number of problems before their summary.
+fn counted(problems: Vec<Problem>, summary: &str) -> (Vec<Problem>, String) {
+    let count = count_of(problems.len() as u64);
+    (problems, format!("{count}. {summary}"))
 }
 
 /// Maintenance is printed like a problem. It is intended, so it does not change the exit status.
@@ -205,9 +211,8 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
     }
 
     // Not every token may run the diagnosis.
-    if let Ok(diagnosis) = api.doctor().await
-        && !diagnosis.sickness.is_empty()
-    {
+    let diagnosis = api.doctor().await.unwrap_or_default();
+    if !diagnosis.sickness.is_empty() {
         let command = "shoal doctor".to_owned();
         problems.push(problem(
             "node_sick",
@@ -217,7 +222,7 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
             command,
         ));
         // Listing them may wait for the disk.
-        return Ok((problems, "The containers were not checked.".to_owned()));
+        return Ok(counted(problems, "The containers were not checked."));
     }
 
     for (filter, kind, action) in [
@@ -240,12 +245,19 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
             problems.push(problem(kind, "container", name, &container.status, command));
         }
     }
+
     let role = match swarm.local_node_state {
         LocalNodeState::Inactive => "This node is not part of a swarm.",
         _ => "For the swarm's problems, run this on a manager.",
     };
     let running = plural(info.containers_running, "container");
-    Ok((problems, format!("{running} running on this node.\n{role}")))
+    let summary = format!("{running} running on this node.\n{role}");
+    if diagnosis.has_left && problems.is_empty() {
+        let advice =
+            "It has left one, whose services were not checked: for those, run this on a manager.";
+        return Ok((problems, format!("{summary} {advice}")));
+    }
+    Ok(counted(problems, &summary))
 }
 
 /// Returns the lines of one problem. The command is never wrapped, so that it can be copied.

@@ -249,6 +249,7 @@ impl Membership for SwarmMembership {
                 findings,
                 sickness: fault.map(|fault| fault.message).unwrap_or_default(),
                 warnings,
+                ..Diagnosis::default()
             }
         })
     }

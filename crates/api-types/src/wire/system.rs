@@ -149,6 +149,8 @@ object! {
     /// The response to `GET /doctor`.
     Diagnosis {
         findings: Vec<String> = "Findings";
+        /// The node has left a swarm, and has not joined another.
+        has_left: bool = "LeftSwarm" omitempty;
         sickness: String = "Sickness" omitempty;
         warnings: Vec<String> = "Warnings";
     }

@@ -199,6 +199,7 @@ impl MemoryNode {
 impl Membership for MemoryNode {
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         let diagnosis = Diagnosis {
+            has_left: false,
             sickness: String::new(),
             findings: vec!["network n: route to 10.0.1.0/24 is missing".into()],
             warnings: Vec::new(),

@@ -123,6 +123,16 @@ fn a_nearly_full_disk_counts_as_a_problem_until_space_is_freed() {
 }
 
 #[test]
+fn a_node_that_has_left_does_not_vouch_for_its_swarm() {
+    let host = Host::local();
+    shoal(&host, "swarm leave --force");
+
+    let status = shoal(&host, "status");
+    contains_all(&status, &["has left"]);
+    assert!(!status.contains("No problems"), "{status}");
+}
+
+#[test]
 fn the_status_command_works_on_every_kind_of_node() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_disk(DISK_MIB));
     contains_all(

@@ -104,7 +104,20 @@ pub(crate) async fn leave(backend: Backend, query: Query) -> ApiResult<()> {
         _ => {}
     }
     backend.membership.leave(force).await?;
+
+    if let Err(error) = tokio::fs::write(leave_marker(&backend), "").await {
+        tracing::warn!(%error, "failed to record that this node has left its swarm");
+    }
     Ok(())
+}
+
+fn leave_marker(backend: &Backend) -> std::path::PathBuf {
+    super::retirement::marker(backend).with_file_name("left-swarm")
+}
+
+/// Tells a former member, which clients may still take for their cluster, from a standalone node.
+pub(super) fn has_left(backend: &Backend) -> bool {
+    matches!(backend.membership.swarm(), SwarmState::Inactive) && leave_marker(backend).exists()
 }
 
 pub(crate) async fn update(

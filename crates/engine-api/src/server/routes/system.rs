@@ -383,6 +383,7 @@ fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
 /// Serves `shoal doctor`. Docker has no such route.
 pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>> {
     let mut diagnosis = backend.membership.doctor().await;
+    diagnosis.has_left = super::swarm::has_left(&backend);
     diagnosis
         .warnings
         .extend(backend.membership.traffic_warnings());

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use shoal_raft_store::State;
 use shoal_types::{
     Slot, host_path,
+    image::digest_of,
     object::{PointSource, kind},
 };
 
@@ -22,6 +24,17 @@ pub struct Inventory {
     pub volumes: BTreeSet<String>,
     /// The tags of its images. A build on another node cannot use them as base images.
     pub tags: Vec<String>,
+}
+
+/// Returns the images that services and their rollbacks name without a digest. Nodes do not copy them.
+pub fn unpinned_images(state: &State) -> BTreeSet<&str> {
+    let all = state
+        .service_images()
+        .chain(crate::deployments::images(state));
+    all.filter(|name| {
+        digest_of(name).is_none() && shoal_types::project_files::id_of(name).is_none()
+    })
+    .collect()
 }
 
 impl Planner<'_> {

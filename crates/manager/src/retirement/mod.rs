@@ -10,7 +10,7 @@ pub(crate) mod record;
 mod tasks;
 
 pub use self::{
-    leftovers::Inventory,
+    leftovers::{Inventory, unpinned_images},
     plan::{Action, Plan, plan},
     record::retirements,
 };

@@ -52,3 +52,23 @@ fn the_only_manager_hands_its_data_and_role_to_a_worker() {
     assert!(!status.status.success());
     contains_all(&status.stdout, &["was retired"]);
 }
+
+#[test]
+fn the_only_copy_of_an_image_that_a_rollback_needs_keeps_its_server() {
+    let cluster = Cluster::formed(1, 1);
+    let (manager, worker) = (cluster.host(0), cluster.host(1));
+    let retire = format!("node retire --yes {}", Cluster::hostname(1));
+
+    load_busybox(worker);
+    shoal(
+        manager,
+        "service create -d --name web --replicas 0 --no-resolve-image busybox:1",
+    );
+    shoal(manager, "service update -d --image shoal/hello web");
+    let output = try_shoal(manager, &retire);
+    refused(&output, "keep its server");
+    contains_all(&output.stdout, &["image busybox:1 is on no other node"]);
+
+    load_busybox(manager);
+    contains_all(&shoal(manager, &retire), &["The server may be deleted"]);
+}

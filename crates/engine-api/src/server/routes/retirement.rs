@@ -134,7 +134,7 @@ pub(crate) async fn step(
     let is_released = steps.iter().all(|(action, _)| *action != Action::Release);
     let (state, (inventory, losses)) =
         if !is_released && (is_dry || matches!(steps[0].0, Action::Set(_) | Action::Release)) {
-            let found = inspect(&backend, node).await?;
+            let found = inspect(&backend, &state, node).await?;
             (control.state().await?, found)
         } else {
             (state.clone(), (None, Vec::new()))
@@ -202,7 +202,11 @@ fn ended(state: &State, reference: &str) -> Option<wire::RetirePlan> {
 }
 
 /// Returns what the node has, and the losses that only a test reveals.
-async fn inspect(backend: &Backend, node: &Node) -> ApiResult<(Option<Inventory>, Vec<String>)> {
+async fn inspect(
+    backend: &Backend,
+    state: &State,
+    node: &Node,
+) -> ApiResult<(Option<Inventory>, Vec<String>)> {
     let mut losses = Vec::new();
     let backups = backend
         .manager()?
@@ -229,7 +233,39 @@ async fn inspect(backend: &Backend, node: &Node) -> ApiResult<(Option<Inventory>
         return Ok((None, losses));
     };
 
+    for name in retirement::unpinned_images(state) {
+        if has_last_copy(backend, state, node.id, name).await {
+            losses.push(format!("image {name} is on no other node and came from no registry, but a service or its rollback needs it. Copy it to the other nodes with \"shoal save\" and \"shoal load\""));
+        }
+    }
     Ok((Some(inventory(usage)), losses))
+}
+
+/// Returns whether `node` has built or loaded the image `name`, and no other node has it.
+async fn has_last_copy(backend: &Backend, state: &State, node: NodeId, name: &str) -> bool {
+    let path = format!("/v1.51/images/{name}/json");
+    let body = ask(backend, node, Method::GET, &path).await;
+    let image = body.and_then(|body| json::from_slice::<wire::ImageInspect>(&body).ok());
+    // An image from another node has its ID as a digest.
+    if image.is_none_or(|own| {
+        own.repo_digests
+            .iter()
+            .any(|digest| !digest.ends_with(&own.id))
+    }) {
+        return false;
+    }
+
+    let others: Vec<NodeId> = state
+        .nodes()
+        .filter(|own| own.id != node && own.status.state == NodeState::Ready)
+        .map(|own| own.id)
+        .collect();
+    for other in others {
+        if ask(backend, other, Method::GET, &path).await.is_some() {
+            return false;
+        }
+    }
+    true
 }
 
 fn inventory(usage: wire::DiskUsage) -> Inventory {

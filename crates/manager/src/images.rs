@@ -137,7 +137,7 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
     }
     live.sort_by_cached_key(|node| {
         let preference = (
-            crate::retirement::record::find(state, node.id).is_none(),
+            !crate::retirement::record::is_leaving(state, node),
             !node.is_sick() || holds(node, id),
             node.is_manager(),
             holds(node, id),

@@ -22,6 +22,11 @@ pub(crate) fn find(state: &State, node: NodeId) -> Option<&Retirement> {
     retirements(state).iter().find(|own| own.node == node)
 }
 
+/// Returns whether `node` is being retired. One that is still active may have been kept.
+pub(crate) fn is_leaving(state: &State, node: &Node) -> bool {
+    node.spec.availability != Availability::Active && find(state, node.id).is_some()
+}
+
 /// Returns the change that creates or edits the record of `node`.
 pub(super) fn edited(
     state: &State,
@@ -54,8 +59,9 @@ fn replaced(state: &State, node: NodeId, record: Option<Retirement>) -> Option<C
 /// Ends the retirement of a node that a user takes back into service with `spec`.
 pub(crate) fn cancellation(state: &State, node: &Node, spec: &NodeSpec) -> Option<Change> {
     let record = find(state, node.id)?;
+    // Before the drain, `--availability active` is an update that changes nothing.
     let is_back = (spec.availability != Availability::Drain
-        && spec.availability != node.spec.availability)
+        && (spec.availability != node.spec.availability || *spec == node.spec))
         || (record.is_released && spec.role != node.spec.role);
     is_back.then(|| replaced(state, node.id, None)).flatten()
 }

@@ -238,3 +238,19 @@ fn a_removed_constraint_is_no_obstacle() {
 
     assert_eq!(plan(&world, None).losses.first(), None);
 }
+
+#[test]
+fn a_retirement_can_be_abandoned_before_the_drain() {
+    let mut world = cluster();
+    advance(&mut world, &Action::Set(Availability::Drain));
+    let node = world.state.node(&node_id(1)).unwrap();
+    assert!(!record::is_leaving(&world.state, node));
+
+    let mut labelled = node.spec.clone();
+    labelled.labels.insert("zone".into(), "a".into());
+    assert!(record::cancellation(&world.state, node, &labelled).is_none());
+
+    let cancellation = record::cancellation(&world.state, node, &node.spec);
+    world.commit(Vec::from_iter(cancellation));
+    assert!(retirement::retirements(&world.state).is_empty());
+}

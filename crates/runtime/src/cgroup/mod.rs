@@ -13,6 +13,7 @@ mod device;
 mod error;
 mod group;
 mod host;
+mod oom_log;
 mod statistics;
 mod support;
 mod write;

@@ -213,15 +213,18 @@ impl Files<'_> {
         }
     }
 
-    /// Returns `None` if the files are gone. Version 1 does not count the limit's OOM events, so
-    /// there a page cache that has filled the limit counts as well.
+    /// Returns `None` if the files are gone. Version 1 does not count the limit's OOM events, and
+    /// its peak includes the page cache, so the kernel's log decides if the peak was at the limit.
     fn stayed_within_memory_limit(&self) -> Option<bool> {
         /// The allocation that fails is not part of the peak.
         const MARGIN: u64 = 1 << 20;
 
         let value = |file| number(self.v1("memory", file));
         Some(match value("memory.max_usage_in_bytes") {
-            Some(peak) => peak + MARGIN < value("memory.limit_in_bytes")?,
+            Some(peak) => {
+                peak + MARGIN < value("memory.limit_in_bytes")?
+                    || super::oom_log::blames_node(self.0.v1_path("memory")?)
+            }
             None => value_of(&self.0.read_v2("memory.events")?, "oom")? == 0,
         })
     }

@@ -36,6 +36,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let replication = volume.extensions.replication.as_deref().unwrap_or(&none);
         check_restore(findings, volume);
         check_image(findings, volume, replication);
+        check_home(findings, volume);
         check_replaced_images(findings, volume);
         check_promotion(findings, volume);
         check_failed_over(findings, volume, replication);
@@ -155,6 +156,27 @@ fn check_image(findings: &mut Findings<'_>, volume: &Volume, replication: &Repli
         );
         let command = format!("shoal volume snapshot ls {}", quoted(name));
         findings.add_volume(ProblemKind::VolumeSpaceLow, name, &message, command);
+    }
+}
+
+/// A home that cannot write still renews its lease, and may be unable to stop its tasks.
+fn check_home(findings: &mut Findings<'_>, volume: &Volume) {
+    let (state, usage) = (findings.state, findings.usage);
+    if let Some(home) = volume.body.home.and_then(|home| state.node(&home))
+        && is_up(state, home.id)
+        && usage
+            .faults(home)
+            .iter()
+            .any(|fault| fault.kind.prevents_writes())
+        && let Some(advice) = failover_advice(findings, volume)
+    {
+        let message = format!(
+            "is on {}, which cannot write. It does not fail over while that node is up. Repair \
+             the node, or turn it off: {advice}",
+            node_name(state, home)
+        );
+        let command = LIST_VOLUMES.to_owned();
+        findings.add_volume(ProblemKind::VolumeDamaged, &volume.name, &message, command);
     }
 }
 

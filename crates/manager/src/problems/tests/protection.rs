@@ -7,7 +7,8 @@ use shoal_types::{
     Id, Slot, TaskState,
     object::{
         BackupConfig, BackupFailure, BackupRecord, BackupSettings, BackupState, FailoverRecord,
-        NodeState, ReplicaState, Replication, Volume, VolumeCopy, VolumeState,
+        FaultKind, NodeFault, NodeState, ReplicaState, Replication, Volume, VolumeCopy,
+        VolumeState,
     },
     spec::{Mount, MountKind, Protect},
     wire::VolumeUsage,
@@ -139,6 +140,19 @@ fn a_lost_home_names_the_failover_and_its_loss() {
                   and loses any writes of the last 8 seconds";
     assert!(problem.message.ends_with(advice), "{problem:?}");
     assert_eq!(problem.command, "shoal volume ls --cluster");
+}
+
+#[test]
+fn a_home_that_cannot_write_names_the_failover() {
+    let (mut world, id) = (protected(|_| {}), node_id(1));
+    let mut description = Box::new(world.state.node(&id).unwrap().description.clone());
+    let (kind, message) = (FaultKind::Stalled, String::new());
+    description.extensions.faults = vec![NodeFault { kind, message }];
+    world.apply(Change::SetNodeDescription { id, description });
+
+    assert_eq!(world.keys(), ["node_sick/node-1", "volume_damaged/data"]);
+    let message = world.problems().remove(1).message;
+    assert!(message.contains("shoal volume failover --force data"));
 }
 
 #[test]

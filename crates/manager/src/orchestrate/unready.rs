@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long a task may be unready, unless a route allows a request to take longer.
-const PATIENCE: Duration = Duration::from_mins(5);
+const UNREADY_TIMEOUT: Duration = Duration::from_mins(5);
 /// The delay before deciding again. Not every obstacle ends with a change of the service.
 const RETRY: Duration = Duration::from_mins(1);
 
@@ -35,10 +35,10 @@ pub(super) fn decide(view: &ServiceView<'_>, slots: &[SlotTasks<'_>], plan: &mut
     plan.wake(view.now.after(RETRY));
 
     let routes = view.service.spec.extensions.routes.iter();
-    let patience = routes
+    let timeout = routes
         .filter_map(|route| route.timeout)
-        .fold(PATIENCE, Duration::max);
-    let is_old = |time: Timestamp| view.now.since(time.max(view.clock_stable_since)) >= patience;
+        .fold(UNREADY_TIMEOUT, Duration::max);
+    let is_old = |time: Timestamp| view.now.since(time.max(view.clock_stable_since)) >= timeout;
     // A task that fits on no node does not show whether a restart helps.
     let is_settled = |task: &Task| {
         (task.node.is_none() || task.status.state == TaskState::Running)

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::pass::Effect;
 
 /// How long a pass waits for an effect. A working disk needs less, which saves a second pass.
-const PATIENCE: Duration = Duration::from_millis(100);
+const EFFECT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct DiskWork {
@@ -50,14 +50,14 @@ impl DiskWork {
             .any(|saved| saved.id == task.id && saved.desired == task.desired)
     }
 
-    /// Starts the `work` of `effect`, and returns whether it has succeeded within [`PATIENCE`].
+    /// Starts the `work` of `effect`, and returns whether it has succeeded within [`EFFECT_WAIT`].
     pub(super) async fn run(
         &mut self,
         effect: &Effect,
         work: impl Future<Output = bool> + Send + 'static,
     ) -> bool {
         self.running = Some((effect.clone(), AbortOnDropHandle::new(tokio::spawn(work))));
-        matches!(timeout(PATIENCE, self.join()).await, Ok((_, true)))
+        matches!(timeout(EFFECT_WAIT, self.join()).await, Ok((_, true)))
     }
 
     /// Returns the result of a slow effect when another pass is due. This is cancel-safe.

@@ -32,6 +32,7 @@ pub mod for_simulation;
 mod hub;
 pub mod images;
 mod init;
+mod lag;
 mod liveness;
 mod manager;
 mod one_off;

@@ -17,12 +17,11 @@ use shoal_types::{
     wire::Farewell,
 };
 
+use crate::lag::Backlog;
+
 /// The time that a node has to reconnect after its daemon shut down cleanly: long enough to install
 /// another build and start it on a busy machine. Its containers keep running meanwhile.
 pub(crate) const RESTART: Duration = Duration::from_mins(1);
-
-/// A node lags if it sends heartbeats for this long without applying any of its new assignments.
-const MAX_LAG: Duration = Duration::from_secs(20);
 
 /// The agents' heartbeat period and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,15 +67,6 @@ struct Contact {
     backlog: Backlog,
 }
 
-/// Whether a node has applied the assignments of its current session.
-#[derive(Debug, Clone, Copy)]
-enum Backlog {
-    Unknown,
-    Empty,
-    /// The node has made no progress since this time.
-    Since(Timestamp),
-}
-
 impl LivenessConfig {
     /// Scales all durations in proportion to the cluster's heartbeat period.
     #[must_use]
@@ -114,15 +104,6 @@ impl Contact {
             (None, Some(_)) => silent,
             // A session that ended because the node was silent does not extend the deadline.
             (None, None) => silent.min(self.closed.after(config.reconnect)),
-        }
-    }
-
-    /// A node that has lagged must catch up, even if it reconnects or the leader changes.
-    fn lags(&self, node: &Node) -> bool {
-        match self.backlog {
-            Backlog::Empty => false,
-            Backlog::Since(since) if self.heard.since(since) >= MAX_LAG => true,
-            Backlog::Since(_) | Backlog::Unknown => node.is_lagging(),
         }
     }
 
@@ -250,11 +231,7 @@ impl Liveness {
         now: Timestamp,
     ) {
         if let Some(contact) = self.nodes.get_mut(&node) {
-            contact.backlog = match contact.backlog {
-                _ if !is_behind => Backlog::Empty,
-                Backlog::Since(since) if !has_advanced => Backlog::Since(since),
-                _ => Backlog::Since(now),
-            };
+            contact.backlog.record(is_behind, has_advanced, now);
         }
     }
 
@@ -275,9 +252,7 @@ impl Liveness {
             self.leader_since = now;
         }
         for contact in self.nodes.values_mut() {
-            if let Backlog::Since(since) = &mut contact.backlog {
-                *since = now;
-            }
+            contact.backlog.restart(now);
             if before < contact.deadline(&self.config) {
                 contact.heard = now;
                 contact.closed = now;
@@ -339,7 +314,10 @@ impl Liveness {
             let has_new_notice = farewell.is_some_and(|farewell| !is_noted(&node.status, farewell))
                 && wanted != NodeState::Down;
             let lags = wanted == NodeState::Ready
-                && contact.map_or_else(|| node.is_lagging(), |contact| contact.lags(node));
+                && contact.map_or_else(
+                    || node.is_lagging(),
+                    |contact| contact.backlog.lags(node, contact.heard),
+                );
             if has_new_notice
                 || lags != node.is_lagging()
                 || wanted != node.status.state

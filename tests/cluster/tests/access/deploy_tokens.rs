@@ -585,3 +585,20 @@ fn a_deploy_token_cannot_use_the_lock_of_another_stack() {
         contains_all(&response, &[expected]);
     }
 }
+
+#[test]
+fn a_deployment_warns_if_its_token_expires_soon() {
+    let host = &manager();
+    let file = host.path("compose.yaml");
+    fs::write(&file, "services: {web: {image: shoal/hello}}").unwrap();
+
+    for (days, warns) in [(13, true), (15, false)] {
+        let line = format!("token create ci{days} --role deploy --stack shop --expires {days}d");
+        let token = shoal(host, &line).trim().to_owned();
+        let output = Holder { host, token }.shoal(&format!("deploy --plan -p shop -f {file}"));
+
+        let warning = format!("the token ci{days} expires at");
+        assert_eq!(output.stderr.contains(&warning), warns, "{output:?}");
+        output.success("deploy");
+    }
+}

@@ -1,10 +1,21 @@
 //! `shoal node retire`, through the socket of the node itself.
 
 use cluster_tests::{
-    Cluster,
+    Cluster, Servers,
     line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
+
+const MEDIA: &str = "
+name: shop
+services:
+  media:
+    image: shoal/hello
+    restart: always
+    stop_grace_period: 0s
+    volumes: ['/srv/media:/media']
+    deploy: {placement: {constraints: [node.hostname==NODE]}, update_config: {monitor: 200ms}}
+";
 
 #[test]
 fn the_only_manager_hands_its_data_and_role_to_a_worker() {
@@ -71,4 +82,48 @@ fn the_only_copy_of_an_image_that_a_rollback_needs_keeps_its_server() {
 
     load_busybox(manager);
     contains_all(&shoal(manager, &retire), &["The server may be deleted"]);
+}
+
+#[test]
+fn files_in_a_host_path_keep_their_server_after_the_service_has_moved() {
+    let servers = Servers::new(2);
+    let run = |line: &str| servers.try_sh(line).success(line);
+    run("shoal node add --no-check --no-packages root@node1 root@node2");
+    servers.server(0).sh("mkdir -p /srv/media");
+    servers
+        .server(1)
+        .sh("mkdir -p /srv/media; touch /srv/media/photo");
+
+    let deploy_on = |node: &str| {
+        let project = MEDIA.replace("NODE", node);
+        std::fs::write(servers.home().join("compose.yaml"), project).unwrap();
+        run("shoal deploy --yes")
+    };
+    let wait_status = |wanted: &str| {
+        let status = || servers.try_shoal(&["status"]).stdout;
+        wait_for(wanted, status, |text| text.contains(wanted));
+    };
+    let assert_kept = || {
+        let output = servers.try_sh("shoal node retire --yes node2");
+        refused(&output, "keep its server");
+        contains_all(&output.stdout, &["host path /srv/media"]);
+        assert!(!output.stdout.contains("may be deleted"), "{output:?}");
+    };
+
+    deploy_on("node2");
+    assert_kept();
+    contains_all(&deploy_on("node1"), &["stays on node2"]);
+    assert_kept();
+
+    // After a revert, no data is left behind.
+    deploy_on("node2");
+    wait_status("No problems");
+
+    // Without the earlier tasks, only the node's report shows the files.
+    run("shoal swarm update --task-history-limit 1");
+    deploy_on("node1");
+    wait_status("earlier files are on node2");
+    assert_kept();
+    run("shoal stack rm shop");
+    assert_kept();
 }

@@ -9,7 +9,7 @@ use http::{Response, StatusCode, Version};
 use super::local::Session;
 use super::phases::{self, Trace};
 use super::response::{Reply, ResponseBody};
-use super::{checks, compress};
+use super::{checks, compress, login_cookies};
 use crate::access_log::Entry;
 use crate::client::body::RequestBody;
 use crate::client::registry::{Client, OpenRequest};
@@ -40,6 +40,7 @@ pub(super) async fn handle(
         measurement: Measurement::start(),
         log: log_entry(&session, &head, host),
         options: None,
+        cookies: Vec::new(),
     };
 
     let check = framing
@@ -64,6 +65,9 @@ pub(super) async fn handle(
         if options.compress {
             reply = compress::apply(reply, &head.parts, &local.encoders);
         }
+    }
+    if !trace.cookies.is_empty() {
+        login_cookies::add(&mut reply.headers, trace.cookies);
     }
     // hyper may close a connection with an unread body, so the client must not reuse it.
     let close = local.shutting_down.get()

@@ -9,6 +9,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::dispatch::{Dispatch, Step};
 use super::local::Session;
+use super::login_cookies;
 use super::response::Source;
 use crate::client::request::{Edits, Head, Location, Outgoing};
 use crate::client::upload::Upload;
@@ -30,6 +31,7 @@ pub(super) struct Logins {
 
 impl Logins {
     /// Returns `None` if the service admits the request. Any other answer goes to the client.
+    /// The cookies that the service sets are moved to `cookies`.
     pub(super) async fn ask(
         &mut self,
         session: &Session,
@@ -37,6 +39,7 @@ impl Logins {
         location: &Location<'_>,
         auth: &Authenticator,
         generation: u64,
+        cookies: &mut Vec<HeaderValue>,
     ) -> Result<Option<Step>, Failure> {
         if self.approval(auth).is_some() {
             return Ok(None);
@@ -65,6 +68,7 @@ impl Logins {
             return Ok(Some(Step::Again));
         };
 
+        cookies.extend(login_cookies::take(&mut reply.headers));
         if !reply.status.is_success() {
             if head.parts.method == Method::HEAD {
                 reply.source = Source::Text(Bytes::new());

@@ -11,6 +11,7 @@ mod forward;
 mod forward_auth;
 mod http2;
 mod local;
+mod login_cookies;
 mod phases;
 mod response;
 pub(crate) mod thread;

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use http::{Method, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 
 use super::access::{self, Access};
 use super::dispatch::{Dispatch, Step};
@@ -31,6 +31,9 @@ pub(super) struct Trace {
     pub(super) measurement: Measurement,
     pub(super) log: Option<Box<Entry>>,
     pub(super) options: Option<Arc<ResponseOptions>>,
+    /// The cookies of authentication services. Even an error has them, because a renewal may have
+    /// invalidated the client's old cookie.
+    pub(super) cookies: Vec<HeaderValue>,
 }
 
 impl Trace {
@@ -152,7 +155,10 @@ impl Request<'_> {
                 edits.removed.push(header::AUTHORIZATION);
             }
             if let Some(auth) = &member.authenticator {
-                let asked = self.logins.ask(session, head, location, auth, generation);
+                let cookies = &mut self.trace.cookies;
+                let asked = self
+                    .logins
+                    .ask(session, head, location, auth, generation, cookies);
                 if let Some(step) = asked.await? {
                     return Ok(Some(step));
                 }

@@ -111,3 +111,50 @@ async fn a_request_wakes_both_services_in_turn_and_asks_once() {
         .set_table(table(vec![protected(&[&web], Some(&[&backend]))]));
     assert_eq!(client.receive().await.status(), 200);
 }
+
+const RENEWAL: &str = "HTTP/1.0 202 OK\r\nset-cookie: s0=new\r\nset-cookie: s1=new\r\n\r\n";
+
+fn cookies(head: &str) -> Vec<&str> {
+    head.lines()
+        .filter_map(|line| line.strip_prefix("set-cookie: "))
+        .collect()
+}
+
+#[tokio::test]
+async fn every_response_has_the_renewed_cookies_and_is_private() {
+    let ((login, asked), (web, backend)) = (Manual::new("login").await, Manual::new("a").await);
+    let proxy = Proxy::new(vec![Route {
+        headers: vec![(
+            "cache-control".into(),
+            "Public, s-maxage=9, max-age=5".into(),
+        )],
+        ..protected(&[&backend], Some(&[&asked]))
+    }]);
+    let upgrade = "connection: upgrade\r\nupgrade: websocket\r\n";
+    let switch = format!("HTTP/1.1 101 OK\r\n{upgrade}\r\n");
+
+    for (headers, answer, status, own) in [
+        (
+            "",
+            "HTTP/1.0 200 OK\r\ncdn-cache-control: max-age=9\r\nset-cookie: s0=\r\n\r\n",
+            200,
+            &["s0="][..],
+        ),
+        ("", "HTTP/1.0 304 OK\r\n\r\n", 304, &[]),
+        (upgrade, switch.as_str(), 101, &[]),
+        ("", "nonsense\r\n\r\n", 502, &[]),
+    ] {
+        let mut client = proxy.send(&get("/admin", headers)).await;
+        login.request().await.send(RENEWAL).await;
+        web.request().await.send(answer).await;
+
+        let response = client.head().await;
+        assert_eq!(response.status(), status);
+        assert_eq!(
+            cookies(&response.head),
+            [&["s0=new", "s1=new"][..], own].concat()
+        );
+        assert_eq!(response.header("cache-control"), Some("private, max-age=5"));
+        assert_eq!(response.header("cdn-cache-control"), None);
+    }
+}

@@ -110,6 +110,12 @@ pub struct ForwardAuth {
     pub path: String,
     /// The headers of the answer that replace those of the request.
     pub headers: Vec<String>,
+    /// The names of the cookies that the client receives from an approval. Empty for all.
+    #[serde(default)]
+    pub cookies: Vec<String>,
+    /// The path and query to request after status 401. `{url}` stands for the client's URL.
+    #[serde(default)]
+    pub page: Option<String>,
 }
 
 /// A limit on the requests of one client.

@@ -290,6 +290,9 @@ impl Confinement<'_> {
                     hide_password: _,
                     forward_auth,
                     forward_auth_headers: _,
+                    forward_auth_cookies: _,
+                    // The page is requested from the service of `forward_auth`.
+                    forward_auth_page: _,
                     rate: _,
                     burst: _,
                 },

@@ -135,6 +135,8 @@ impl Target {
             service,
             path: auth.path.clone(),
             headers: proxy.forward_auth_headers.clone(),
+            cookies: proxy.forward_auth_cookies.clone(),
+            page: proxy.forward_auth_page.clone(),
         })
     }
 

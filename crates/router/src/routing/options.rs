@@ -53,4 +53,14 @@ pub(crate) struct Authenticator {
     pub(crate) service: Option<Group>,
     pub(crate) path: String,
     pub(crate) headers: Vec<HeaderName>,
+    pub(crate) cookies: Vec<String>,
+    pub(crate) page: Option<String>,
+}
+
+impl Authenticator {
+    /// Returns whether the client receives this `Set-Cookie` header of an approval.
+    pub(crate) fn passes(&self, cookie: &HeaderValue) -> bool {
+        let name = cookie.as_bytes().split(|&byte| byte == b'=').next();
+        self.cookies.is_empty() || self.cookies.iter().any(|own| Some(own.as_bytes()) == name)
+    }
 }

@@ -151,6 +151,8 @@ impl Snapshot {
             service,
             path,
             headers,
+            cookies,
+            page,
         } = auth;
         let id = service.as_ref().map(|route| &route.id);
         let port = service
@@ -181,6 +183,8 @@ impl Snapshot {
             service,
             path,
             headers,
+            cookies,
+            page,
         }
     }
 

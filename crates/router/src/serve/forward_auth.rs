@@ -4,8 +4,9 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use bytes::Bytes;
-use http::Method;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::dispatch::{Dispatch, Step};
 use super::local::Session;
@@ -68,17 +69,41 @@ impl Logins {
             return Ok(Some(Step::Again));
         };
 
-        cookies.extend(login_cookies::take(&mut reply.headers));
-        if !reply.status.is_success() {
-            if head.parts.method == Method::HEAD {
-                reply.source = Source::Text(Bytes::new());
-            }
-            return Ok(Some(Step::Reply(reply)));
+        let set = login_cookies::take(&mut reply.headers);
+        if reply.status.is_success() {
+            cookies.extend(set.into_iter().filter(|cookie| auth.passes(cookie)));
+            discard(&mut reply.source).await;
+            self.approvals.push((auth.key.clone(), reply.headers));
+            self.dispatch = Dispatch::default();
+            return Ok(None);
         }
-        discard(&mut reply.source).await;
-        self.approvals.push((auth.key.clone(), reply.headers));
-        self.dispatch = Dispatch::default();
-        Ok(None)
+        cookies.extend(set);
+
+        if let (StatusCode::UNAUTHORIZED, Some(page)) = (reply.status, &auth.page) {
+            discard(&mut reply.source).await;
+            let path = page.replace("{url}", &encoded_url(head, location));
+            let request = Outgoing {
+                path: &path,
+                ..request
+            };
+            let step = self
+                .dispatch
+                .step(session, group, generation, request, &no_body, None);
+            reply = match Box::pin(step).await.map_err(|_| Failure::AuthUnavailable)? {
+                Step::Reply(page) => page,
+                Step::Again => return Ok(Some(Step::Again)),
+            };
+
+            cookies.extend(login_cookies::take(&mut reply.headers));
+            // The client must not take the page for the resource that it has requested.
+            if reply.status.is_success() {
+                reply.status = StatusCode::UNAUTHORIZED;
+            }
+        }
+        if head.parts.method == Method::HEAD {
+            reply.source = Source::Text(Bytes::new());
+        }
+        Ok(Some(Step::Reply(reply)))
     }
 
     /// Replaces the client's headers with those of the approval, even if the approval lacks them.
@@ -102,13 +127,28 @@ impl Logins {
     }
 }
 
-/// Returns the headers that describe the original request.
-fn describe(head: &Head, location: &Location<'_>) -> Result<Edits, Failure> {
+fn path_and_query(head: &Head, location: &Location<'_>) -> String {
     let mut uri = location.path.to_string();
     if let Some(query) = head.parts.uri.query() {
         uri.extend(["?", query]);
     }
+    uri
+}
 
+/// Returns the URL of the original request as the value of a query parameter.
+fn encoded_url(head: &Head, location: &Location<'_>) -> String {
+    let scheme = if head.secure { "https" } else { "http" };
+    let url = format!(
+        "{scheme}://{}{}",
+        location.authority,
+        path_and_query(head, location)
+    );
+    utf8_percent_encode(&url, NON_ALPHANUMERIC).to_string()
+}
+
+/// Returns the headers that describe the original request.
+fn describe(head: &Head, location: &Location<'_>) -> Result<Edits, Failure> {
+    let uri = path_and_query(head, location);
     let mut added = Vec::new();
     for (name, value) in [
         ("x-forwarded-method", head.parts.method.as_str()),

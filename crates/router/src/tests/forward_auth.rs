@@ -16,6 +16,8 @@ fn protected(backends: &[&Backend], login: Option<&[&Backend]>) -> Route {
             service,
             path: "/verify?a".into(),
             headers: vec!["remote-user".into(), "remote-groups".into()],
+            cookies: Vec::new(),
+            page: Some("/in?rd={url}".into()),
         }),
         ..route("/admin", backends)
     }
@@ -156,5 +158,41 @@ async fn every_response_has_the_renewed_cookies_and_is_private() {
         );
         assert_eq!(response.header("cache-control"), Some("private, max-age=5"));
         assert_eq!(response.header("cdn-cache-control"), None);
+    }
+}
+
+#[tokio::test]
+async fn a_route_can_select_the_cookies_of_an_approval() {
+    let (login, asked) = Manual::new("login").await;
+    let mut route = protected(&[&echo("a").await], Some(&[&asked]));
+    route.forward_auth.as_mut().unwrap().cookies = vec!["s".into(), "s1".into()];
+    let proxy = Proxy::new(vec![route]);
+
+    let mut client = proxy.send(&get("/admin", "")).await;
+    login.request().await.send(RENEWAL).await;
+    assert_eq!(cookies(&client.head().await.head), ["s1=new"]);
+}
+
+#[tokio::test]
+async fn the_login_page_replaces_a_refusal_and_admits_nobody() {
+    let (login, asked) = Manual::new("login").await;
+    let proxy = Proxy::new(vec![protected(&[&echo("a").await], Some(&[&asked]))]);
+
+    for (status, expected) in [(200, 401), (302, 302)] {
+        let mut client = proxy.send(&get("/admin?a&b", "")).await;
+        let refusal = "HTTP/1.0 401 No\r\nset-cookie: s=\r\n\r\n";
+        login.request().await.send(refusal).await;
+
+        let mut page = login.accept().await;
+        let request = page.head().await;
+        let line = "GET /in?rd=http%3A%2F%2Fa%2Etest%2Fadmin%3Fa%26b ";
+        assert!(request.head.starts_with(line), "{request:?}");
+        let rest = "set-cookie: csrf=1\r\ncontent-length: 4\r\n\r\npage";
+        page.send(&format!("HTTP/1.0 {status} OK\r\n{rest}")).await;
+
+        let response = client.receive().await;
+        assert_eq!(response.status(), expected);
+        assert_eq!(cookies(&response.head), ["s=", "csrf=1"]);
+        assert_eq!(response.body, "page");
     }
 }

@@ -75,7 +75,7 @@ fn serialize_host<S: Serializer>(host: &str, serializer: S) -> Result<S::Ok, S::
 
 /// An older node would ignore these options, and serve the route without its login.
 fn serialize_proxy<S: Serializer>(proxy: &ProxyOptions, serializer: S) -> Result<S::Ok, S::Error> {
-    format::require_level(FeatureLevel::HOSTING);
+    format::require_level(proxy.level());
     proxy.serialize(serializer)
 }
 
@@ -95,7 +95,7 @@ impl Route {
         if self.proxy.is_empty() && self.host != Self::CATCH_ALL {
             FeatureLevel::ROUTES
         } else {
-            FeatureLevel::HOSTING
+            self.proxy.level()
         }
     }
 

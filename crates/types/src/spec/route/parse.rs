@@ -69,7 +69,10 @@ impl Route {
             let (key, value) = split(option, '=');
             route.set_option(key, value, option)?;
             if seen.contains(&key)
-                && !matches!(key, "allow" | "share" | "header" | "forward-auth-header")
+                && !matches!(
+                    key,
+                    "allow" | "share" | "header" | "forward-auth-cookie" | "forward-auth-header"
+                )
             {
                 return Err(RouteError::Repeated(key.to_owned()));
             }

@@ -9,12 +9,14 @@ use super::{
     parse::{invalid, is_request_path, parse_duration, parse_port, split, split_path},
 };
 use crate::{
+    format::FeatureLevel,
     spec::{ServiceSpec, name::check_reference},
     units,
 };
 
 const OPTIONS: &str = "one of allow=, allow-http, auth=, body=, burst=, cert=, compress, drain=, \
-    forward-auth=, forward-auth-header=, h2c, header=, hide-password, hsts, hsts-preload, \
+    forward-auth=, forward-auth-cookie=, forward-auth-header=, forward-auth-page=, \
+    h2c, header=, hide-password, hsts, hsts-preload, \
     hsts-subdomains, idle=, rate=, ready=, redirect=, share=, sticky, strip, timeout=, tls or weight=";
 const DAY: u32 = 24 * 3600;
 const MAX_REQUESTS: u32 = 1_000_000;
@@ -25,7 +27,7 @@ const RESERVED_HEADERS: &str = "connection content-encoding content-length conte
     host keep-alive proxy-connection te trailer transfer-encoding upgrade x-forwarded-for \
     x-forwarded-host x-forwarded-port x-forwarded-prefix x-forwarded-proto x-real-ip";
 
-/// The options of a route that need [`HOSTING`](crate::format::FeatureLevel::HOSTING).
+/// The options of a route that need at least [`FeatureLevel::HOSTING`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyOptions {
@@ -46,6 +48,12 @@ pub struct ProxyOptions {
     pub forward_auth: Option<ForwardAuth>,
     /// The lowercase names of the headers that tasks receive from the authentication service.
     pub forward_auth_headers: Vec<String>,
+    /// The names of the cookies that clients receive from an approval. An empty list selects all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forward_auth_cookies: Vec<String>,
+    /// The path and query of the authentication service's page that replaces its status 401.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_auth_page: Option<String>,
     pub rate: Option<Rate>,
     /// The requests that a client may send at once; `None` selects [`Rate::requests`].
     pub burst: Option<u32>,
@@ -82,6 +90,18 @@ impl ProxyOptions {
         *self == Self::default()
     }
 
+    pub(super) fn level(&self) -> FeatureLevel {
+        if self.has_session_options() {
+            FeatureLevel::CHANGES
+        } else {
+            FeatureLevel::HOSTING
+        }
+    }
+
+    fn has_session_options(&self) -> bool {
+        self.forward_auth_page.is_some() || !self.forward_auth_cookies.is_empty()
+    }
+
     /// Applies one option, such as `rate=10/s`.
     pub fn set(&mut self, option: &str) -> Result<(), RouteError> {
         match split(option, '=') {
@@ -104,6 +124,10 @@ impl ProxyOptions {
                     self.forward_auth_headers.push(name);
                 }
             }
+            ("forward-auth-cookie", Some(text)) => {
+                self.forward_auth_cookies.push(parse_cookie_name(text)?);
+            }
+            ("forward-auth-page", Some(text)) => self.forward_auth_page = Some(parse_page(text)?),
             ("rate", Some(text)) => {
                 let expected = "1 to 1000000 requests per 1s to 24h, such as 10/s, 100/m or 5/10m";
                 self.rate = Some(parse_rate(text).ok_or_else(|| invalid("rate", text, expected))?);
@@ -156,6 +180,10 @@ impl Route {
             "a route can have auth= or forward-auth=, but not both"
         } else if proxy.forward_auth.is_none() && !copied.is_empty() {
             "forward-auth-header= needs the option forward-auth="
+        } else if proxy.forward_auth.is_none() && proxy.has_session_options() {
+            "forward-auth-cookie= and forward-auth-page= need the option forward-auth="
+        } else if proxy.forward_auth_cookies.len() > MAX_HEADERS {
+            "a route can have forward-auth-cookie= 32 times"
         } else if proxy.rate.is_none() && proxy.burst.is_some() {
             "burst= needs the option rate="
         } else if self.redirect.is_some() && (proxy.tls || proxy.compress) {
@@ -237,6 +265,23 @@ fn parse_forward_auth(text: &str) -> Result<ForwardAuth, RouteError> {
             "a service of this swarm with its port and a path, such as login:9091/verify",
         )),
     }
+}
+
+fn parse_cookie_name(text: &str) -> Result<String, RouteError> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !(1..=128).contains(&text.len()) || !text.bytes().all(is_valid) {
+        let expected = "a name of at most 128 letters, digits, '-', '_' and '.'";
+        return Err(invalid("forward-auth-cookie", text, expected));
+    }
+    Ok(text.to_owned())
+}
+
+fn parse_page(text: &str) -> Result<String, RouteError> {
+    if !is_request_path(text) || text.replacen("{url}", "", 1).contains(['{', '}']) {
+        let expected = "a path with at most one {url}, such as /oauth2/sign_in?rd={url}";
+        return Err(invalid("forward-auth-page", text, expected));
+    }
+    Ok(text.to_owned())
 }
 
 fn parse_requests(text: &str) -> Option<u32> {

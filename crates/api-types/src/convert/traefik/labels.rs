@@ -35,6 +35,11 @@ impl<'a> Label<'a> {
         }
     }
 
+    fn port(self) -> Result<u16> {
+        let port = self.value.parse().ok().filter(|port| *port != 0);
+        port.ok_or_else(|| invalid(self.key, "expected a port from 1 to 65535"))
+    }
+
     /// The value is not quoted, because it may hold a password hash.
     pub(super) fn unsupported(self, reason: &str) -> SpecError {
         let message = format!("the label {} is not supported: {reason}", self.key);
@@ -51,7 +56,7 @@ pub(super) struct Router<'a> {
     pub(super) is_https: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Service {
     pub(super) port: Option<u16>,
     pub(super) h2c: bool,
@@ -73,6 +78,8 @@ pub(super) struct Config<'a> {
     pub(super) routers: BTreeMap<String, Router<'a>>,
     pub(super) services: BTreeMap<String, Service>,
     pub(super) middlewares: BTreeMap<String, Middleware<'a>>,
+    /// The port of the services that have none.
+    pub(super) port: Option<u16>,
 }
 
 /// Returns the labels that start with `traefik.`, in any case.
@@ -100,6 +107,7 @@ impl<'a> Config<'a> {
             match key.splitn(5, '.').collect::<Vec<_>>()[1..] {
                 // These select a Traefik instance and its path to the tasks.
                 ["enable" | "constraint-label"] | ["docker" | "swarm", "network" | "lbswarm"] => {}
+                ["port"] => config.port = Some(label.port()?),
                 ["http", "routers", name, field] => config.router(name, field, label)?,
                 ["http", "services", name, field] => config.service(name, field, label)?,
                 ["http", "middlewares", name, field] => config.middleware(name, field, label)?,
@@ -155,11 +163,7 @@ impl<'a> Config<'a> {
     fn service(&mut self, name: &str, field: &str, label: Label<'a>) -> Result<()> {
         let service = self.services.entry(name.to_owned()).or_default();
         match (field.strip_prefix("loadbalancer."), label.value) {
-            (Some("server.port"), port) => {
-                let port = port.parse().ok().filter(|port| *port != 0);
-                let error = || invalid(label.key, "expected a port from 1 to 65535");
-                service.port = Some(port.ok_or_else(error)?);
-            }
+            (Some("server.port"), _) => service.port = Some(label.port()?),
             (Some("server.scheme"), scheme @ ("http" | "h2c")) => service.h2c = scheme == "h2c",
             (Some("server.scheme"), "https") => service.tls = true,
             (Some("passhostheader"), _) if label.flag()? => {}
@@ -207,7 +211,7 @@ impl<'a> Config<'a> {
                 return Err(label.unsupported(reason));
             }
             _ => {
-                let reason = "only redirectscheme to https, stripprefix.prefixes, ipallowlist.sourcerange, compress, headers, forwardauth and ratelimit are implemented";
+                let reason = "only redirectscheme to https, stripprefix.prefixes, ipallowlist.sourcerange, compress, errors, headers, forwardauth and ratelimit are implemented";
                 return Err(label.unsupported(reason));
             }
         };

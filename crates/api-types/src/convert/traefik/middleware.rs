@@ -1,4 +1,4 @@
-//! Converts the middlewares `compress`, `headers`, `forwardauth` and `ratelimit` to route options.
+//! Converts the middlewares `compress`, `errors`, `headers`, `forwardauth` and `ratelimit` to route options.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,10 @@ use shoal_types::spec::ProxyOptions;
 use super::labels::Label;
 use crate::convert::{error::Result, options::invalid};
 
-pub(super) const TYPES: [&str; 4] = ["compress", "forwardauth", "headers", "ratelimit"];
+pub(super) const TYPES: [&str; 5] = ["compress", "errors", "forwardauth", "headers", "ratelimit"];
+
+const SSL_REDIRECT: &str = "headers.sslredirect";
+const ONLY_LOGIN_PAGE: &str = "errors can only show the login page of forwardauth, with service, query and status=401 or 401-403; use x-error-pages for other pages";
 
 /// The fields of `headers` that turn a fixed header on.
 const SWITCHES: [(&str, &str); 3] = [
@@ -40,17 +43,32 @@ pub(super) fn apply(fields: &Fields<'_>, proxy: &mut ProxyOptions) -> Result<()>
     headers(&mut fields, proxy)?;
     hsts(&mut fields, proxy)?;
     forward_auth(&mut fields, proxy)?;
+    login_page(&mut fields, proxy)?;
     rate_limit(&mut fields, proxy)?;
+    // These have no effect on an HTTPS router; see `check_plain`.
+    flag(&mut fields, SSL_REDIRECT)?;
+    fields.remove("headers.sslhost");
 
     let Some((field, label)) = fields.pop_first() else {
         return Ok(());
     };
     Err(label.unsupported(match field.split('.').next() {
         Some("compress") => "compress has no settings: use compress=true",
-        Some("forwardauth") => "forwardauth needs address, and can have authResponseHeaders and trustForwardHeader",
+        Some("errors") => ONLY_LOGIN_PAGE,
+        Some("forwardauth") => "forwardauth needs address, and can have addAuthCookiesToResponse, authResponseHeaders, maxResponseBodySize and trustForwardHeader",
         Some("ratelimit") => "ratelimit needs average, and can have period and burst",
         _ => "headers can only set response headers, such as customResponseHeaders.NAME and stsSeconds",
     }))
+}
+
+/// Fails if the middleware forbids plain HTTP.
+pub(super) fn check_plain(fields: &Fields<'_>) -> Result<()> {
+    match fields.get(SSL_REDIRECT) {
+        Some(label) if label.flag()? => {
+            Err(label.unsupported("its router needs the label tls=true"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn set(proxy: &mut ProxyOptions, label: Label<'_>, option: &str) -> Result<()> {
@@ -125,12 +143,50 @@ fn forward_auth(fields: &mut Fields<'_>, proxy: &mut ProxyOptions) -> Result<()>
     set(proxy, address, &format!("forward-auth={}", address.value))?;
     // The cluster's trusted proxies decide which headers count.
     flag(fields, "forwardauth.trustforwardheader")?;
-    if let Some(names) = fields.remove("forwardauth.authresponseheaders") {
-        for name in names.items() {
-            set(proxy, names, &format!("forward-auth-header={name}"))?;
+    // These limit Traefik's buffers. The router buffers neither body.
+    for field in ["forwardauth.maxbodysize", "forwardauth.maxresponsebodysize"] {
+        if let Some(size) = fields.remove(field)
+            && size.value.parse::<i64>().is_err()
+        {
+            return Err(invalid(size.key, "expected a number of bytes"));
+        }
+    }
+
+    for (field, option) in [
+        (
+            "forwardauth.addauthcookiestoresponse",
+            "forward-auth-cookie",
+        ),
+        ("forwardauth.authresponseheaders", "forward-auth-header"),
+    ] {
+        if let Some(names) = fields.remove(field) {
+            for name in names.items() {
+                set(proxy, names, &format!("{option}={name}"))?;
+            }
         }
     }
     Ok(())
+}
+
+fn login_page(fields: &mut Fields<'_>, proxy: &mut ProxyOptions) -> Result<()> {
+    let Some(status) = fields.remove("errors.status") else {
+        return Ok(());
+    };
+    let is_refusal = status.items().any(|item| item.starts_with("401"))
+        && status
+            .items()
+            .all(|item| matches!(item, "401" | "403" | "401-403"));
+    let query = fields.remove("errors.query").filter(|_| is_refusal);
+    let (Some(query), Some(_)) = (query, fields.remove("errors.service")) else {
+        return Err(status.unsupported(ONLY_LOGIN_PAGE));
+    };
+    if proxy.forward_auth_page.is_some() {
+        return Err(status.unsupported("a router can use errors once"));
+    }
+
+    // A page that redirects keeps its status anyway.
+    fields.retain(|field, label| field != "errors.statusrewrites.401" || label.value != "302");
+    set(proxy, query, &format!("forward-auth-page={}", query.value))
 }
 
 fn rate_limit(fields: &mut Fields<'_>, proxy: &mut ProxyOptions) -> Result<()> {

@@ -123,7 +123,12 @@ impl Config<'_> {
                         route.allow.push(range);
                     }
                 }
-                Some(Middleware::Options(fields)) => middleware::apply(fields, &mut route.proxy)?,
+                Some(Middleware::Options(fields)) => {
+                    if !route.https {
+                        middleware::check_plain(fields)?;
+                    }
+                    middleware::apply(fields, &mut route.proxy)?;
+                }
                 Some(_) => {
                     return Err(used.unsupported("a router can use each type of middleware once"));
                 }
@@ -142,7 +147,7 @@ impl Config<'_> {
     }
 
     /// Returns the port and the other settings of the router's service.
-    fn service_of(&self, router: &Router<'_>, rule: Label<'_>) -> Result<(u16, &Service)> {
+    fn service_of(&self, router: &Router<'_>, rule: Label<'_>) -> Result<(u16, Service)> {
         let service = match router.service {
             Some(label) => {
                 let reason = format!(
@@ -158,7 +163,8 @@ impl Config<'_> {
             }
             None => self.services.values().next(),
         };
-        let found = service.and_then(|service| Some((service.port?, service)));
+        let service = service.copied().unwrap_or_default();
+        let found = service.port.or(self.port).map(|port| (port, service));
         let fix = "the router has no port: set traefik.http.services.NAME.loadbalancer.server.port";
         found.ok_or_else(|| invalid(rule.key, fix))
     }

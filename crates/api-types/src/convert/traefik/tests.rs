@@ -123,6 +123,8 @@ fn a_label_that_is_not_implemented_is_refused_by_name() {
         "middlewares.m.forwardauth.authresponseheaders=User",
         "middlewares.m.headers.customrequestheaders.a=b",
         "middlewares.m.ratelimit.average=many",
+        "middlewares.m.errors.status=500-599",
+        "traefik.port=0",
         "middlewares.m.compress.encodings=br",
         "middlewares.m.redirectscheme.scheme=http",
         "middlewares.m.ipallowlist.ipstrategy.depth=1",
@@ -251,4 +253,31 @@ fn proxy_middlewares_become_options() {
         header=\"Vary: A, B\",hsts=1m,hsts-subdomains,forward-auth=login:81/verify,\
         forward-auth-header=User,forward-auth-header=Groups,rate=6/m,burst=1";
     assert_routes(&labels, &[expected]);
+}
+
+#[test]
+fn a_login_can_have_a_page_and_cookies() {
+    let labels = [
+        "routers.app.tls=true",
+        RULE,
+        "traefik.port=81",
+        "routers.app.middlewares=page,login,safe",
+        "middlewares.safe.headers.sslRedirect=true",
+        "middlewares.safe.headers.sslHost=a.test",
+        "middlewares.page.errors.status=401-403",
+        "middlewares.page.errors.service=login",
+        "middlewares.page.errors.query=/in?rd={url}",
+        "middlewares.page.errors.statusRewrites.401=302",
+        "middlewares.login.forwardAuth.address=http://login/auth",
+        "middlewares.login.forwardAuth.maxResponseBodySize=8192",
+        "middlewares.login.forwardAuth.addAuthCookiesToResponse=S_0, S_1",
+    ];
+    let expected = "a.test:81,forward-auth=login/auth,forward-auth-page=/in?rd={url},\
+        forward-auth-cookie=S_0,forward-auth-cookie=S_1";
+    assert_routes(&labels, &[expected]);
+    let level = convert(&labels).unwrap()[0].level();
+    assert_eq!(level, shoal_types::format::FeatureLevel::CHANGES);
+
+    let plain = convert(&labels[1..]).unwrap_err();
+    assert!(plain.field().ends_with("sslRedirect"), "{plain}");
 }

@@ -3,8 +3,13 @@
 //! Swarm reads options from `deploy.labels`. A file for Compose has them under `labels`, which
 //! belong to the container. They are copied, not moved, so that no task is replaced.
 
+use std::collections::BTreeMap;
+
 use shoal_api_types::{
-    convert::{options, traefik},
+    convert::{
+        options,
+        traefik::{self, project::Member},
+    },
     wire::Map,
 };
 
@@ -13,9 +18,11 @@ use crate::stack::{
     compose::{Loaded, Service},
     convert::Stack,
     plan::Existing,
+    traefik::{completed, port_note},
 };
 
 pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
+    let members = members(loaded, cluster);
     let services = &mut loaded.project.services.0;
     let has_own_traefik = services.values().any(is_traefik);
 
@@ -26,10 +33,33 @@ pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
             label.or_insert_with(|| "true".to_owned());
         }
 
-        if !has_own_traefik && let Some(reason) = copy_traefik_labels(service, cluster) {
+        if has_own_traefik || has_routes(service) {
+            continue;
+        }
+        let member = members.get(name);
+        loaded.report.plan_notes.extend(member.and_then(port_note));
+        if let Some(reason) = copy_traefik_labels(service, member, cluster) {
             let note = format!("The Traefik labels of {name} create no route: {reason}");
             loaded.report.plan_notes.push(note);
         }
+    }
+}
+
+/// Returns the services with their completed Traefik labels, if the cluster serves those.
+fn members(loaded: &Loaded, cluster: Cluster) -> BTreeMap<String, Member> {
+    if cluster.reads_traefik_labels && cluster.supports_changes {
+        completed(loaded, written_labels)
+    } else {
+        BTreeMap::new()
+    }
+}
+
+/// Returns the labels among which the file has Traefik's.
+fn written_labels(service: &Service) -> &Map {
+    if traefik::has_any(&service.deploy.labels) {
+        &service.deploy.labels
+    } else {
+        &service.labels
     }
 }
 
@@ -46,10 +76,12 @@ pub(super) fn protect_routes(
         return;
     }
 
+    let members = members(loaded, cluster);
     for (name, service) in services {
         let full_name = stack.scope(name);
         if let Some(current) = existing.service(&full_name)
-            && let Some(error) = error_that_removes_routes(service, &current.spec.labels)
+            && let Some(error) =
+                error_that_removes_routes(service, members.get(name), &current.spec.labels)
         {
             loaded
                 .report
@@ -58,13 +90,18 @@ pub(super) fn protect_routes(
     }
 }
 
-fn error_that_removes_routes(service: &Service, deployed: &Map) -> Option<String> {
+fn error_that_removes_routes(
+    service: &Service,
+    member: Option<&Member>,
+    deployed: &Map,
+) -> Option<String> {
     let is_served = traefik::routes(deployed).is_ok_and(|routes| !routes.is_empty());
     if !is_served || has_routes(service) || traefik::has_any(&service.deploy.labels) {
         return None;
     }
 
-    let error = traefik::routes(&service.labels).err()?;
+    let completed = member.and_then(|member| traefik::routes(&member.labels).err());
+    let error = completed.or_else(|| traefik::routes(&service.labels).err())?;
     Some(error.to_string())
 }
 
@@ -88,20 +125,27 @@ fn copy_options(service: &mut Service) {
 }
 
 /// Copies Traefik's labels if the router will serve them, and otherwise returns the reason.
-fn copy_traefik_labels(service: &mut Service, cluster: Cluster) -> Option<String> {
-    if has_routes(service) || traefik::has_any(&service.deploy.labels) {
+fn copy_traefik_labels(
+    service: &mut Service,
+    member: Option<&Member>,
+    cluster: Cluster,
+) -> Option<String> {
+    let mut labels = member
+        .map_or(written_labels(service), |member| &member.labels)
+        .clone();
+    labels.retain(|label, _| label.to_ascii_lowercase().starts_with("traefik."));
+    if traefik::has_any(&service.deploy.labels) {
+        service.deploy.labels.append(&mut labels);
         return None;
     }
 
-    match traefik::routes(&service.labels) {
+    match traefik::routes(&labels) {
         Ok(routes) if routes.is_empty() => None,
         _ if !cluster.reads_traefik_labels => Some(
             "use x-routes, or enable them with shoal router update --traefik-labels".to_owned(),
         ),
         Err(error) => Some(error.to_string()),
         Ok(_) => {
-            let mut labels: Map = service.labels.clone();
-            labels.retain(|label, _| label.to_ascii_lowercase().starts_with("traefik."));
             service.deploy.labels.append(&mut labels);
             None
         }
@@ -124,6 +168,8 @@ fn is_traefik(service: &Service) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shoal_types::spec::Route;
+
     use super::*;
     use crate::deploy::tests::{desired, load, spec};
 
@@ -139,6 +185,7 @@ mod tests {
         let (_root, mut loaded) = load(&[("compose.yaml", &format!("services:{services}"))]);
         let cluster = Cluster {
             supports_projects: true,
+            supports_changes: true,
             reads_traefik_labels,
             ..Cluster::default()
         };
@@ -190,13 +237,81 @@ mod tests {
         let deployed = web(SITE).deploy.labels;
         let invalid = format!("{SITE}      traefik.http.routers.web.middlewares: login\n");
 
-        let error = error_that_removes_routes(&web(&invalid), &deployed).unwrap();
+        let error = error_that_removes_routes(&web(&invalid), None, &deployed).unwrap();
         assert!(error.contains("login"), "{error}");
-        assert_eq!(error_that_removes_routes(&web(&invalid), &Map::new()), None);
+        assert_eq!(
+            error_that_removes_routes(&web(&invalid), None, &Map::new()),
+            None
+        );
 
         let replaced = format!("{invalid}    x-routes: ['web.test:80']\n");
         for services in [SITE, replaced.as_str(), " {web: {image: x}}"] {
-            assert_eq!(error_that_removes_routes(&web(services), &deployed), None);
+            assert_eq!(
+                error_that_removes_routes(&web(services), None, &deployed),
+                None
+            );
+        }
+    }
+
+    const LOGIN: &str = "
+  app:
+    image: x
+    labels:
+      traefik.http.routers.app.rule: Host(`app.test`)
+      traefik.http.routers.app.middlewares: sso@docker
+  login:
+    image: x
+    container_name: portal
+    expose: [9000]
+    labels:
+      traefik.http.routers.login.rule: Host(`app.test`) && PathPrefix(`/sso/`)
+      traefik.http.middlewares.sso.forwardAuth.address: http://login:9000/sso/auth
+";
+
+    fn route_of(name: &str, services: &str) -> Option<Route> {
+        let labels = &applied(services, true).project.services.0[name]
+            .deploy
+            .labels;
+        let mut route = traefik::routes(labels).unwrap().pop()?;
+        route.name.clear();
+        Some(route)
+    }
+
+    #[test]
+    fn a_service_uses_the_middleware_of_its_login_service() {
+        for (from, to, port) in [
+            ("@docker", "@swarm", 80),
+            ("sso@docker", "SSO", 80),
+            ("//login", "//portal", 80),
+            ("http://login:9000", "https://app.test", 80),
+            ("expose: [9000]", "expose: []", 80),
+            ("  app:\n", "  app:\n    expose: [53/udp, 82, 81/tcp]\n", 81),
+            ("  app:\n", "  app:\n    ports: ['8000:83']\n", 83),
+        ] {
+            let services = LOGIN.replace(from, to);
+
+            let app = format!("http://app.test:{port},forward-auth=login:9000/sso/auth");
+            for (name, route) in [("app", app.as_str()), ("login", "http://app.test/sso:9000")] {
+                let route = Route::parse("", route).unwrap();
+                assert_eq!(route_of(name, &services), Some(route), "{to}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_service_has_no_route_if_its_login_is_uncertain() {
+        let rival = "  other: {image: x, labels: {traefik.http.middlewares.sso.compress: 'true'}}\n  app:\n";
+        for (from, to) in [
+            ("@docker", "@file"),
+            ("  app:\n", rival),
+            ("/sso/auth\n", "/sso/auth\n      traefik.enable: 'false'\n"),
+            ("http://login:9000", "https://other.test"),
+            // The application would admit its own requests.
+            ("http://login:9000/sso", "https://app.test"),
+            // No port is guessed for a public route.
+            ("middlewares: sso@docker", "entrypoints: web"),
+        ] {
+            assert_eq!(route_of("app", &LOGIN.replace(from, to)), None, "{to}");
         }
     }
 

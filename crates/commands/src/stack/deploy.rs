@@ -18,6 +18,7 @@ use super::{
     rollout::Rollout,
     route_order,
     submit::Submitter,
+    traefik,
 };
 use crate::{
     error::{CliError, Result},
@@ -73,6 +74,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     let session = &session.for_stack(&name);
     let stack = Stack(&name);
+    traefik::complete_stack(&session.api, &mut loaded).await;
     let desired = Desired::of(&mut loaded, &stack)?;
     compose::print_warnings(&loaded);
     if !session.api.info().await?.swarm.control_available {

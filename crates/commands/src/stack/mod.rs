@@ -29,6 +29,7 @@ pub(crate) mod route_order;
 mod settings;
 pub(crate) mod step;
 pub(crate) mod submit;
+pub(crate) mod traefik;
 pub(crate) mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -199,13 +199,14 @@ fn uses(loaded: &Loaded, stack: &str) -> Uses {
             .iter()
             .filter_map(|text| Route::parse("", text).ok())
             .collect();
+        let mut hosts = Vec::new();
         for labels in [&service.labels, &service.deploy.labels] {
             routes.extend(options::routes(labels).unwrap_or_default());
-            routes.extend(traefik::routes(labels).unwrap_or_default());
+            hosts.extend(traefik::hosts(labels));
         }
-        for route in routes {
+        for host in routes.into_iter().map(|route| route.host).chain(hosts) {
             add(
-                Resource::Named("host", route.host),
+                Resource::Named("host", host),
                 &["services", key, "x-routes"],
             );
         }

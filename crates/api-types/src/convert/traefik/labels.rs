@@ -94,12 +94,32 @@ pub(super) fn select(labels: &Labels) -> impl Iterator<Item = Label<'_>> {
     })
 }
 
+pub(super) fn is_enabled(labels: &Labels) -> Result<bool> {
+    let enable = select(labels).find(|label| label.key.eq_ignore_ascii_case("traefik.enable"));
+    enable.map_or(Ok(true), Label::flag)
+}
+
+/// Returns the labels `traefik.http.KIND.NAME.FIELD`, each after its lowercase name and field.
+/// They are not validated. A service that is not enabled has none.
+pub(super) fn of_kind<'a>(labels: &'a Labels, kind: &str) -> Vec<(String, String, Label<'a>)> {
+    if !is_enabled(labels).unwrap_or(false) {
+        return Vec::new();
+    }
+
+    let prefix = format!("{PREFIX}http.{kind}.");
+    let split = |label: Label<'a>| {
+        let key = label.key.to_ascii_lowercase();
+        let (name, field) = key.strip_prefix(&prefix)?.split_once('.')?;
+        Some((name.to_owned(), field.to_owned(), label))
+    };
+    select(labels).filter_map(split).collect()
+}
+
 impl<'a> Config<'a> {
     /// Returns an empty configuration if `traefik.enable` is false.
     pub(super) fn read(labels: &'a Labels) -> Result<Self> {
         let mut config = Self::default();
-        let enable = select(labels).find(|label| label.key.eq_ignore_ascii_case("traefik.enable"));
-        if !enable.map_or(Ok(true), Label::flag)? {
+        if !is_enabled(labels)? {
             return Ok(config);
         }
         for label in select(labels) {

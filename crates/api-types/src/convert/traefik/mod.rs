@@ -4,6 +4,7 @@
 
 mod labels;
 mod middleware;
+pub mod project;
 mod rule;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,16 @@ use super::{
 /// Returns whether any of the labels is Traefik's.
 pub fn has_any(labels: &Labels) -> bool {
     labels::select(labels).next().is_some()
+}
+
+/// Returns the hosts in the routers' rules, even if the labels are not [complete](project).
+pub fn hosts(labels: &Labels) -> Vec<String> {
+    labels::of_kind(labels, "routers")
+        .into_iter()
+        .filter(|(_, field, _)| field == "rule")
+        .flat_map(|(.., label)| rule::parse(label.value).unwrap_or_default())
+        .map(|target| target.host.to_ascii_lowercase())
+        .collect()
 }
 
 /// Returns a route for each host and path of each router.
@@ -134,7 +145,8 @@ impl Config<'_> {
                 }
                 None => {
                     let reason = format!(
-                        "the middleware {name:?} is not defined in the labels of this service"
+                        "the middleware {name:?} is not defined in the labels of this service; copy its labels here, \
+                         or define it once in the same project and use shoal deploy or shoal stack deploy"
                     );
                     return Err(used.unsupported(&reason));
                 }

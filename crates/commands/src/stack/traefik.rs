@@ -1,0 +1,83 @@
+//! Lets the services of a project share Traefik's middlewares, and omit its port label.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::{
+    client::Client,
+    convert::traefik::project::{self, Member},
+    wire::{DeploymentCheck, Map},
+};
+
+use super::compose::{Loaded, Service};
+use crate::output;
+
+/// Returns each service with its completed labels. `labels` selects those that the router reads.
+pub(crate) fn completed(loaded: &Loaded, labels: fn(&Service) -> &Map) -> BTreeMap<String, Member> {
+    let services = loaded.project.services.0.iter();
+    let mut members: Vec<Member> = services
+        .map(|(name, service)| member(name, service, labels(service)))
+        .collect();
+
+    project::complete(&mut members);
+    members
+        .into_iter()
+        .map(|member| (member.name.clone(), member))
+        .collect()
+}
+
+fn member(name: &str, service: &Service, labels: &Map) -> Member {
+    let networks = service.networks.0.values().flatten();
+    let aliases = networks.flat_map(|network| &network.aliases);
+    let exposed = service.expose.0.iter();
+    let published = service
+        .ports
+        .0
+        .iter()
+        .filter(|port| !port.protocol.eq_ignore_ascii_case("udp"));
+
+    Member {
+        name: name.to_owned(),
+        aliases: aliases
+            .chain([&service.container_name.0])
+            .cloned()
+            .collect(),
+        exposed: exposed
+            .filter_map(|port| port.trim_end_matches("/tcp").parse().ok())
+            .min(),
+        published: published
+            .filter_map(|port| u16::try_from(port.target).ok())
+            .min(),
+        labels: labels.clone(),
+        assumed_port: None,
+    }
+}
+
+pub(crate) fn port_note(member: &Member) -> Option<String> {
+    let (name, port) = (&member.name, member.assumed_port?);
+    Some(format!(
+        "The Traefik labels of {name} name no port, so its routes use port {port}. Select another with expose: [PORT]"
+    ))
+}
+
+/// Completes `deploy.labels`, unless they are meant for a real Traefik.
+pub(super) async fn complete_stack(api: &Client, loaded: &mut Loaded) {
+    let mut changed = completed(loaded, |service| &service.deploy.labels);
+    let services = &mut loaded.project.services.0;
+    changed.retain(|name, member| member.labels != services[name].deploy.labels);
+    if changed.is_empty() {
+        return;
+    }
+
+    // Docker lacks this route. After any other failure, the cluster refuses incomplete labels.
+    let features = api.check_deployment(&DeploymentCheck::default()).await;
+    if !features.is_ok_and(|features| features.traefik_labels && features.supports_changes) {
+        return;
+    }
+
+    for (name, service) in services {
+        if let Some(member) = changed.remove(name) {
+            port_note(&member).iter().for_each(output::note);
+            service.deploy.labels = member.labels;
+        }
+    }
+}

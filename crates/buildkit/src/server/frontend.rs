@@ -17,7 +17,7 @@ use shoal_engine::{
 use super::{
     build_client::BuildClient,
     builds::Build,
-    options::{HOST_NETWORK, Options},
+    options::{HOST_NETWORK, Options, custom_frontend},
     progress::QUOTED_MAX,
     remote,
     state::Server,
@@ -174,10 +174,7 @@ fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, 
     if request.frontend != protocol::DOCKERFILE_FRONTEND
         && !image.is_some_and(|image| is_own_syntax(image))
     {
-        return Err(Status::unsupported(format!(
-            "the frontend {:?}",
-            request.frontend
-        )));
+        return Err(custom_frontend(image.unwrap_or(&request.frontend)));
     }
     let mut options = Options::parse(&request.options)?;
     options.request.scope.clone_from(&server.scope);

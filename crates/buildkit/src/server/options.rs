@@ -61,9 +61,7 @@ impl Options {
             let count = || number().map(|number| u64::try_from(number).unwrap_or(0));
             if let Some(name) = key.strip_prefix("build-arg:") {
                 if name == "BUILDKIT_SYNTAX" && !is_own_syntax(value) {
-                    return Err(Status::unsupported(format!(
-                        "the custom Dockerfile frontend {value}"
-                    )));
+                    return Err(custom_frontend(value));
                 }
                 request.args.insert(name.to_owned(), value.clone());
                 continue;
@@ -178,6 +176,14 @@ fn ulimit(text: &str) -> Result<Ulimit, Status> {
         })
     };
     parsed().ok_or_else(|| Status::invalid(format!("invalid ulimit: {text}")))
+}
+
+pub(super) fn custom_frontend(name: &str) -> Status {
+    let mut status = Status::unsupported(format!("the custom Dockerfile frontend {name}"));
+    status
+        .message
+        .push_str(": build with buildx's docker-container driver");
+    status
 }
 
 #[cfg(test)]

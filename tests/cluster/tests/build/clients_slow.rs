@@ -164,3 +164,16 @@ fn the_latest_docker_clients_work_without_an_api_downgrade() {
     );
     assert_eq!(swap, "33554432\n");
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn the_refusal_of_a_custom_frontend_names_its_image() {
+    let host = host();
+    let app = directory(&host, "app", &[("Dockerfile", "FROM scratch\n")]);
+
+    let line = format!("build --build-arg BUILDKIT_SYNTAX=me/mine {app}");
+    contains_all(
+        &try_newest(&host, &line).stderr,
+        &["frontend me/mine", "docker-container"],
+    );
+}

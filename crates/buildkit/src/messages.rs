@@ -31,6 +31,9 @@ pub struct SolveRequest {
     pub source_policy: Option<Bytes>,
     #[prost(message, repeated, tag = "13")]
     pub exporters: Vec<TypedAttributes>,
+    /// The session through which the client wants to approve each source of the build.
+    #[prost(string, tag = "15")]
+    pub policy_session: String,
     /// An extension of Shoal: the Dockerfile and the ignore files, by the name of their directory.
     /// Fetching them through the session takes up to four round trips. A daemon that does not
     /// know this field still does that.

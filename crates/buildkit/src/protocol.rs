@@ -45,6 +45,8 @@ pub const STORE_ID: &str = "buildkit-attachable-store-id";
 pub const LOCAL_STORE: &str = "local:";
 /// The exporter response's key for the descriptor of a cache that was written to the client, as JSON.
 pub const CACHE_MANIFEST: &str = "cache.manifest";
+/// Follows the name of a Dockerfile in the name of its build policy.
+pub const POLICY_SUFFIX: &str = ".rego";
 /// The name of the Dockerfile frontend.
 pub const DOCKERFILE_FRONTEND: &str = "dockerfile.v0";
 /// The host in the URL of an archive that a session uploads.

@@ -120,7 +120,7 @@ pub(super) async fn solve(
         cache: server.contexts.clone(),
     };
     let name = options.dockerfile;
-    let (text, ignored) = load_dockerfile(&client, &name).await?;
+    let (text, ignored) = load_dockerfile(&client, &name, &solve).await?;
     // Apply the ignore file only after loading the Dockerfile, because it may exclude both itself and the Dockerfile.
     if needs_filter && let Some(files) = client.remote.take() {
         client.remote = Some(match Arc::try_unwrap(files) {
@@ -311,12 +311,17 @@ fn result_of(definition: &Definition) -> Option<String> {
 }
 
 /// Loads the Dockerfile and the ignore file that applies to it.
-async fn load_dockerfile(client: &BuildClient, name: &str) -> Result<(String, Ignored), Status> {
+async fn load_dockerfile(
+    client: &BuildClient,
+    name: &str,
+    solve: &SolveRequest,
+) -> Result<(String, Ignored), Status> {
     let step = client
         .progress
         .start(&format!("[internal] load build definition from {name}"));
     let ignore_file = format!("{name}{IGNORE_FILE}");
-    let paths = [name, &ignore_file, "dockerfile"];
+    let policy = format!("{name}{}", protocol::POLICY_SUFFIX);
+    let paths = [name, &ignore_file, &policy, "dockerfile"];
     let loaded = client
         .files("dockerfile", &paths, &[])
         .await
@@ -326,6 +331,7 @@ async fn load_dockerfile(client: &BuildClient, name: &str) -> Result<(String, Ig
             let text = read_dockerfile(&files, name).map_err(Status::invalid)?;
             let text = text.ok_or_else(|| Status::not_found(missing))?;
             client.progress.set_dockerfile(&step, name, &text);
+            check_policy(client, solve, &files, &policy)?;
             Ok((
                 text,
                 read_ignored(&files, &ignore_file).map_err(Status::invalid)?,
@@ -340,6 +346,33 @@ async fn load_dockerfile(client: &BuildClient, name: &str) -> Result<(String, Ig
         ignored = read_ignored(&context, IGNORE_FILE).map_err(Status::invalid)?;
     }
     Ok((text, ignored.unwrap_or_default()))
+}
+
+/// Refuses a build whose client expects the policy in the file `name` to be enforced. A session
+/// alone causes only a warning, because a client may offer one although its user wrote no policy.
+fn check_policy(
+    client: &BuildClient,
+    solve: &SolveRequest,
+    files: &Tree,
+    name: &str,
+) -> Result<(), Status> {
+    const FIX: &str = "build with buildx's docker-container driver";
+    let has_file = matches!(files.read(name.as_bytes(), 1), Ok(Some(_)));
+    let has_session = !solve.policy_session.is_empty();
+
+    if has_file && has_session {
+        let mut status = Status::unsupported(format!("the build policy {name}"));
+        status
+            .message
+            .extend([": ", FIX, ", or skip it with --policy disabled=true"]);
+        return Err(status);
+    }
+    if has_file || has_session {
+        client.progress.warn(&format!(
+            "the build policy has no effect: to enforce it, {FIX}"
+        ));
+    }
+    Ok(())
 }
 
 fn range(lines: Lines) -> Value {

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_buildkit::client::Archive;
+use shoal_buildkit::{client::Archive, protocol::POLICY_SUFFIX};
 
 use super::files::MemoryFiles;
 use crate::{
@@ -141,6 +141,12 @@ fn read_dockerfile(path: &Path) -> Result<(String, MemoryFiles)> {
     let mut files = MemoryFiles([(name.clone(), text)].into());
     let list = format!("{name}.dockerignore");
     files.read(&list, &path.with_file_name(&list))?;
+
+    // The daemon only warns about a policy, so it needs no content.
+    let policy = format!("{name}{POLICY_SUFFIX}");
+    if path.with_file_name(&policy).is_file() {
+        files.0.insert(policy, Vec::new());
+    }
     Ok((name, files))
 }
 

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 
 use cluster_tests::{
     Host, Output, REGISTRY, Registry, cache,
-    line::{contains_all, docker, refused, shoal},
+    line::{contains_all, docker, refused, shoal, try_shoal},
 };
 
 use super::ci::{PLATFORMS, context, published};
@@ -176,4 +176,26 @@ fn the_refusal_of_a_custom_frontend_names_its_image() {
         &try_newest(&host, &line).stderr,
         &["frontend me/mine", "docker-container"],
     );
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_build_policy_is_not_skipped_silently() {
+    let host = host();
+    let app = directory(&host, "app", &[("Dockerfile", "FROM scratch\nCOPY . /\n")]);
+    let build = |flags: &str| try_newest(&host, &format!("build {flags} {app}"));
+    let warns = |output: Output| {
+        assert!(output.status.success(), "{output:?}");
+        output.stderr.contains("policy has no effect")
+    };
+    assert!(!warns(build("")));
+
+    let policy = "package docker\ndecision := {\"allow\": false}\n";
+    fs::write(format!("{app}/other.rego"), policy).unwrap();
+    assert!(warns(build("--policy filename=other.rego")));
+
+    fs::write(format!("{app}/Dockerfile.rego"), policy).unwrap();
+    refused(&build(""), "the build policy Dockerfile.rego");
+    assert!(warns(build("--policy disabled=true")));
+    assert!(warns(try_shoal(&host, &format!("build {app}"))));
 }

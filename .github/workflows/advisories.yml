@@ -15,5 +15,5 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
-      - run: cargo install --locked cargo-deny
+      - run: cargo install --locked cargo-deny@0.19.0
       - run: cargo deny check advisories bans licenses sources

@@ -24,7 +24,7 @@ jobs:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
-      - run: cargo install --locked cargo-nextest cargo-deny
+      - run: cargo install --locked cargo-nextest@0.9.143 cargo-deny@0.19.0
       # The licence check works offline.
       - run: cargo fetch --locked
       - uses: actions/cache@v4

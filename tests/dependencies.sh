@@ -120,6 +120,12 @@ traefik_program() {
     [ -x "$prefix/bin/traefik" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge traefik
 }
 
+# For tests/cluster/tests/routing/sso_slow.rs.
+oauth2_proxy() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/oauth2-proxy
+    [ -x "$prefix/bin/oauth2-proxy" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge oauth2-proxy=7.15
+}
+
 # The newest docker CLI, buildx and Compose, for tests/cluster/tests/build/clients_slow.rs.
 newest_clients() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/clients

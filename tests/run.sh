@@ -65,6 +65,7 @@ case ${1:-} in
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "Traefik for the slow tier" traefik_program || status=1
     phase "Docker daemons of the slow tier" newer_docker_daemons || status=1
+    phase "oauth2-proxy for the slow tier" oauth2_proxy || status=1
     phase "Docker clients of the slow tier" newest_clients || status=1
     SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)} || status=1
     export SHOAL_RELEASES

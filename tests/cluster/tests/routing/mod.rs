@@ -12,3 +12,4 @@ mod load_slow;
 mod options;
 mod processes;
 mod processes_slow;
+mod sso_slow;

@@ -108,3 +108,37 @@ fn adding_a_route_leaves_the_task_template_unchanged() {
     shoal(&host, "service update -d --route-add http://a.test:80 web");
     assert_eq!(template(), before);
 }
+
+#[test]
+fn a_stack_shares_the_middleware_of_its_login_service() {
+    let host = Host::local();
+    let text = "
+services:
+  app:
+    image: shoal/hello
+    deploy:
+      labels:
+        traefik.http.routers.app.rule: Host(`app.test`)
+        traefik.http.routers.app.middlewares: sso@swarm
+  login:
+    image: shoal/hello
+    deploy:
+      labels:
+        traefik.http.routers.login.rule: Host(`login.test`)
+        traefik.http.middlewares.sso.forwardAuth.address: http://login/verify
+";
+    let file = host.path("compose.yaml");
+    fs::write(&file, text).unwrap();
+    let deploy = format!("stack deploy -d -c {file} shop");
+
+    // A real Traefik gets the labels as they were written.
+    shoal(&host, &deploy);
+    assert!(!shoal(&host, "service inspect shop_app").contains("/verify"));
+
+    shoal(&host, "router update --traefik-labels");
+    shoal(&host, &deploy);
+    host.network().wait_routed(LOCAL, &["http://app.test/"]);
+
+    shoal(&host, "service rm shop_login");
+    contains_all(&shoal(&host, "route ls"), &["needs service shop_login"]);
+}

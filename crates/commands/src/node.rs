@@ -141,7 +141,7 @@ async fn set_role(api: &Client, nodes: &[String], role: NodeRole) -> Result {
 }
 
 /// Sets or removes a label, despite elections and concurrent updates.
-async fn set_label(api: &Client, id: &str, key: &str, value: Option<&str>) -> Result {
+pub(crate) async fn set_label(api: &Client, id: &str, key: &str, value: Option<&str>) -> Result {
     let update = async |_| loop {
         let mut node = api.edit_node(id).await?;
         let before = match value {

@@ -6,8 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
-    convert::options,
-    wire::{DeployedService, DeploymentCheck, Service},
+    wire::{DeployedService, DeploymentCheck, Node, Service},
 };
 
 use super::{
@@ -47,21 +46,6 @@ pub(super) async fn objections(
             id: old.map(|old| old.id.clone()),
             spec: spec.clone(),
         });
-
-        let needs_manager = spec
-            .task_template
-            .constraints()
-            .iter()
-            .any(|constraint| constraint.starts_with("node.role"));
-        if needs_manager
-            && spec.labels.contains_key(options::VOLUMES)
-            && target.node.manager_status.is_none()
-        {
-            found.push(format!(
-                "{} must run on a manager: select one with --node",
-                spec.name
-            ));
-        }
     }
 
     let verdict = target
@@ -159,9 +143,7 @@ pub(super) fn surroundings(storage: &mut Storage<'_>, names: &[String]) {
             .flat_map(|container| items(&container["Mounts"]));
         if is_own
             && !mounts.any(|mount| mount["Name"] == name)
-            && !storage
-                .copies
-                .contains_key(&Destination::Volume(name.to_owned()))
+            && storage.copies.values().all(|origin| origin.name != name)
         {
             omitted.insert(format!("volume {name}, which no container uses"));
         }
@@ -179,12 +161,14 @@ pub(super) fn surroundings(storage: &mut Storage<'_>, names: &[String]) {
     }
 }
 
+/// Checks the copies that `node` receives.
 pub(super) async fn check_volumes(
     target: &Target<'_>,
+    node: &Node,
     plan: &mut Plan,
     leave: &[String],
 ) -> Result {
-    let (api, node) = (&target.session.api, &target.node);
+    let api = &target.session.api;
     let known = api.swarm_volumes(&Filters::default()).await?;
     for name in known
         .iter()
@@ -206,7 +190,8 @@ pub(super) async fn check_volumes(
     let named: Vec<(&str, u64)> = plan
         .copies
         .iter()
-        .map(|(to, origin)| match to {
+        .filter(|((id, _), _)| *id == node.id)
+        .map(|((_, to), origin)| match to {
             Destination::Volume(name) => (name.as_str(), origin.bytes),
             // No volume has this name, so the node only reports its free space.
             Destination::Anonymous { .. } => (target.origin.as_str(), origin.bytes),
@@ -231,7 +216,11 @@ pub(super) async fn check_volumes(
                     .home
                     .iter()
                     .chain(volume.copies.iter().map(|copy| &copy.node))
-                    .any(|other| other.id != node.id)
+                    .any(|other| {
+                        !plan
+                            .copies
+                            .contains_key(&(other.id.clone(), Destination::Volume(name.to_owned())))
+                    })
             });
         match answer {
             Err(error) if error.is_not_found() => {

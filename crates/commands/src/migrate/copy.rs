@@ -3,6 +3,7 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     io,
     time::{Duration, Instant},
 };
@@ -43,6 +44,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Transfer {
     origin: Origin,
+    node: String,
     volume: String,
     part: String,
 }
@@ -50,7 +52,7 @@ pub(super) struct Transfer {
 /// Names the volumes of the plan. Its services must exist.
 pub(super) fn transfers(plan: &Plan, services: &[Service]) -> Result<Vec<Transfer>> {
     let mut all = Vec::new();
-    for (to, origin) in &plan.copies {
+    for ((node, to), origin) in &plan.copies {
         let (volume, part) = match to {
             Destination::Volume(name) => (name.clone(), String::new()),
             Destination::Anonymous {
@@ -73,6 +75,7 @@ pub(super) fn transfers(plan: &Plan, services: &[Service]) -> Result<Vec<Transfe
         };
         all.push(Transfer {
             origin: origin.clone(),
+            node: node.clone(),
             volume,
             part,
         });
@@ -98,15 +101,20 @@ pub(super) async fn live(target: &Target<'_>, host: &Host, all: &[Transfer]) -> 
             .swarm_volumes(&Filters::default())
             .await?;
         let is_known = |name: &str| {
+            let nodes: BTreeSet<_> = all
+                .iter()
+                .filter(|transfer| transfer.volume == name)
+                .map(|transfer| &transfer.node)
+                .collect();
             known
                 .iter()
-                .any(|volume| volume.name == name && volume.copies.len() == 1)
+                .any(|volume| volume.name == name && volume.copies.len() == nodes.len())
         };
         match all.iter().find(|transfer| !is_known(&transfer.volume)) {
             None => return Ok(()),
             Some(transfer) if Instant::now() > deadline => {
                 return Err(CliError::message(format!(
-                    "volume {} is not on exactly one node: see shoal volume ls --cluster",
+                    "volume {} is not on exactly the planned nodes: see shoal volume ls --cluster",
                     transfer.volume
                 )));
             }
@@ -162,11 +170,13 @@ async fn relay(
     traffic: &Cell<u64>,
 ) -> Result {
     let kind = if is_final { "final" } else { "live" };
-    let (child, input, mut output) = host.stream(["send", kind, &transfer.origin.path])?;
+    let (child, input, mut output) =
+        host.on(&transfer.origin.host)
+            .stream(["send", kind, &transfer.origin.path])?;
     let call = target
         .session
         .api
-        .receive_volume(&transfer.volume, &target.node.id, &target.origin);
+        .receive_volume(&transfer.volume, &transfer.node, &target.origin);
     let call = call
         .query("part", &transfer.part)
         .query("stack", &transfer.origin.stack);

@@ -1,6 +1,7 @@
 //! The client's connection to its helper on the Docker host.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufRead as _, BufReader, Write as _},
     process::Stdio,
     sync::mpsc::{self, RecvTimeoutError},
@@ -43,6 +44,8 @@ pub(super) struct Host {
     /// The shell command that starts the helper.
     helper: String,
     pub(super) socket: String,
+    /// The other nodes of the Swarm, by their IDs.
+    pub(super) others: BTreeMap<String, Self>,
 }
 
 impl Host {
@@ -89,7 +92,17 @@ impl Host {
             sudo,
             helper,
             socket,
+            others: BTreeMap::new(),
         })
+    }
+
+    /// Returns the connection to the Swarm node with this ID. Any other ID means this host.
+    pub(super) fn on(&self, node: &str) -> &Self {
+        self.others.get(node).unwrap_or(self)
+    }
+
+    pub(super) fn address(&self) -> &SshAddress {
+        self.ssh.address()
     }
 
     pub(super) fn name(&self) -> &str {
@@ -124,11 +137,13 @@ impl Host {
     }
 
     pub(super) async fn remove_helper(&self) {
-        // A leftover only takes space.
-        let _ = self
-            .ssh
-            .run(&format!("{}rm -rf {UPLOAD}", self.sudo), b"")
-            .await;
+        for host in self.others.values().chain([self]) {
+            // A leftover only takes space.
+            let _ = host
+                .ssh
+                .run(&format!("{}rm -rf {UPLOAD}", host.sudo), b"")
+                .await;
+        }
     }
 }
 

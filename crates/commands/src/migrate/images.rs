@@ -52,7 +52,11 @@ pub(super) async fn provide(target: &Target<'_>, host: &Host, projects: &mut [Pr
                 continue;
             }
 
-            let pinned = pin(target, host, spec, image).await;
+            let holder = project
+                .image_hosts
+                .get(&spec.name)
+                .map_or(host, |node| host.on(node));
+            let pinned = pin(target, holder, spec, image).await;
             pinned.map_err(|error| error.wrap(format!("failed to provide image {name}: "), ""))?;
             done.insert(key, spec.clone());
         }

@@ -8,6 +8,7 @@ mod compose;
 mod copy;
 mod host;
 mod images;
+mod nodes;
 mod phase;
 mod plan;
 mod protocol;
@@ -63,17 +64,20 @@ pub(crate) struct MigrateArgs {
     /// Linux program to run on the Docker host (default: the one that came with this client)
     #[arg(long, value_name = "file")]
     binary: Option<PathBuf>,
-    /// Do not copy this volume or host path
+    /// Do not copy this volume, host path, Swarm node, or NODE:VOLUME
     #[arg(long, value_name = "list")]
     leave: Vec<String>,
-    /// Node that receives the data (default: the manager that you are connected to)
-    #[arg(long, value_name = "string")]
-    node: Option<String>,
+    /// Node that receives the data, or OLD=NEW for one Swarm node (default: the manager that you are connected to, and further nodes for a Swarm)
+    #[arg(long, value_name = "list")]
+    node: Vec<String>,
     #[command(flatten)]
     consent: Consent,
     /// URL or directory of the release with that program (default: this client's release)
     #[arg(long, value_name = "string", conflicts_with = "binary")]
     release: Option<String>,
+    /// Address of another Swarm node, as NODE=USER@HOST (default: its address in the Swarm, or its name)
+    #[arg(long, value_name = "list", value_parser = nodes::parse_address)]
+    ssh: Vec<(String, SshAddress)>,
     /// Remove the services from the cluster, and start them in Docker with their old data
     #[arg(long, requires = "projects", conflicts_with_all = ["leave", "node"])]
     undo: bool,
@@ -97,14 +101,14 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
         .parse::<SshAddress>()
         .map_err(|error| CliError::message(error.to_string()))?;
     let mut target = Target::read(session, args).await?;
-    let host = Host::connect(address, args).await?;
+    let mut host = Host::connect(address, args).await?;
     // An earlier helper may have been killed, for example by a reboot.
     for name in decode::<Vec<String>>(host.ask(&Request::Restart(Vec::new())).await?)? {
         output::note(format!(
             "Restarted {name}, which an interrupted migration had stopped"
         ));
     }
-    let survey: Survey = decode(host.ask(&Request::Survey(args.projects.clone())).await?)?;
+    let mut survey: Survey = decode(host.ask(&Request::Survey(args.projects.clone())).await?)?;
     target.accept(&survey)?;
 
     let mut names = plan::select(&survey, &args.projects)?;
@@ -157,12 +161,16 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
         }
     }
     if !names.is_empty() {
+        nodes::survey_others(&mut host, &mut survey, &names, args)
+            .boxed_local()
+            .await?;
+        target.choose_successors(&survey, &args.node)?;
         let plan = plan::make(&target, &survey, &names, &args.leave)
             .boxed_local()
             .await?;
         show(
             &format!("migrate from {} to {}", host.name(), session.api.endpoint()),
-            &plan.lines(target.node.name()),
+            &plan.lines(&target),
         )?;
         refuse(plan.problems.iter())?;
         accept(args, &plan.hazards)?;
@@ -241,6 +249,7 @@ async fn perform(
             images::provide(target, host, &mut plan.projects)
                 .boxed_local()
                 .await?;
+            target.label_nodes(&plan.node_labels).boxed_local().await?;
             for project in &mut plan.projects {
                 target.stage(host, project).boxed_local().await?;
             }
@@ -271,7 +280,9 @@ async fn perform(
         }
         Phase::FinalCopy => {
             output::note("Copying the last changes, and verifying all data");
+            nodes::check_stopped(host, plan).await?;
             copy::pass(target, host, transfers, true).await?;
+            nodes::check_stopped(host, plan).await?;
         }
         Phase::Commit => {
             output::note("Committing the migration");

@@ -6,15 +6,18 @@ use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
     convert::options,
-    wire::{NetworkCreate, SecretSpec},
+    wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec},
 };
 
 use super::{
     checks::{check_volumes, objections, surroundings},
     compose,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
-    storage::{Destination, Origin, Storage},
-    swarm,
+    storage::{Copies, Destination, Storage},
+    swarm::{
+        self,
+        placement::{self, NodeLabels},
+    },
     target::Target,
 };
 use crate::{
@@ -39,12 +42,19 @@ pub(super) struct Project {
     pub(super) images: BTreeMap<String, Value>,
     /// The services that mount copied data.
     pub(super) with_data: BTreeSet<String>,
+    /// For each service of a stack, its copied mounts with the IDs of the Swarm nodes that have them.
+    pub(super) copied: BTreeMap<String, Vec<(Mount, String)>>,
+    /// For each service of a stack, the ID of the Swarm node that has its image.
+    pub(super) image_hosts: BTreeMap<String, String>,
 }
 
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) projects: Vec<Project>,
-    pub(super) copies: BTreeMap<Destination, Origin>,
+    pub(super) copies: Copies,
+    pub(super) node_labels: NodeLabels,
+    /// The names of the nodes of a Swarm that has several, by their IDs.
+    pub(super) hostnames: BTreeMap<String, String>,
     pub(super) omitted: BTreeSet<String>,
     pub(super) problems: BTreeSet<String>,
     pub(super) hazards: Vec<Hazard>,
@@ -103,6 +113,7 @@ pub(super) async fn make(
     let networks: Vec<String> = networks.into_iter().map(|network| network.name).collect();
 
     let (mut storage, mut projects) = (Storage::new(survey, names, leave), Vec::new());
+    storage.successors.clone_from(&target.successors);
     for name in names {
         check_new_name(name)?;
         let mut own = services
@@ -117,10 +128,11 @@ pub(super) async fn make(
         let mut project = Project::default();
         project.entry.project.clone_from(name);
         project.entry.cluster.clone_from(&target.cluster);
-        project.entry.shares_server = target
-            .nodes
-            .iter()
-            .any(|node| survey.info["Name"] == node.description.hostname);
+        project.entry.shares_server = target.nodes.iter().any(|node| {
+            survey
+                .hosts()
+                .any(|host| host.hostname() == node.description.hostname)
+        });
         if survey.services_of(name).is_empty() {
             let file = compose::describe(&mut project, &mut storage, &networks);
             if let Err(error) = Box::pin(adapt(target, &mut project, &file)).await {
@@ -129,7 +141,7 @@ pub(super) async fn make(
                     .extend(error.to_string().lines().map(str::to_owned));
             }
         } else {
-            swarm::describe(&mut project, &mut storage, &target.node.id)?;
+            swarm::describe(&mut project, &mut storage)?;
             if survey
                 .containers_of(name)
                 .iter()
@@ -143,29 +155,47 @@ pub(super) async fn make(
         project
             .networks
             .retain(|network| !networks.contains(&network.name));
-        storage
-            .problems
-            .extend(objections(target, &project, &services).await?);
+
         projects.push(project);
     }
 
+    let features = api.check_deployment(&DeploymentCheck::default()).await?;
+    let node_labels = placement::apply(
+        &mut projects,
+        &mut storage,
+        &target.nodes,
+        features.supports_changes,
+    );
     for project in &mut projects {
+        storage
+            .problems
+            .extend(objections(target, project, &services).await?);
         project.entry.paths = storage
             .copies
             .values()
+            .filter(|origin| origin.host == survey.node_id())
             .map(|origin| origin.path.clone())
             .collect();
     }
     storage.check(names);
-    surroundings(&mut storage, names);
+    for host in survey.hosts() {
+        storage.on(host, |storage| surroundings(storage, names));
+    }
+    let hosts = survey.hosts().filter(|_| !survey.others.is_empty());
     let mut plan = Plan {
         projects,
         copies: storage.copies,
+        node_labels,
+        hostnames: hosts
+            .map(|host| (host.node_id().to_owned(), host.hostname().to_owned()))
+            .collect(),
         omitted: storage.omitted,
         problems: storage.problems,
         hazards: storage.hazards,
     };
-    check_volumes(target, &mut plan, leave).await?;
+    for node in target.successors.values() {
+        check_volumes(target, node, &mut plan, leave).await?;
+    }
     Ok(plan)
 }
 
@@ -203,7 +233,54 @@ impl Plan {
             .collect()
     }
 
-    pub(super) fn lines(&self, node: &str) -> Vec<String> {
+    fn node_lines(&self, target: &Target<'_>, node: &Node) -> Vec<String> {
+        let (mut lines, new) = (Vec::new(), node.name());
+        for (_, old) in self
+            .hostnames
+            .iter()
+            .filter(|(id, _)| target.successors[*id].id == node.id)
+        {
+            lines.push(format!("{new} takes the place of Swarm node {old}"));
+        }
+        for ((_, key), value) in self
+            .node_labels
+            .iter()
+            .filter(|((id, _), _)| *id == node.id)
+        {
+            lines.extend(
+                value
+                    .as_ref()
+                    .map(|value| format!("Label {new} with {key}={value}")),
+            );
+        }
+
+        let copies: Vec<_> = self
+            .copies
+            .iter()
+            .filter(|((id, _), _)| *id == node.id)
+            .collect();
+        lines.extend((!copies.is_empty()).then(|| format!("Copy to {new}:")));
+        for ((_, to), origin) in copies {
+            let (name, mut size) = (&origin.name, human::size(origin.bytes, 3));
+            size.extend(
+                self.hostnames
+                    .get(&origin.host)
+                    .map(|host| format!(", from {host}")),
+            );
+            lines.push(match to {
+                Destination::Volume(volume) if volume == name => {
+                    format!("  volume {name} ({size})")
+                }
+                Destination::Volume(volume) => format!("  {name} ({size}) as volume {volume}"),
+                Destination::Anonymous { slot, .. } => {
+                    format!("  anonymous volume {name} of replica {slot} ({size})")
+                }
+            });
+        }
+        lines
+    }
+
+    pub(super) fn lines(&self, target: &Target<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         for project in &self.projects {
             lines.push(format!("Create stack {}:", project.entry.project));
@@ -247,18 +324,8 @@ impl Plan {
             );
         }
 
-        lines.extend((!self.copies.is_empty()).then(|| format!("Copy to {node}:")));
-        for (to, origin) in &self.copies {
-            let (name, size) = (&origin.name, human::size(origin.bytes, 3));
-            lines.push(match to {
-                Destination::Volume(volume) if volume == name => {
-                    format!("  volume {name} ({size})")
-                }
-                Destination::Volume(volume) => format!("  {name} ({size}) as volume {volume}"),
-                Destination::Anonymous { slot, .. } => {
-                    format!("  anonymous volume {name} of replica {slot} ({size})")
-                }
-            });
+        for node in &target.nodes {
+            lines.extend(self.node_lines(target, node));
         }
         lines.push("Not carried:".to_owned());
         lines.extend(self.omitted.iter().map(|line| format!("  {line}")));

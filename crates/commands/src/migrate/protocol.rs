@@ -19,7 +19,14 @@ pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
 pub(super) enum Request {
     /// Describes the host, with the details of these projects, or of all.
     Survey(Vec<String>),
+    /// The same for another node of the Swarm, which may not know the services.
+    SurveyNode {
+        stacks: Vec<String>,
+        services: Vec<Value>,
+    },
     ReadSecret(SecretSource),
+    /// Fails if another node of the Swarm still runs these stacks, or writes to their data.
+    CheckStopped(Vec<Entry>),
     /// Returns the names of the containers that Docker had to kill.
     Stop(Vec<Entry>),
     Commit(Vec<String>),
@@ -44,6 +51,8 @@ pub(super) enum SecretSource {
         id: String,
         name: String,
         image: String,
+        /// The node that reads it.
+        node: String,
     },
 }
 
@@ -56,6 +65,9 @@ pub(super) struct Entry {
     pub(super) containers: Vec<Container>,
     /// The original specs of Swarm's services, by ID.
     pub(super) services: BTreeMap<String, Value>,
+    /// For each of those with data, the nodes of its tasks in the order of their slots.
+    #[serde(default)]
+    pub(super) task_nodes: BTreeMap<String, Vec<String>>,
     /// The host is a node of the cluster, so Swarm must release its ports.
     pub(super) shares_server: bool,
     /// The copied paths, which no container may write to at the commit.
@@ -104,6 +116,8 @@ pub(super) struct Survey {
     /// By container and path, the secrets and configs that Compose has written into containers.
     pub(super) injected: BTreeMap<String, BTreeMap<String, PathFacts>>,
     pub(super) journal: Vec<Entry>,
+    /// The other nodes of the Swarm, which the client surveys if it migrates a stack.
+    pub(super) others: Vec<Survey>,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -118,6 +132,37 @@ pub(super) struct PathFacts {
 }
 
 impl Survey {
+    /// Returns this host, and then the other surveyed nodes of its Swarm.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
+
+    /// Returns the host's ID in its Swarm, or an empty string.
+    pub(super) fn node_id(&self) -> &str {
+        text(&self.info, "/Swarm/NodeID")
+    }
+
+    pub(super) fn hostname(&self) -> &str {
+        text(&self.info, "/Name")
+    }
+
+    /// Returns the running containers of the Swarm service with this ID.
+    pub(super) fn tasks_of(&self, service: &str) -> Vec<&Value> {
+        let running = self
+            .containers
+            .iter()
+            .filter(|container| is_running(container));
+        running
+            .filter(|container| label(container, "com.docker.swarm.service.id") == service)
+            .collect()
+    }
+
+    /// Returns the size of a volume or path, if the host has it.
+    pub(super) fn size_of(&self, source: &str) -> Option<u64> {
+        let path = self.volume(source).map_or(Some(source), directory_of)?;
+        self.paths.get(path).map(|facts| facts.bytes)
+    }
+
     pub(super) fn real_path<'a>(&'a self, path: &'a str) -> &'a str {
         self.real_paths.get(path).map_or(path, String::as_str)
     }

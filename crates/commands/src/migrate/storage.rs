@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use shoal_api_types::wire::{DriverConfig, Mount};
+use shoal_api_types::wire::{DriverConfig, Mount, Node};
 use shoal_types::project_files::{PATH_LABEL, SINGLE_FILE};
 
 use super::protocol::{
@@ -33,6 +33,8 @@ pub(super) enum Destination {
 
 #[derive(Debug, Clone)]
 pub(super) struct Origin {
+    /// The Docker host's ID in its Swarm, if any.
+    pub(super) host: String,
     /// The directory or file on the Docker host.
     pub(super) path: String,
     /// Its name in the plan and for `--leave`.
@@ -41,6 +43,9 @@ pub(super) struct Origin {
     pub(super) stack: String,
     pub(super) bytes: u64,
 }
+
+/// The data to copy, by the ID of the receiving node and its volume there.
+pub(super) type Copies = BTreeMap<(String, Destination), Origin>;
 
 /// One bind mount of a selected project.
 struct Bind<'a> {
@@ -57,7 +62,9 @@ pub(super) struct Storage<'a> {
     leave: &'a [String],
     left: BTreeSet<String>,
     binds: Vec<Bind<'a>>,
-    pub(super) copies: BTreeMap<Destination, Origin>,
+    pub(super) copies: Copies,
+    /// The node that takes the place of each Docker host, by its ID in the Swarm.
+    pub(super) successors: BTreeMap<String, Node>,
     /// What the migration does not carry.
     pub(super) omitted: BTreeSet<String>,
     /// What prevents the migration.
@@ -72,7 +79,7 @@ impl<'a> Storage<'a> {
         let mut add = |project: &'a str, directory: &'a str, mounts: &'a Value| {
             for mount in items(mounts).iter().filter(|mount| mount["Type"] == "bind") {
                 let (path, target) = (text(mount, "/Source"), text(mount, "/Destination"));
-                let Some(facts) = survey.paths.get(path) else {
+                let Some(facts) = survey.hosts().find_map(|host| host.paths.get(path)) else {
                     continue;
                 };
                 // In doubt it is data, which a later deployment never replaces.
@@ -116,10 +123,27 @@ impl<'a> Storage<'a> {
             binds,
             left: BTreeSet::new(),
             copies: BTreeMap::new(),
+            successors: BTreeMap::new(),
             omitted: BTreeSet::new(),
             problems: BTreeSet::new(),
             hazards: Vec::new(),
         }
+    }
+
+    /// Runs `plan` with the volumes, paths and containers of `host`.
+    pub(super) fn on<T>(&mut self, host: &'a Survey, plan: impl FnOnce(&mut Self) -> T) -> T {
+        let own = std::mem::replace(&mut self.survey, host);
+        let result = plan(self);
+        self.survey = own;
+        result
+    }
+
+    /// Returns the ID of the node that takes the place of a Docker host.
+    pub(super) fn successor(&self, host: &str) -> String {
+        self.successors
+            .get(host)
+            .map(|node| node.id.clone())
+            .unwrap_or_default()
     }
 
     /// Returns whether `--leave` names this volume or path.
@@ -145,14 +169,21 @@ impl<'a> Storage<'a> {
         let Some(facts) = self.survey.paths.get(path) else {
             return self.refuse(name, "does not exist on this host");
         };
+        let (host, hostname) = (self.survey.node_id(), self.survey.hostname());
         let origin = Origin {
+            host: host.to_owned(),
             path: path.to_owned(),
             name: name.to_owned(),
             stack: stack.to_owned(),
             bytes: facts.bytes,
         };
-        if !self.is_left(name) {
-            self.copies.entry(to).or_insert(origin);
+        if self.is_left(name) {
+            return;
+        }
+
+        let key = (self.successor(host), to);
+        if self.copies.entry(key).or_insert(origin).host != host {
+            self.problems.insert(format!("{name} has separate data on several Swarm nodes, which one node cannot hold. Give each its own node with --node {hostname}=NODE, or pass --leave {hostname}:{name}"));
         }
     }
 
@@ -238,7 +269,10 @@ impl<'a> Storage<'a> {
             .binds
             .iter()
             .any(|bind| bind.is_data && below(bind.path, root.path).is_some());
-        let is_file = survey.paths[root.path].is_file;
+        let is_file = survey
+            .paths
+            .get(root.path)
+            .is_some_and(|facts| facts.is_file);
         let relative = below(root.path, root.directory)
             .map(|rest| format!("./{rest}").trim_end_matches('/').to_owned());
 
@@ -330,6 +364,28 @@ impl<'a> Storage<'a> {
     /// Checks the finished list of copies against the containers that stay, and against itself.
     pub(super) fn check(&mut self, projects: &[String]) {
         let survey = self.survey;
+        for host in survey.hosts() {
+            self.check_host(host, projects);
+        }
+
+        for node in survey
+            .nodes
+            .iter()
+            .filter(|node| node["ID"] != survey.node_id())
+        {
+            self.is_left(super::nodes::hostname(node));
+            self.is_left(text(node, "/ID"));
+        }
+        for name in self.leave.iter().filter(|name| !self.left.contains(*name)) {
+            self.problems.insert(format!(
+                "--leave {name} matches no volume or host path of these projects"
+            ));
+        }
+    }
+
+    fn check_host(&mut self, survey: &Survey, projects: &[String]) {
+        let mut copies = self.copies.clone();
+        copies.retain(|_, origin| origin.host == survey.node_id());
         let others = survey
             .containers
             .iter()
@@ -338,7 +394,7 @@ impl<'a> Storage<'a> {
             for mount in items(&container["Mounts"]) {
                 let volume = survey.volume(text(mount, "/Name")).and_then(directory_of);
                 let path = volume.unwrap_or_else(|| text(mount, "/Source"));
-                for origin in self.copies.values() {
+                for origin in copies.values() {
                     let is_inside = below(path, &origin.path).is_some();
                     let (name, data) = (name_of(container), &origin.name);
                     if is_inside && mount["RW"] == true {
@@ -353,8 +409,8 @@ impl<'a> Storage<'a> {
             }
         }
 
-        for (to, inner) in &self.copies {
-            let mut others = self.copies.iter().filter(|(other, _)| *other != to);
+        for (to, inner) in &copies {
+            let mut others = copies.iter().filter(|(other, _)| *other != to);
             if let Some((_, outer)) =
                 others.find(|(_, outer)| below(&inner.path, &outer.path).is_some())
             {
@@ -363,11 +419,6 @@ impl<'a> Storage<'a> {
                     inner.name, outer.name
                 ));
             }
-        }
-        for name in self.leave.iter().filter(|name| !self.left.contains(*name)) {
-            self.problems.insert(format!(
-                "--leave {name} matches no volume or host path of these projects"
-            ));
         }
     }
 }

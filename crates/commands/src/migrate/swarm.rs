@@ -1,29 +1,24 @@
 //! Converts the services of a Swarm stack, whose specs Shoal understands. This module does no IO.
 
-use std::collections::BTreeSet;
+mod mounts;
+pub(super) mod placement;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use shoal_api_types::{
-    convert::options,
-    wire::{self, Mount, NetworkCreate, SecretSpec, ServiceSpec},
-};
+use shoal_api_types::wire::{self, NetworkCreate, SecretSpec, ServiceSpec};
 
 use super::{
     plan::Project,
-    protocol::{
-        SecretSource, Start, below, fields, is_active, is_running, is_set, is_system, items, label,
-    },
-    storage::{Storage, is_anonymous},
+    protocol::{SecretSource, Start, Survey, fields, is_active, is_set, items},
+    storage::Storage,
 };
 use crate::{
     error::{CliError, Result},
     json::text,
-    stack::{changes, migrated::PLACEMENT_LABEL},
 };
 
-/// Fills in `project`. `node` is the ID of the node that gets the data.
-pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>, node: &str) -> Result {
+/// Fills in `project`, except for the [`placement`] of its services.
+pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>) -> Result {
     let survey = storage.survey;
     for service in survey.services_of(&project.entry.project) {
         let (id, mut spec) = (
@@ -50,12 +45,7 @@ pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>, node: &
                 .map(|field| format!("{name}: {}", &field[1..])),
         );
 
-        let local = survey
-            .containers
-            .iter()
-            .filter(|c| is_running(c) && label(c, "com.docker.swarm.service.id") == id);
-        let local: Vec<&Value> = local.collect();
-        let copied = mounts(project, storage, &mut spec, &local, &tasks);
+        mounts::rewrite(project, storage, id, &mut spec, &tasks);
         let may_end = spec
             .task_template
             .restart_policy
@@ -83,13 +73,7 @@ pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>, node: &
                 .insert(id.to_owned(), service["Spec"].clone());
         }
 
-        place(storage, &mut spec, &copied, node);
-        let image = local
-            .first()
-            .map_or_else(|| spec.image(), |container| text(container, "/Image"));
-        project
-            .images
-            .insert(name, survey.images.get(image).cloned().unwrap_or_default());
+        image(project, storage, id, &spec);
         // A port that Swarm has chosen keeps its number.
         if is_set(&service["Endpoint"]["Ports"]) {
             spec.endpoint_spec.get_or_insert_default().ports =
@@ -103,6 +87,48 @@ pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>, node: &
         });
     }
     Ok(())
+}
+
+/// Finds the image that the service's tasks run, and a node that has it.
+fn image(project: &mut Project, storage: &mut Storage<'_>, id: &str, spec: &ServiceSpec) {
+    let survey = storage.survey;
+    let running = survey.hosts().flat_map(|host| {
+        let tasks = host.tasks_of(id).into_iter();
+        tasks.filter_map(move |task| Some((host, host.images.get(text(task, "/Image"))?)))
+    });
+    let running: Vec<_> = running.collect();
+    let stored = survey
+        .hosts()
+        .find_map(|host| Some((host, host.images.get(spec.image())?)));
+    let (host, image) = running
+        .first()
+        .copied()
+        .or(stored)
+        .unwrap_or((survey, &Value::Null));
+
+    // IDs depend on the node's image store, so the layers are compared.
+    if let Some((other, _)) = running.iter().find(|(_, other)| {
+        other["Architecture"] == image["Architecture"] && other["RootFS"] != image["RootFS"]
+    }) {
+        storage.problems.insert(format!("{0} runs different images on {1} and {2}: give the nodes the same one, and run docker service update --force {0}", spec.name, host.hostname(), other.hostname()));
+    }
+    project.images.insert(spec.name.clone(), image.clone());
+    project
+        .image_hosts
+        .insert(spec.name.clone(), host.node_id().to_owned());
+}
+
+/// Returns a node on which a task has the secret, or else the manager.
+fn secret_host<'a>(survey: &'a Survey, id: &str) -> &'a Survey {
+    let has_secret = |host: &&Survey| {
+        survey.tasks.iter().any(|task| {
+            let mut secrets = items(&task["Spec"]["ContainerSpec"]["Secrets"]).iter();
+            task["NodeID"] == host.node_id()
+                && is_active(task)
+                && secrets.any(|file| file["SecretID"] == id)
+        })
+    };
+    survey.hosts().find(has_secret).unwrap_or(survey)
 }
 
 fn decode<T: DeserializeOwned>(value: Value) -> Result<T> {
@@ -121,206 +147,6 @@ fn missing(path: &str, original: &Value, kept: &Value, found: &mut Vec<String>) 
     }
     for (index, value) in items(original).iter().enumerate() {
         missing(path, value, &kept[index], found);
-    }
-}
-
-/// Rewrites the mounts, and returns those whose data is copied.
-fn mounts(
-    project: &Project,
-    storage: &mut Storage<'_>,
-    spec: &mut ServiceSpec,
-    local: &[&Value],
-    tasks: &[&Value],
-) -> Vec<Mount> {
-    let (survey, name) = (storage.survey, spec.name.clone());
-    // Without a running task, any node of an earlier one may have the newest data.
-    let is_idle = !tasks.iter().any(|task| is_active(task));
-    let has_task = |node: &&Value| {
-        tasks
-            .iter()
-            .any(|task| task["NodeID"] == node["ID"] && (is_idle || is_active(task)))
-    };
-    let others = survey
-        .nodes
-        .iter()
-        .filter(|node| node["ID"] != survey.info["Swarm"]["NodeID"])
-        .filter(has_task);
-    let others = others
-        .map(|node| text(node, "/Description/Hostname"))
-        .collect::<Vec<_>>()
-        .join(", ");
-    anonymous(storage, spec, local, &others);
-
-    let mounted = || {
-        local
-            .iter()
-            .flat_map(|container| items(&container["Mounts"]))
-    };
-    for container in local {
-        let mut container = (*container).clone();
-        let configs = &spec.container_mut().configs;
-        if let Some(changes) = container["Changes"].as_array_mut() {
-            let targets: Vec<_> = configs
-                .iter()
-                .map(|file| format!("/{}", file.target().trim_start_matches('/')))
-                .collect();
-            changes.retain(|change| {
-                targets
-                    .iter()
-                    .all(|target| below(target, text(change, "/Path")).is_none())
-            });
-        }
-        storage.changes(&name, &container);
-    }
-
-    let mut copied = Vec::new();
-    for mount in spec
-        .container_mut()
-        .mounts
-        .iter_mut()
-        .filter(|mount| !mount.source.is_empty())
-    {
-        let source = mount.source.clone();
-        let driver = mount
-            .volume_options
-            .as_ref()
-            .and_then(|options| options.driver_config.clone());
-        let is_shared = |kind: &String| matches!(kind.as_str(), "nfs" | "nfs4" | "cifs");
-        let is_copied = if let Some(driver) = driver.filter(|driver| {
-            driver.options.get("type").is_some_and(is_shared)
-                && survey
-                    .volume(&source)
-                    .is_none_or(|volume| is_set(&volume["Options"]))
-        }) {
-            storage.external(&source, &driver);
-            false
-        } else if !others.is_empty() && !is_system(&source) {
-            storage.refuse(
-                &source,
-                &format!(
-                    "has data on other Swarm nodes ({others}), and only this node's is copied"
-                ),
-            );
-            false
-        } else if mount.kind == "bind" {
-            storage.bind(&project.entry.project, mount)
-        } else if source.contains("{{") {
-            let own = mounted().filter(|other| other["Destination"] == mount.target);
-            per_slot(
-                storage,
-                mount,
-                &name,
-                &own.map(|other| text(other, "/Name")).collect(),
-            )
-        } else {
-            storage.volume(mount)
-        };
-        copied.extend(is_copied.then(|| mount.clone()));
-    }
-    copied
-}
-
-/// Refuses anonymous volumes that may have files. `others` names the other nodes with tasks.
-fn anonymous(storage: &mut Storage<'_>, spec: &ServiceSpec, local: &[&Value], others: &str) {
-    const WHY: &str = "is an anonymous volume, which Swarm DELETES when its task is stopped";
-    let (survey, name) = (storage.survey, &spec.name);
-    let mounted = local
-        .iter()
-        .flat_map(|container| items(&container["Mounts"]));
-    for mount in mounted.filter(|mount| is_anonymous(text(mount, "/Name"))) {
-        let volume = format!("{name}:{}", text(mount, "/Destination"));
-        let facts = survey.paths.get(text(mount, "/Source"));
-        if facts.is_some_and(|facts| facts.bytes > 0) {
-            storage.refuse(&volume, WHY);
-        }
-        storage.omitted.insert(format!("{volume} {WHY}"));
-    }
-    if others.is_empty() {
-        return;
-    }
-
-    storage
-        .omitted
-        .insert(format!("{name}: files outside its volumes on {others}"));
-    let Some(image) = survey.images.get(spec.image()) else {
-        let why = format!(
-            "may have anonymous volumes, which Swarm would DELETE. To let the plan check, run on the host: docker pull {}",
-            spec.image()
-        );
-        return storage.refuse(name, &why);
-    };
-    let declared = fields(&image["Config"]["Volumes"]);
-    let mut targets: BTreeSet<&str> = declared
-        .map(|(path, _)| path.trim_end_matches('/'))
-        .collect();
-    for mount in changes::mounts(spec) {
-        let target = mount.target.trim_end_matches('/');
-        if mount.kind == "volume" && mount.source.is_empty() {
-            targets.insert(target);
-        } else {
-            targets.remove(target);
-        }
-    }
-    for target in targets {
-        storage.refuse(&format!("{name}:{target}"), WHY);
-    }
-}
-
-/// Plans the copies of the volumes `names`, if the cluster's tasks will derive the same names.
-fn per_slot(
-    storage: &mut Storage<'_>,
-    mount: &Mount,
-    service: &str,
-    names: &BTreeSet<&str>,
-) -> bool {
-    let template = mount
-        .source
-        .replace(' ', "")
-        .replace("{{.Service.Name}}", service);
-    let is_derived = |slot: usize| {
-        names.contains(
-            template
-                .replace("{{.Task.Slot}}", &slot.to_string())
-                .as_str(),
-        )
-    };
-    if names.is_empty() || !(1..=names.len()).all(is_derived) {
-        storage.refuse(&mount.source, "would name other volumes in the cluster");
-        return false;
-    }
-    for name in names {
-        storage.volume(&mut Mount {
-            source: (*name).to_owned(),
-            ..mount.clone()
-        });
-    }
-    true
-}
-
-/// Replaces the constraints that describe Swarm's nodes, and keeps the tasks with their data.
-fn place(storage: &mut Storage<'_>, spec: &mut ServiceSpec, copied: &[Mount], node: &str) {
-    let placement = spec.task_template.placement.get_or_insert_default();
-    for constraint in std::mem::take(&mut placement.constraints) {
-        let plain = constraint.replace(' ', "");
-        if plain.starts_with("node.platform.") || plain == "node.role==manager" {
-            placement.constraints.push(constraint);
-        } else {
-            storage
-                .omitted
-                .insert(format!("{}: the constraint {constraint}", spec.name));
-        }
-    }
-    if copied.is_empty() {
-        return;
-    }
-
-    spec.labels
-        .insert(options::VOLUMES.to_owned(), "follow".to_owned());
-    let kept = spec.labels.entry(PLACEMENT_LABEL.to_owned()).or_default();
-    // Only the writable volumes of a single replica get a home.
-    if spec.mode.replicas() != Some(1) || copied.iter().any(|mount| mount.read_only) {
-        *kept = format!("node.id=={node}");
-        placement.constraints.push(kept.clone());
     }
 }
 
@@ -400,6 +226,7 @@ fn files(project: &mut Project, storage: &mut Storage<'_>, spec: &mut ServiceSpe
             project.secrets.insert(
                 name.clone(),
                 SecretSource::Swarm {
+                    node: secret_host(survey, &id).node_id().to_owned(),
                     id,
                     name,
                     image: container.image.clone(),

@@ -1,6 +1,9 @@
 //! Creates a project's objects in the cluster, and later starts its services.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use shoal_api_types::{
     client::{DataKind, Filters},
@@ -12,12 +15,15 @@ use shoal_image_name::digest::Digest;
 use super::{
     MigrateArgs, POLL, decode,
     host::Host,
+    nodes,
     plan::Project,
-    protocol::{Entry, Request, Survey},
+    protocol::{Entry, Request, SecretSource, Survey},
+    swarm::placement::NodeLabels,
 };
 use crate::{
     error::{CliError, Result},
     json::text,
+    node::set_label,
     output, service,
     session::Session,
     stack::{convert::Stack, migrated::HELD_LABEL, retry::retry, step::Submission},
@@ -34,6 +40,8 @@ pub(super) struct Target<'a> {
     /// The node that gets the data.
     pub(super) node: Node,
     pub(super) nodes: Vec<Node>,
+    /// The node that takes the place of each Docker host, by its ID in the Swarm.
+    pub(super) successors: BTreeMap<String, Node>,
     pub(super) with_registry_auth: bool,
 }
 
@@ -57,7 +65,8 @@ impl<'a> Target<'a> {
         let usable = nodes.iter().filter(|node| is_usable(node));
         let named = usable.filter(|node| {
             args.node
-                .as_ref()
+                .iter()
+                .rfind(|text| !text.contains('='))
                 .is_none_or(|name| node.name() == name || node.id == *name)
         });
         let node = named
@@ -72,6 +81,7 @@ impl<'a> Target<'a> {
             session,
             cluster: swarm.cluster.unwrap_or_default().id,
             origin: String::new(),
+            successors: BTreeMap::new(),
             node,
             nodes,
             with_registry_auth: args.with_registry_auth,
@@ -103,6 +113,19 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
+    pub(super) fn choose_successors(&mut self, survey: &Survey, chosen: &[String]) -> Result {
+        self.successors = nodes::successors(survey, &self.nodes, &self.node, chosen)?;
+        self.node.clone_from(&self.successors[survey.node_id()]);
+        Ok(())
+    }
+
+    pub(super) async fn label_nodes(&self, labels: &NodeLabels) -> Result {
+        for ((node, key), value) in labels {
+            set_label(&self.session.api, node, key, value.as_deref()).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn services(&self, stack: &str) -> Result<Vec<Service>> {
         let filters = Stack(stack).filters();
         retry(async |_| Ok(self.session.api.services(&filters, true).await?)).await
@@ -125,9 +148,12 @@ impl<'a> Target<'a> {
 
         let mut ids = Vec::new();
         for spec in &project.secret_specs {
-            let content = host
-                .ask(&Request::ReadSecret(project.secrets[&spec.name].clone()))
-                .await;
+            let source = &project.secrets[&spec.name];
+            let reader = match source {
+                SecretSource::Swarm { node, .. } => host.on(node),
+                _ => host,
+            };
+            let content = reader.ask(&Request::ReadSecret(source.clone())).await;
             let content = content.map_err(|error| {
                 error.wrap(format!("failed to read secret {}: ", spec.name), "")
             })?;

@@ -132,7 +132,7 @@ fn data_on_another_swarm_node_prevents_the_migration() {
     project.entry.project.clone_from(&names[0]);
 
     let mut storage = Storage::new(&survey, &names, &[]);
-    swarm::describe(&mut project, &mut storage, "node").unwrap();
+    swarm::describe(&mut project, &mut storage).unwrap();
     assert!(
         storage
             .problems

@@ -29,6 +29,14 @@ pub(crate) const OWN_LABEL: &str = "shoal.migrated.own";
 /// Marks a service from Swarm that has copied data. The value is its added constraint, if any.
 pub(crate) const PLACEMENT_LABEL: &str = "shoal-stack.migrated-placement";
 
+/// The constraints, separated by commas, that select the successors of a Swarm's workers.
+pub(crate) const WORKERS_LABEL: &str = "shoal-stack.migrated-workers";
+
+pub(crate) fn selects_workers(constraint: &str) -> bool {
+    let plain = constraint.replace(' ', "").to_lowercase();
+    plain == "node.role==worker" || plain == "node.role!=manager"
+}
+
 /// Fails while the stack's volumes may hold an incomplete copy.
 pub(crate) fn check_finished(services: &[Service]) -> Result {
     if services
@@ -79,15 +87,38 @@ fn notice(service: &str, source: &str, mount: &Mount) -> String {
 
 /// Without a group, a task on another node would start with an empty volume.
 fn keep_placement(spec: &mut ServiceSpec, old: &ServiceSpec) {
-    let has_group = is_compose(spec) && spec.mode.global.is_none();
+    if let (Some(instead), Some(placement)) = (
+        old.labels.get(WORKERS_LABEL),
+        &mut spec.task_template.placement,
+    ) && placement
+        .constraints
+        .iter()
+        .any(|text| selects_workers(text))
+    {
+        placement.constraints.retain(|text| !selects_workers(text));
+        placement
+            .constraints
+            .extend(instead.split(',').map(str::to_owned));
+        spec.labels
+            .insert(WORKERS_LABEL.to_owned(), instead.clone());
+    }
+
+    let policy = old
+        .labels
+        .get(VOLUMES)
+        .filter(|policy| *policy == "any")
+        .map_or("follow", String::as_str);
+    let has_group = is_compose(spec) && spec.mode.global.is_none() && policy != "any";
     let Some(constraint) = old.labels.get(PLACEMENT_LABEL).filter(|_| !has_group) else {
         return;
     };
-    let policy = spec.labels.entry(VOLUMES.to_owned());
-    if policy.or_insert_with(|| "follow".to_owned()) == "any" {
+    if spec.labels.get(VOLUMES).is_some_and(|given| given == "any") {
         return;
     }
 
+    spec.labels
+        .entry(VOLUMES.to_owned())
+        .or_insert_with(|| policy.to_owned());
     spec.labels
         .insert(PLACEMENT_LABEL.to_owned(), constraint.clone());
     let placement = spec.task_template.placement.get_or_insert_default();

@@ -15,11 +15,12 @@ use crate::{
     json::text,
     migrate::{
         phase::{State, restarts},
-        protocol::{Entry, below, is_active, items, name_of, project_of},
+        protocol::{Entry, below, is_active, is_task, items, name_of, project_of},
     },
 };
 
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) async fn stop(
@@ -50,6 +51,14 @@ async fn check_unchanged(docker: &Client, entry: &Entry) -> Result {
     for container in &entry.containers {
         let now = find(docker, &["containers", &container.id, "json"]).await?;
         is_same &= now.is_some_and(|now| now["State"]["Running"] == container.was_running);
+    }
+
+    // A task that has moved writes to other data than the plan copies.
+    for (id, nodes) in &entry.task_nodes {
+        is_same &= assigned_nodes(docker, id)
+            .await?
+            .iter()
+            .all(|node| nodes.contains(node));
     }
 
     if is_same {
@@ -182,6 +191,23 @@ pub(super) async fn commit(docker: &Client, journal: &mut Journal, projects: &[S
     journal.set(projects, State::Committed)
 }
 
+pub(super) async fn check_stopped(docker: &Client, entries: &[Entry]) -> Result {
+    for entry in entries {
+        let running = list(docker, &["containers", "json"]).await?;
+        if running
+            .iter()
+            .any(|container| is_task(container) && project_of(container) == entry.project)
+        {
+            return Err(CliError::message(format!(
+                "a container of {} is still running",
+                entry.project
+            )));
+        }
+        check_writers(docker, entry).await?;
+    }
+    Ok(())
+}
+
 /// A container may have started since the plan was made, for example from a cron job.
 async fn check_writers(docker: &Client, entry: &Entry) -> Result {
     let writes = |mount: &Value| {
@@ -230,7 +256,8 @@ pub(super) async fn restart(
     let mut errors = Vec::new();
     for mut entry in stopped {
         for (id, spec) in &entry.services {
-            errors.extend(update_service(docker, id, spec).await.err());
+            let nodes = entry.task_nodes.get(id).map_or(&[][..], Vec::as_slice);
+            errors.extend(restore_service(docker, id, spec, nodes).await.err());
         }
         entry.containers.sort_by_key(|container| container.depth);
         for container in &entry.containers {
@@ -251,6 +278,65 @@ pub(super) async fn restart(
     CliError::all(errors)?;
     journal.replace(others)?;
     Ok(names)
+}
+
+/// Gives a service its original spec. Swarm would start its tasks on any node, with empty volumes,
+/// so each replica is first led to its entry of `nodes`. Wider constraints replace no task.
+async fn restore_service(docker: &Client, id: &str, spec: &Value, nodes: &[String]) -> Result {
+    let Some(now) = find(docker, &["services", id])
+        .await?
+        .filter(|now| now["Spec"] != *spec)
+    else {
+        return Ok(());
+    };
+    let all = list(docker, &["nodes"]).await?;
+    let replicas = now["Spec"]["Mode"]["Replicated"]["Replicas"].as_u64();
+    let Some(replicas) = replicas.filter(|_| all.len() > 1 && !nodes.is_empty()) else {
+        return update_service(docker, id, spec).await;
+    };
+
+    let mut spec = spec.clone();
+    let constraints = items(&spec["TaskTemplate"]["Placement"]["Constraints"]).to_vec();
+    for count in (1..=nodes.len()).filter(|count| *count as u64 >= replicas) {
+        let others = all
+            .iter()
+            .map(|node| text(node, "/ID"))
+            .filter(|other| nodes[..count].iter().all(|node| node != other));
+        let mut step = spec.clone();
+        step["Mode"]["Replicated"]["Replicas"] = json!(count);
+        step["TaskTemplate"]["Placement"]["Constraints"] = others
+            .map(|other| json!(format!("node.id!={other}")))
+            .chain(constraints.clone())
+            .collect();
+        update_service(docker, id, &step).await?;
+
+        let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
+        while assigned_nodes(docker, id).await?.len() < count {
+            if Instant::now() > deadline {
+                return Err(CliError::message(format!(
+                    "{} waits for Swarm node {}, which has its data: see docker node ls",
+                    text(&spec, "/Name"),
+                    nodes[count - 1]
+                )));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    spec["TaskTemplate"]["Placement"]["Constraints"] = constraints.into();
+    update_service(docker, id, &spec).await
+}
+
+/// Returns the node of each task that the service is meant to run.
+async fn assigned_nodes(docker: &Client, service: &str) -> Result<Vec<String>> {
+    let tasks = list(docker, &["tasks"]).await?;
+    let own = tasks.iter().filter(|task| {
+        task["ServiceID"] == service && matches!(text(task, "/DesiredState"), "ready" | "running")
+    });
+    Ok(own
+        .map(|task| text(task, "/NodeID").to_owned())
+        .filter(|node| !node.is_empty())
+        .collect())
 }
 
 pub(super) async fn await_tasks(docker: &Client, services: &[String]) -> Result {

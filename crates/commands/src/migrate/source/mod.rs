@@ -87,10 +87,14 @@ fn serve(docker: &Client) -> Result {
 async fn answer(docker: &Client, journal: &mut Journal, request: Request) -> Result<Value> {
     match request {
         Request::Survey(projects) => {
-            let mut survey = survey::read(docker, &projects).await?;
+            let mut survey = survey::read(docker, &projects, Vec::new()).await?;
             survey.journal.clone_from(&journal.entries);
             return Ok(json!(survey));
         }
+        Request::SurveyNode { stacks, services } => {
+            return Ok(json!(survey::read(docker, &stacks, services).await?));
+        }
+        Request::CheckStopped(entries) => cutover::check_stopped(docker, &entries).await?,
         Request::ReadSecret(source) => return Ok(json!(secrets::read(docker, &source).await?)),
         Request::Stop(entries) => return Ok(json!(cutover::stop(docker, journal, entries).await?)),
         Request::Commit(projects) => cutover::commit(docker, journal, &projects).await?,

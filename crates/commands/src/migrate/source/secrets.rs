@@ -27,7 +27,9 @@ pub(super) async fn read(docker: &Client, source: &SecretSource) -> Result<Vec<u
             let archive = docker.download_path(id, path).raw().await?;
             first_file(&archive).map_err(CliError::file(path))
         }
-        SecretSource::Swarm { id, name, image } => from_swarm(docker, id, name, image).await,
+        SecretSource::Swarm {
+            id, name, image, ..
+        } => from_swarm(docker, id, name, image).await,
     }
 }
 

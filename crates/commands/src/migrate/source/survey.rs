@@ -21,7 +21,11 @@ use crate::{
     names::NAMESPACE,
 };
 
-pub(super) async fn read(docker: &Client, projects: &[String]) -> Result<Survey> {
+pub(super) async fn read(
+    docker: &Client,
+    projects: &[String],
+    services: Vec<Value>,
+) -> Result<Survey> {
     let info = docker.get_untyped(&["info"]).await.map_err(|_| {
         CliError::message(format!(
             "Docker does not answer at {}. Start it, or name its socket: ssh://HOST/PATH",
@@ -30,6 +34,7 @@ pub(super) async fn read(docker: &Client, projects: &[String]) -> Result<Survey>
     })?;
     let mut survey = Survey {
         info,
+        services,
         networks: list(docker, &["networks"]).await?,
         volumes: items(&docker.get_untyped(&["volumes"]).await?["Volumes"]).to_vec(),
         ..Survey::default()

@@ -14,7 +14,7 @@ use crate::plan::{Layer, Plan, Shape, StorageDriver};
 const CAPACITY: usize = 16;
 /// Below this count, a sandbox is created as soon as a container starts. It is more than one because creating a sandbox
 /// takes about as long as a short-lived container runs.
-const RESERVE: usize = 4;
+pub(super) const RESERVE: usize = 4;
 /// How long a request counts as recent.
 const WINDOW: Duration = Duration::from_mins(5);
 /// How long the supervisor must be idle before it creates a sandbox while others are left. Creating one blocks
@@ -65,8 +65,8 @@ pub(super) struct Pool {
     pub(super) sandboxes: BTreeMap<u64, Sandbox>,
     /// When the supervisor will count as idle.
     pub(super) settled: Option<Instant>,
-    /// The latest request started a container, and no other one was being created or started.
-    pub(super) starting: bool,
+    /// Below this count, a sandbox is created at once. Each request resets it to zero.
+    pub(super) urgent_below: usize,
     /// No sandbox is created before this time, because the last attempt failed.
     pub(super) not_before: Option<Instant>,
 }
@@ -116,9 +116,7 @@ impl Pool {
             _ if self.sandboxes.values().any(|sandbox| !sandbox.ready) => None,
             // Requests may never pause, and a request that finds no sandbox has to wait for the
             // full setup.
-            count if count < wanted.min(RESERVE) && self.starting => {
-                Some(self.not_before.unwrap_or(now))
-            }
+            count if count < wanted.min(self.urgent_below) => Some(self.not_before.unwrap_or(now)),
             count if count < wanted => Some(self.not_before.max(self.settled).unwrap_or(now)),
             _ => self.demand.next_change(now),
         }
@@ -156,7 +154,7 @@ mod tests {
         assert_eq!(pool.due(now), None);
         pool.demand.add(now);
         assert_eq!(pool.due(now), Some(settled));
-        pool.starting = true;
+        pool.urgent_below = RESERVE;
         assert_eq!(pool.due(now), Some(now));
         pool.not_before = Some(now + RETRY);
         assert_eq!(pool.due(now), Some(now + RETRY));

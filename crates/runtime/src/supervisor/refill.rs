@@ -28,16 +28,18 @@ impl Server {
     /// Delays refilling the pool, because a client is waiting for a reply or soon will be.
     pub(super) fn postpone_pool(&mut self) {
         self.pool.settled = Some(Instant::now() + SETTLE);
-        self.pool.starting = false;
+        self.pool.urgent_below = 0;
     }
 
-    /// Allows refilling the pool while container `key` starts, because its client is then less likely to be waiting for the
+    /// Allows refilling the pool up to `count`, because the client of container `key` is unlikely to be waiting for the
     /// supervisor. During a burst of starts, a sandbox would only take CPU time from the other containers.
-    pub(super) fn allow_pool(&mut self, key: u64) {
+    pub(super) fn allow_pool(&mut self, key: u64, count: usize) {
         let is_busy = |(other, container): (&u64, &Container)| {
             *other != key && matches!(container.stage, Stage::Creating | Stage::Starting)
         };
-        self.pool.starting = !self.containers.iter().any(is_busy);
+        if !self.containers.iter().any(is_busy) {
+            self.pool.urgent_below = count;
+        }
     }
 
     /// Takes a sandbox for the container of `plan`, if one is available.

@@ -10,6 +10,7 @@ use rustix::process::pidfd_send_signal;
 
 use super::container::{Container, Stage, Waiter};
 use super::log::note;
+use super::pool::RESERVE;
 use super::server::{Rejected, Server};
 use super::spawn::{confinement, failed};
 use super::{adopt, create};
@@ -246,7 +247,7 @@ impl Server {
                 container.record.started_at = Some(Timestamp::now());
                 container.save();
                 self.release(key);
-                self.allow_pool(key);
+                self.allow_pool(key, RESERVE);
             }
             Stage::Starting => container.starting.push(waiter),
             Stage::Running => {

@@ -9,9 +9,11 @@ use rustix::process::{Signal, pidfd_send_signal};
 
 use super::container::{Container, Ending, Stage, UNKNOWN_CODE};
 use super::log::note;
+use super::pool::RESERVE;
 use super::server::Server;
 use super::{create, directories};
 use crate::child::{ChildFailure, READY};
+use crate::plan::Layer;
 use crate::process_info::{self, code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply};
 use crate::state::{ExitStatus, Stream};
@@ -329,6 +331,11 @@ impl Server {
         let errors = directories::remove(&container.paths, &container.cgroup);
         if errors.is_empty() {
             let id = container.record.id.clone();
+            if container.record.layer == Layer::Kept {
+                // The daemon flushes the records of such containers before it creates the next one.
+                // With a sandbox beyond the reserve, that start need not wait for a refill.
+                self.allow_pool(key, RESERVE + 1);
+            }
             self.containers.remove(&key);
             self.by_id.remove(&id);
             self.reply_all(waiters, &Reply::Done);

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags, access};
 use rustix::process::Pid;
 
 use super::error::{CgroupError, failed};
@@ -29,6 +29,18 @@ impl Cgroup {
     /// Drops the v1 groups that do not exist.
     pub(crate) fn existing(mut self) -> Self {
         self.v1.retain(|(_, path)| path.is_dir());
+        self
+    }
+
+    /// Drops the v1 groups that are missing because their hierarchy is read-only. Any other missing
+    /// group stays, so that joining it fails.
+    pub(crate) fn without_read_only(mut self) -> Self {
+        let is_read_only =
+            |path: &Path| access(path, Access::WRITE_OK) == Err(rustix::io::Errno::ROFS);
+        self.v1.retain(|(_, path)| {
+            let nearest = path.ancestors().find(|above| above.is_dir());
+            nearest == Some(path.as_path()) || !nearest.is_some_and(is_read_only)
+        });
         self
     }
 

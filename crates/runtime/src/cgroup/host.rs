@@ -51,6 +51,15 @@ pub(crate) struct CgroupHost {
     pub(super) programs: HashMap<Vec<DeviceRule>, OwnedFd>,
 }
 
+/// A container's groups, of which only the v2 one exists yet.
+pub(crate) struct PartialCgroup<'a> {
+    pub(crate) all: Cgroup,
+    devices: &'a [DeviceRule],
+    /// Whether the device rules are enforced without the v1 controller.
+    devices_done: bool,
+    has_custom_path: bool,
+}
+
 impl CgroupHost {
     /// Finds the host's cgroup hierarchies, and creates the parent group for containers.
     pub(crate) fn detect(parent: &str) -> Result<Self, CgroupError> {
@@ -199,18 +208,6 @@ impl CgroupHost {
             .is_some_and(|(_, names)| names.iter().any(|name| name == controller))
     }
 
-    /// Creates the container's groups with their limits. On failure, the caller cleans up with [`Cgroup::remove`].
-    pub(crate) fn create(
-        &mut self,
-        name: &str,
-        limits: &Limits,
-        devices: &[DeviceRule],
-    ) -> Result<Cgroup, CgroupError> {
-        let group = self.make(name, limits.extra_controllers(), devices)?;
-        self.limit(&group, limits)?;
-        Ok(group)
-    }
-
     /// Changes the limits of a container's groups. A limit that is `None` is left unchanged.
     pub(crate) fn update(
         &self,
@@ -250,9 +247,19 @@ impl CgroupHost {
     pub(crate) fn make(
         &mut self,
         name: &str,
-        mut needed: Vec<&str>,
+        needed: Vec<&str>,
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
+        let partial = self.make_v2(name, devices)?;
+        self.make_v1(partial, needed)
+    }
+
+    /// The first half of [`Self::make`], after which a process can be cloned into the v2 group.
+    pub(crate) fn make_v2<'a>(
+        &mut self,
+        name: &str,
+        devices: &'a [DeviceRule],
+    ) -> Result<PartialCgroup<'a>, CgroupError> {
         // Device rules need the host's privileges. Without those, a container cannot create device
         // nodes either, so it reaches only the devices that are mounted into it.
         let devices = if crate::is_in_user_namespace() {
@@ -261,7 +268,6 @@ impl CgroupHost {
             devices
         };
 
-        needed.extend(REQUIRED);
         let all = self.of(name);
         if let Some(parent) = self.relative_path(name).parent()
             && parent != Path::new(&self.parent)
@@ -275,10 +281,32 @@ impl CgroupHost {
             Some(v2) if !devices.is_empty() => self.attach_devices(v2, devices)?,
             _ => devices.is_empty(),
         };
+        Ok(PartialCgroup {
+            all,
+            devices,
+            devices_done,
+            has_custom_path: name.contains('/'),
+        })
+    }
+
+    /// The second half of [`Self::make`].
+    pub(crate) fn make_v1(
+        &self,
+        partial: PartialCgroup<'_>,
+        mut needed: Vec<&str>,
+    ) -> Result<Cgroup, CgroupError> {
+        let PartialCgroup {
+            all,
+            devices,
+            devices_done,
+            has_custom_path,
+        } = partial;
+        needed.extend(REQUIRED);
         if !devices_done {
             needed.push("devices");
         }
-        let is_default_parent = self.owns_parent && !name.contains('/');
+
+        let is_default_parent = self.owns_parent && !has_custom_path;
         let mut v1 = Vec::new();
         for (controllers, path) in all.v1 {
             let has = |wanted: &str| controllers.split(',').any(|name| name == wanted);

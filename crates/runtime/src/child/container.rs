@@ -23,7 +23,7 @@ use crate::sys::{memory, process};
 pub(crate) fn run(
     plan: &Plan,
     paths: &ContainerPaths,
-    cgroup: &Cgroup,
+    cgroup: Cgroup,
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
     users: Option<UserNamespace>,
@@ -46,35 +46,40 @@ pub(crate) fn run(
         process::exit_now(128)
     };
 
-    let Err(failure) = begin(plan, paths, cgroup, relay, users).and_then(|pipes| {
-        gate.pass();
-        let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
-        complete(plan, &view, cgroup, descriptors, None, &pipes, &mut report)
-    });
+    let Err(failure) =
+        begin(plan, paths, cgroup, relay, users, gate).and_then(|(pipes, cgroup)| {
+            let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
+            complete(plan, &view, &cgroup, descriptors, None, &pipes, &mut report)
+        });
     fail(&failure, &mut report)
 }
 
-/// Performs the steps that do not need the state directory.
+/// Performs the steps that do not need the state directory, and waits for it. Returns the joined cgroups.
 fn begin(
     plan: &Plan,
     paths: &ContainerPaths,
-    cgroup: &Cgroup,
+    cgroup: Cgroup,
     relay: Option<OwnedFd>,
     users: Option<UserNamespace>,
-) -> Result<Pipes, ChildFailure> {
+    gate: ClosedGate,
+) -> Result<(Pipes, Cgroup), ChildFailure> {
     let pipes = Pipes {
         relay,
         users,
         ..Pipes::open(paths)?
     };
-    settle(&plan.namespaces, cgroup)?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) {
         process::loopback_up().context("bring up the loopback interface")?;
     }
+
+    let cgroup = gate.await_cgroups(cgroup);
+    settle(&plan.namespaces, &cgroup)?;
     if let Some(users) = &pipes.users {
         users.own_new_files()?;
     }
-    Ok(pipes)
+
+    gate.await_files();
+    Ok((pipes, cgroup))
 }
 
 /// Performs the plan-specific setup, and executes the program.

@@ -1,11 +1,13 @@
-//! Lets the supervisor create a container's files while its process begins the setup.
+//! Lets the supervisor create a container's cgroups and files while its process begins the setup.
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 
+use crate::cgroup::Cgroup;
 use crate::sys::process;
 
 /// Holds a cloned process back until the supervisor opens it. Create it right before the clone.
+/// It opens twice: when the cgroups have their limits, and when the state directory is complete.
 pub(crate) struct Gate(PipeReader, PipeWriter);
 
 /// The cloned process's side of a [`Gate`].
@@ -27,9 +29,20 @@ impl Gate {
 }
 
 impl ClosedGate {
+    /// Waits for the first opening, and returns those of `all` groups that the process must join.
+    pub(crate) fn await_cgroups(&self, all: Cgroup) -> Cgroup {
+        self.pass();
+        all.without_read_only()
+    }
+
+    /// Waits for the second opening.
+    pub(crate) fn await_files(self) {
+        self.pass();
+    }
+
     /// Waits until the gate opens. Exits if the supervisor has died or given up.
-    pub(crate) fn pass(mut self) {
-        if self.0.read_exact(&mut [0]).is_err() {
+    fn pass(&self) {
+        if (&self.0).read_exact(&mut [0]).is_err() {
             process::exit_now(128);
         }
     }

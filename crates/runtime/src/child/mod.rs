@@ -7,7 +7,7 @@
 //!
 //! Ordering constraints:
 //! - cgroups before the cgroup namespace, whose root is its creator's current cgroup;
-//! - the state directory is used only after the supervisor has opened the [`Gate`];
+//! - the v1 cgroups and the state directory are used only after the supervisor has opened the [`Gate`];
 //! - host paths (bind sources, FIFOs, layers) are opened before `pivot_root`;
 //! - sysctls and the working directory before `/proc/sys` and the root become read-only;
 //! - a user namespace is entered after all mounts, which need the host's capabilities;

@@ -14,7 +14,7 @@ use super::log::note;
 use super::sandbox::Sandbox;
 use super::spawn::{clone_inside, failed};
 use super::{adopt, relay, remap};
-use crate::cgroup::CgroupHost;
+use crate::cgroup::{CgroupError, CgroupHost};
 use crate::child::{Gate, UserNamespace};
 use crate::errors::chain;
 use crate::paths::{ContainerPaths, Paths};
@@ -85,8 +85,8 @@ pub(super) fn make(
     result
 }
 
-/// Creates a container without a sandbox. `fill` completes its state directory, while its process
-/// joins the cgroups.
+/// Creates a container without a sandbox. The v1 cgroups are created while its process starts up,
+/// and `fill` completes the state directory while the process joins them.
 fn create_directly(
     plan: &Plan,
     own: &ContainerPaths,
@@ -107,15 +107,15 @@ fn create_directly(
         fs::write(own.group_name(), group).map_err(step("write", &own.group_name()))?;
     }
     let name = name.as_ref().unwrap_or(&plan.id);
-    let group = cgroups.create(name, &plan.limits, &plan.device_rules);
-    let group = group.map_err(|error| match plan.group {
+    let refused = |error: CgroupError| match plan.group {
         // The user chose the cgroup path and must resolve the conflict.
         Some(_) => Failure::Start {
             message: chain(&error),
             exit_code: 128,
         },
         None => error.into(),
-    })?;
+    };
+    let partial = cgroups.make_v2(name, &plan.device_rules).map_err(refused)?;
     let report =
         container::open_reader(&own.report_fifo()).map_err(step("open", &own.report_fifo()))?;
     let relay = if plan.process.terminal {
@@ -124,8 +124,8 @@ fn create_directly(
         None
     };
     let directory = match plan.other {
-        Some(_) => group.open_keeper()?,
-        None => group.open_v2()?,
+        Some(_) => partial.all.open_keeper()?,
+        None => partial.all.open_v2()?,
     };
 
     let gate = Gate::new().map_err(|error| failed("create a pipe", error))?;
@@ -133,9 +133,10 @@ fn create_directly(
     let Cloned::Parent { pid, pidfd } = cloned else {
         let gate = gate.in_child();
         let Some(other) = &plan.other else {
-            child::run(plan, own, &group, descriptors, relay, users, gate)
+            child::run(plan, own, partial.all, descriptors, relay, users, gate)
         };
-        gate.pass();
+        let group = gate.await_cgroups(partial.all);
+        gate.await_files();
         child::keep(child::KeeperSetup {
             plan,
             other,
@@ -152,6 +153,11 @@ fn create_directly(
             .map_err(|error| failed("write to a pipe", error))
     };
     let finish = || -> Result<_, Failure> {
+        let needed = plan.limits.extra_controllers();
+        let group = cgroups.make_v1(partial, needed).map_err(refused)?;
+        cgroups.limit(&group, &plan.limits).map_err(refused)?;
+        open_gate()?;
+
         fill()?;
         if !record.kept {
             open_gate()?;
@@ -162,9 +168,10 @@ fn create_directly(
         if record.kept {
             open_gate()?;
         }
-        Ok(output)
+        Ok((group, output))
     };
-    let (output, fifos) = finish().inspect_err(|_| process::kill_and_reap(pidfd.as_fd()))?;
+    let (group, (output, fifos)) =
+        finish().inspect_err(|_| process::kill_and_reap(pidfd.as_fd()))?;
 
     record.pid = pid;
     record.start_time = process_info::start_time(pid).unwrap_or(0);

@@ -166,6 +166,16 @@ impl Datapath {
             .unwrap_or(Ok(()))
     }
 
+    /// Reports that a detached container was deleted, without waiting. Its interface outlives it briefly,
+    /// and renaming that now shortens the start of the next container with the same address.
+    pub fn deleted(&self, owner: &str) {
+        let Some(jobs) = &self.jobs else { return };
+        let owner = owner.to_owned();
+        let job = move |state: &mut State| state.free_port_name(&owner);
+        // This fails only if the datapath is closed.
+        let _ = jobs.send(Message::Job(Box::new(job)));
+    }
+
     /// Releases the DNS sockets of a container that was removed without being detached.
     pub async fn forget(&self, owner: &str) {
         let owner = owner.to_owned();

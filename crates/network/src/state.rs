@@ -75,6 +75,8 @@ pub(crate) struct State {
     proxy: Proxy,
     /// Owners of the addresses that were attached through this datapath, by network and address.
     pub(crate) attached: BTreeMap<(String, Ipv4Addr), Attached>,
+    /// The owner and the index of the bridge port that was detached last.
+    detached_port: Option<(String, u32)>,
     /// The uplinks in use when stray ones were last removed from the host. Cached because listing
     /// the host's interfaces takes longer than an endpoint change.
     swept: Option<BTreeSet<Slot>>,
@@ -131,6 +133,7 @@ impl State {
             addresses: BTreeSet::new(),
             dns,
             attached: BTreeMap::new(),
+            detached_port: None,
             swept: None,
             past_work: KernelWork::default(),
             applied: false,

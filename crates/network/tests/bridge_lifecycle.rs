@@ -81,6 +81,31 @@ fn a_container_that_reuses_an_ip_address_is_reachable_at_once() {
 }
 
 #[test]
+fn only_the_port_of_a_deleted_container_loses_its_name() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        apply(&datapath, &[docker0(Bridge::default())]).await;
+        let is_named_after_deleting = async |owner: &str| {
+            datapath.deleted(owner);
+            // Jobs run in order.
+            datapath.kernel_work().await;
+            sh("ip -br link").contains("vethsac110002")
+        };
+
+        let first = world.attached(&datapath, &[("a", "172.17.0.2")]).await;
+        datapath.detach("a", FIRST, "").await.unwrap();
+        assert!(is_named_after_deleting("another").await);
+        first.attach(&datapath, &[("a", "172.17.0.2")]).await;
+        assert!(is_named_after_deleting("").await);
+
+        datapath.detach("a", FIRST, "").await.unwrap();
+        assert!(!is_named_after_deleting("").await);
+        let _next = world.attached(&datapath, &[("a", "172.17.0.2")]).await;
+        assert!(ping(FIRST));
+    });
+}
+
+#[test]
 fn a_bridge_of_another_program_is_left_alone() {
     in_world(|world| async move {
         sh("ip link add docker0 type bridge; ip addr add 172.18.0.1/16 dev docker0");

@@ -511,6 +511,7 @@ impl Container {
             runtime.delete_keeping(id, keep)
         };
         deleted.await.map_err(StepError::transient)?;
+        self.tools.datapath.deleted(id);
         self.is_absent = true;
         Ok(())
     }

@@ -128,12 +128,17 @@ fn find(
     if link.peer.is_some_and(|(_, peer)| Some(peer) == here) {
         return Ok(Some(link));
     }
-    // The pair belongs to a previous owner of the address. Deleting it would take 30 ms, and renaming it does not.
-    let mut batch = Batch::default();
-    batch.link_up(link.index, false);
-    batch.rename(link.index, &format!("vethx{:x}", link.index));
-    socket.apply_ignoring(batch, &[Errno::ENODEV])?;
+    // The pair belongs to a previous owner of the address.
+    set_aside(socket, link.index)?;
     Ok(None)
+}
+
+/// Frees the name of an unused pair. Deleting the pair would take 30 ms, and renaming it does not.
+pub(crate) fn set_aside(socket: &mut Socket, index: u32) -> Result<(), KernelError> {
+    let mut batch = Batch::default();
+    batch.link_up(index, false);
+    batch.rename(index, &format!("vethx{index:x}"));
+    socket.apply_ignoring(batch, &[Errno::ENODEV])
 }
 
 /// Updates the flags of a container's port, if it has one.

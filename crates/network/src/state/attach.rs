@@ -29,6 +29,8 @@ impl State {
         container: &OwnedFd,
         group: &ContainerEndpoints,
     ) -> Result<(), AttachError> {
+        // The port may come into use again.
+        self.detached_port = None;
         self.connect(container, &group.owner, &group.endpoints)?;
         let served = self.dns.attach(container.as_fd(), group);
         served.map_err(AttachError::Dns)
@@ -136,6 +138,14 @@ impl State {
         })
     }
 
+    /// Frees the name of a deleted container's bridge port, if that was detached last.
+    pub(crate) fn free_port_name(&mut self, owner: &str) {
+        if let Some((_, index)) = self.detached_port.take_if(|(last, _)| last == owner) {
+            // After a failure, the next owner of the address tries again.
+            let _ = port::set_aside(&mut self.host.route, index);
+        }
+    }
+
     /// Disconnects a running container from the network. This takes about 30 ms.
     pub(crate) fn disconnect(
         &mut self,
@@ -199,6 +209,7 @@ impl State {
                 let mut batch = Batch::default();
                 by(&mut batch, link.index);
                 self.host.route.apply_ignoring(batch, &[Errno::ENODEV])?;
+                self.detached_port = Some((owner.to_owned(), link.index));
             }
             let servers = segment.published_addresses(addr);
             return self.host.forget_connections_to(&servers, Connections::All);

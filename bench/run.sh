@@ -96,6 +96,7 @@ cargo build --quiet --locked --release "${build[@]}"
 target=$(cargo metadata --no-deps --format-version 1 --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 [ -n "$shoal" ] || shoal=$target/release/shoal
 cc -O2 -static -o "$work/stamp" "$here/stamp.c"
+cc -O2 -o "$work/cstart" "$here/cstart.c"
 
 # Two measurements are programs in other crates.
 # Appends a program's output to the report as a code block.
@@ -132,6 +133,6 @@ if wants migrate; then
 fi
 
 with_peers "$work/tools" "$target/release/shoal-bench" --tools "$work/tools" --work "$work" --stamp "$work/stamp" --shoal "$shoal" \
-    "${arguments[@]}" &
+    --cstart "$work/cstart" "${arguments[@]}" &
 bench=$!
 wait "$bench"

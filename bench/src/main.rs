@@ -49,6 +49,9 @@ struct Options {
     /// The static program that prints the time at which its main() started.
     #[arg(long)]
     stamp: PathBuf,
+    /// The program of `cstart.c`, with which a start without a prepared sandbox is compared.
+    #[arg(long)]
+    cstart: Option<PathBuf>,
     /// The `shoal` binary whose daemon is measured.
     #[arg(long)]
     shoal: Option<PathBuf>,
@@ -510,6 +513,12 @@ fn start_plan(options: &Options, config: Value) -> Result<start::Plan> {
         shoal: options.shoal()?.to_owned(),
         stamp: fs::canonicalize(&options.stamp)
             .with_context(|| format!("find {}", options.stamp.display()))?,
+        cstart: options
+            .cstart
+            .as_ref()
+            .map(fs::canonicalize)
+            .transpose()
+            .context("find the program of --cstart")?,
         supervisor: std::env::current_exe().context("find the path of this program")?,
         busybox: tools.find("busybox")?,
         cgroup: options.cgroup()?.to_owned(),
@@ -546,6 +555,13 @@ async fn start(options: &Options, config: Value, report: &mut Report) -> Result<
     for peer in start::PEERS {
         report.peers.push(version(&options.tools(), peer)?);
         report.compare(peer, &ours, &sides.remove(peer).unwrap_or_default());
+    }
+    if let Some([cold, reference]) = sides.get(start::CSTART).map(Vec::as_slice) {
+        report.compare_paired(
+            start::CSTART,
+            std::slice::from_ref(cold),
+            std::slice::from_ref(reference),
+        );
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! All runtimes run in one sandbox in interleaved rounds, so that other load on the machine affects them equally.
 
 mod bundle;
+mod cstart;
 mod oci;
 mod ours;
 
@@ -31,6 +32,8 @@ use ours::OurRuntime;
 /// The pause between two starts, so that one container does not pay for the kernel's deferred work from the previous one.
 const GAP: Duration = Duration::from_millis(20);
 
+const COLD: &str = "container start → main(), no prepared sandbox";
+
 /// The first argument that makes this program run the measurement inside a sandbox.
 pub(crate) const INSIDE: &str = "start-inside";
 
@@ -50,6 +53,8 @@ pub(crate) struct Plan {
     pub(crate) supervisor: PathBuf,
     /// The static program of `stamp.c`.
     pub(crate) stamp: PathBuf,
+    /// The program of `cstart.c`.
+    pub(crate) cstart: Option<PathBuf>,
     pub(crate) busybox: PathBuf,
     /// The parent of the containers' cgroups.
     pub(crate) cgroup: String,
@@ -62,6 +67,8 @@ pub(crate) type Sides = BTreeMap<String, Vec<Series>>;
 
 pub(crate) const OURS: &str = "shoal";
 pub(crate) const PEERS: [&str; 2] = ["crun", "runc"];
+/// This side has a pair of series: Shoal's and the C program's.
+pub(crate) const CSTART: &str = "cstart.c";
 
 /// Runs [`inside`] in a sandbox and returns its results.
 pub(crate) async fn measure(plan: &Plan) -> Result<Sides> {
@@ -125,10 +132,7 @@ async fn rounds(
         .map(|name| (name, Series::new("start → exit → deleted", Unit::Millis)))
         .collect();
     let mut cold = [
-        Series::new(
-            "container start → main(), no prepared sandbox",
-            Unit::Millis,
-        ),
+        Series::new(COLD, Unit::Millis),
         Series::new("start → exit → deleted, no prepared sandbox", Unit::Millis),
         Series::new("shoal oci run, until it exits", Unit::Millis),
     ];
@@ -182,6 +186,10 @@ async fn rounds(
     }
     for (name, series) in main.into_iter().chain(whole) {
         sides.entry(name.to_owned()).or_default().push(series);
+    }
+    if let Some(program) = &plan.cstart {
+        let pair = cstart::compare(program, plan, ours, deadline.share(0.5)).await?;
+        sides.insert(CSTART.to_owned(), pair.into());
     }
     for parallel in &plan.parallel {
         let case = format!("containers run and deleted per second, concurrency {parallel}");

@@ -29,6 +29,9 @@ const PROBE_SECONDS: u32 = 3;
 /// The listen backlog, large enough for all agents of a large cluster after a manager's restart.
 /// The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
+/// The largest segment in both directions. It fits a path of 1420 bytes, so a narrow link that
+/// reports no ICMP errors, as at many homes, stalls neither a handshake nor an image transfer.
+const MAX_SEGMENT: u32 = 1360;
 
 /// Retransmits six times at a constant interval before exponential backoff starts. These
 /// connections send little data, so no later segment reveals a loss to the sender.
@@ -80,6 +83,9 @@ async fn connect_to(target: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket_for(target)?;
     socket.set_nodelay(true)?;
     watch_peer(&socket)?;
+    if !target.ip().is_loopback() {
+        setsockopt(&socket, sockopt::TcpMaxSeg, &MAX_SEGMENT)?;
+    }
     socket.connect(target).await
 }
 

@@ -202,6 +202,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
             silent: BTreeSet::new(),
             keys: None,
             has_peers_without_proxy: false,
+            behind_nat: BTreeSet::new(),
         }),
     };
     vec![state(0), state(1)]

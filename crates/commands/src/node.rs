@@ -202,6 +202,13 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     table::print(&format, args.quiet, &COLUMNS, &rows)?;
 
     for node in nodes.iter().filter(|_| !args.quiet) {
+        if !node.status.lan_addr.is_empty() {
+            let (name, status) = (node.name(), &node.status);
+            output::note(printable::one_line(&format!(
+                "Node {name} ({}) is behind NAT at {}.",
+                status.lan_addr, status.addr
+            )));
+        }
         if let Some(cause) = node.sickness() {
             let warning = format!("WARNING: node {} is sick: {cause}", node.name());
             output::note(printable::one_line(&warning));
@@ -349,6 +356,7 @@ fn pretty(node: &Node) -> String {
         human::capitalized(node.spec.availability.as_str()),
     );
     page.optional(" Address:", &node.status.addr);
+    page.optional(" Behind NAT:", &node.status.lan_addr);
     if let Some(manager) = &node.manager_status {
         page.line("Manager Status:", "");
         page.line(" Address:", &manager.addr);

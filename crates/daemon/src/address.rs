@@ -153,7 +153,9 @@ fn split<'a>(
 }
 
 /// Returns the source address that the machine uses to reach other hosts, or else its only address.
-fn default_address<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, AddressError> {
+pub(crate) fn default_address<'a>(
+    toward: impl IntoIterator<Item = &'a str>,
+) -> Result<IpAddr, AddressError> {
     let source = |target: &str| {
         let target: SocketAddr = target.parse().ok()?;
         let any: IpAddr = match target {

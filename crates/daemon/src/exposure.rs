@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use shoal_api_types::wire::TRAFFIC_EXPOSED;
-use shoal_types::object::NodeDescription;
+use shoal_types::{nat::NEEDS_ENCRYPTION, object::NodeDescription};
 
 use crate::advertise::is_external;
 
@@ -48,6 +48,11 @@ pub(crate) fn warnings(
         ));
     }
     warnings
+}
+
+/// Returns the warning about the node at `addr` behind NAT, in such a swarm.
+pub(crate) fn nat_warning(addr: IpAddr) -> String {
+    format!("{TRAFFIC_EXPOSED} does not reach {addr}. That node {NEEDS_ENCRYPTION}")
 }
 
 #[cfg(test)]

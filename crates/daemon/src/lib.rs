@@ -73,6 +73,7 @@ pub use self::{
     config::{Config, Reload},
     listen::{Address, DEFAULT_SOCKET},
     logging::{LogConfig, log_warnings_as_json},
+    node::{check_nat, source_address},
 };
 use self::{
     advertise::Addresses,

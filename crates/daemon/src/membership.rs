@@ -233,7 +233,15 @@ impl Membership for SwarmMembership {
         }
 
         let peers: Vec<IpAddr> = set.peers.iter().map(|peer| peer.addr).collect();
-        exposure::warnings(&agent.description(), &peers, &self.unfiltered)
+        let mut warnings = exposure::warnings(&agent.description(), &peers, &self.unfiltered);
+        warnings.extend(
+            set.extensions
+                .behind_nat
+                .iter()
+                .copied()
+                .map(exposure::nat_warning),
+        );
+        warnings
     }
 
     fn fault(&self) -> Option<shoal_types::object::NodeFault> {

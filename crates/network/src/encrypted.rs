@@ -48,6 +48,11 @@ pub(crate) fn port(port: u16) -> u16 {
     port.saturating_add(1)
 }
 
+/// Whether the kernel supports WireGuard. The query loads the module.
+pub fn host_has_wireguard() -> bool {
+    Socket::generic().is_ok_and(|mut socket| matches!(socket.wireguard_family(), Ok(Some(_))))
+}
+
 /// Returns the MTU inside the tunnel for an underlay MTU of `width`.
 pub(crate) fn mtu(width: u32, local: IpAddr) -> u32 {
     let overhead = OVERHEAD + header_bytes(local);
@@ -84,7 +89,10 @@ impl Desired {
             is_apart,
             peers: keys
                 .iter()
-                .map(|(node, key)| (*key, SocketAddr::new(*node, port)))
+                .map(|(node, key)| {
+                    let port = if overlay.can_dial(*node) { port } else { 0 };
+                    (*key, SocketAddr::new(*node, port))
+                })
                 .collect(),
         })
     }

@@ -64,6 +64,7 @@ pub use bridge::bridge_names;
 pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};
+pub use encrypted::host_has_wireguard;
 pub use error::{ApplyError, AttachError, ParentError, Refusal};
 pub use fence::Fence;
 pub use host::{Blocked, blocked_ranges};

@@ -289,6 +289,15 @@ pub struct Overlay {
     /// Whether a peer may run a release that has no IPv6 proxy. It forwards IPv6 clients of the routing mesh to the derived
     /// addresses of this node's containers.
     pub has_peers_without_proxy: bool,
+    /// The nodes that are behind NAT, which may include this one. They share a LAN.
+    pub behind_nat: BTreeSet<IpAddr>,
+}
+
+impl Overlay {
+    /// Whether packets can be sent to the address `peer`. Otherwise that node must send first.
+    pub(crate) fn can_dial(&self, peer: IpAddr) -> bool {
+        !self.behind_nat.contains(&peer) || self.behind_nat.contains(&self.local)
+    }
 }
 
 /// A virtual IP that balances connections across its backends. It forwards every protocol and port to the same port on a

@@ -17,6 +17,18 @@ const OVERHEAD: u32 = 14 + 8 + 8;
 /// The smallest packet that IPv4 carries in one piece (RFC 791).
 const LEAST_MTU: u32 = 68;
 
+/// The assumed path MTU of a node behind NAT. Home links are often narrower than their LAN, and
+/// report no ICMP errors. This fits `PPPoE` and DS-Lite, and leaves containers enough for IPv6.
+const BEHIND_NAT: u32 = 1420;
+
+/// Returns the limit that NAT sets for the packets of `node`.
+fn nat_limit(state: &NetworkState, node: IpAddr) -> u32 {
+    match &state.overlay {
+        Some(overlay) if overlay.behind_nat.contains(&node) => BEHIND_NAT,
+        _ => u32::MAX,
+    }
+}
+
 /// Returns the MTU inside the tunnel, for an underlay MTU of `underlay` and this address's IP version.
 fn mtu(underlay: u32, local: IpAddr) -> u32 {
     let overhead = OVERHEAD + header_bytes(local);
@@ -52,9 +64,11 @@ impl Mtu {
             (Some(told), _) if !is_overlay => u32::from(told).max(LEAST_MTU),
             (Some(told), local) => {
                 let local = local.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-                inside(state, told.into(), local)
+                inside(state, nat_limit(state, local).min(told.into()), local)
             }
-            (None, Some(local)) => inside(state, self.width(local), local),
+            (None, Some(local)) => {
+                inside(state, nat_limit(state, local).min(self.width(local)), local)
+            }
             (None, None) => self.out,
         }
     }
@@ -66,7 +80,8 @@ impl Mtu {
 
     /// Returns the MTU for packets to containers on `node`, if it is below the containers' own MTU.
     pub(crate) fn towards(&self, state: &NetworkState, node: IpAddr) -> Option<u32> {
-        let carried = inside(state, *self.narrow.get(&node)?, node);
+        let probed = self.narrow.get(&node).copied().unwrap_or(u32::MAX);
+        let carried = inside(state, nat_limit(state, node).min(probed), node);
         (carried < self.of(state)).then_some(carried)
     }
 

@@ -64,6 +64,7 @@ impl Paths {
         let due: Vec<IpAddr> = overlay
             .peers
             .iter()
+            .filter(|peer| overlay.can_dial(**peer))
             .filter(|peer| again || !self.asked.contains(peer))
             .copied()
             .collect();

@@ -93,13 +93,22 @@ pub async fn connect_to_join(
     addr: &str,
     digest: [u8; 32],
 ) -> Result<(Stream, Vec<u8>), ConnectError> {
+    connect_by_token(addr, digest, Purpose::Join).await
+}
+
+/// Like [`connect_to_join`], for any purpose that needs no certificate.
+pub async fn connect_by_token(
+    addr: &str,
+    digest: [u8; 32],
+    purpose: Purpose,
+) -> Result<(Stream, Vec<u8>), ConnectError> {
     let check = |chain: &[CertificateDer<'_>]| {
         check_manager(addr, chain, None, None)?;
         let root = tls::find_root(chain, digest).expect("the handshake found it");
         Ok(root.to_vec())
     };
     let config = Arc::new(tls::joining_config(digest));
-    let (stream, admission, root) = open(addr, config, Some(digest), Purpose::Join, check).await?;
+    let (stream, admission, root) = open(addr, config, Some(digest), purpose, check).await?;
     check_admission(addr, admission, None)?;
     Ok((stream, root))
 }

@@ -123,6 +123,8 @@ extensions! {
         /// The stacks whose removal ended without this node, each with its time. The node may still
         /// have their logs, which a later stack of the same name must not see.
         130 => missed_removals: BTreeMap<String, crate::Timestamp>, level WORKFLOWS;
+        /// See [`Node::is_behind_nat`](crate::object::Node::is_behind_nat).
+        245 => joined_behind_nat: bool, level CHANGES;
     }
 
     /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every storage format can encode these fields,
@@ -186,6 +188,8 @@ extensions! {
         230 => silent_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
         /// The running tasks that have lost a process because the node ran out of memory.
         240 => starved_tasks: std::collections::BTreeSet<crate::TaskId>, level BASE;
+        /// Set only in a join request, after a [check](crate::nat::NatCheck).
+        245 => joins_behind_nat: bool, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -346,6 +350,8 @@ extensions! {
         192 => log_limit: u64, level CHANGES;
         /// If set, the node keeps probing its routed tasks. Holds those that do not answer a router.
         230 => silent_tasks: Option<std::collections::BTreeSet<crate::TaskId>>, level ROUTES;
+        /// The data path addresses of the nodes behind NAT, which may include this node.
+        245 => behind_nat: std::collections::BTreeSet<std::net::IpAddr>, level CHANGES;
     }
 }
 

@@ -19,6 +19,7 @@ pub mod host_path;
 mod id;
 pub mod image;
 pub mod metrics;
+pub mod nat;
 pub mod object;
 mod one_off;
 pub mod project_files;

@@ -60,7 +60,7 @@ pub use self::{
 /// The first frame of a connection on the cluster port, which selects its protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// One [`JoinRequest`] and its [`JoinAnswer`]. The only one that needs no certificate.
+    /// One [`JoinRequest`] and its [`JoinAnswer`]. It needs no certificate.
     Join,
     /// One [`RenewRequest`] and its [`JoinAnswer`].
     Renew,
@@ -78,6 +78,9 @@ pub enum Purpose {
     Farewell,
     /// One [`ImageRequest`] and its [`ImageAnswer`]. Sent only after [`ManagerMessage::ServesImages`].
     Image,
+    /// One [`NatCheck`](crate::nat::NatCheck) and its answer. It needs no certificate. Managers
+    /// up to release 0.4.0 refuse it.
+    NatCheck,
 }
 
 /// A separate connection for one class of Raft messages, so that they do not wait behind others.

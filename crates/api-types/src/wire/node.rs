@@ -62,6 +62,9 @@ object! {
         state: NodeState = "State" omitempty;
         message: String = "Message" omitempty;
         addr: String = "Addr" omitempty;
+        /// The node's own address if it is behind NAT; `Addr` is then that of its router. Docker
+        /// lacks this field.
+        lan_addr: String = "LANAddr" omitempty;
     }
 
     /// The options of a retirement's next step. Docker lacks this object.

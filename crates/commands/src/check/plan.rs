@@ -23,6 +23,7 @@ pub(super) type Container = Result<String, Outcome>;
 pub(super) struct Site {
     pub(super) id: String,
     pub(super) name: String,
+    /// `None` behind NAT.
     pub(super) address: Option<IpAddr>,
     /// The cluster port, if the node is a manager.
     pub(super) manager: Option<SocketAddr>,

@@ -337,6 +337,9 @@ fn inbound(layout: &Layout, index: usize, answers: &Answers) -> Outcome {
     let Some(client) = layout.peers(index).next_back() else {
         return Skipped(ALONE.to_owned());
     };
+    if layout.sites[index].address.is_none() {
+        return Skipped("the node is behind NAT".to_owned());
+    }
     let Some(address) = layout.public_port(&layout.sites[index]) else {
         return Skipped(NO_INGRESS.to_owned());
     };

@@ -238,7 +238,12 @@ impl Setup {
             } else {
                 node.name().to_owned()
             },
-            address: node.status.addr.parse().ok(),
+            address: node
+                .status
+                .addr
+                .parse()
+                .ok()
+                .filter(|_| node.status.lan_addr.is_empty()),
             manager: node
                 .manager_status
                 .as_ref()

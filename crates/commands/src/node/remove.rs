@@ -83,6 +83,7 @@ fn has_rejoined_as(old: &Node, new: &Node) -> bool {
     old.id != new.id
         && old.description.hostname == new.description.hostname
         && old.status.addr == new.status.addr
+        && old.status.lan_addr == new.status.lan_addr
         && old.status.state != NodeState::Ready
         && new.status.state == NodeState::Ready
 }

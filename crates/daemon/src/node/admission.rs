@@ -13,6 +13,7 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
+    nat::Reach,
     object::NodeDescription,
     spec::Availability,
     text::error_chain,
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// The timeout for one request to a manager.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long requests are repeated while the swarm has no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long requests are repeated while no manager answers.
@@ -181,7 +182,7 @@ fn path(dirs: &Directories) -> PathBuf {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum AskOneError {
+pub(super) enum AskOneError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("{addr}")]
@@ -208,8 +209,14 @@ async fn ask_one(
     token: &JoinToken,
     request: &JoinRequest,
 ) -> Result<JoinAnswer, AskOneError> {
+    let mut request = request.clone();
+    if let Some(local) = request.description.data_addr {
+        let reach = Box::pin(super::nat::check(addr, token, local)).await?;
+        request.description.extensions.joins_behind_nat = matches!(reach, Reach::BehindNat(_));
+    }
+
     let (stream, _root) = cluster::connect_to_join(addr, token.digest).await?;
-    let answer = cluster::ask(stream, request, REQUEST_TIMEOUT).await;
+    let answer = cluster::ask(stream, &request, REQUEST_TIMEOUT).await;
     answer.map_err(|source| AskOneError::Ask {
         addr: addr.to_owned(),
         source,

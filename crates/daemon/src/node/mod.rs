@@ -5,8 +5,10 @@ mod error;
 mod init;
 mod join;
 mod lifecycle;
+mod nat;
 mod state;
 
+pub use self::nat::{check_nat, source_address};
 pub(crate) use self::{
     admission::JoinParams,
     error::{InitError, JoinError, LeaveError},

@@ -98,6 +98,7 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
             state: node.status.state.as_str().into(),
             message: node.status.message.clone(),
             addr: node.status.addr.clone(),
+            lan_addr: node.lan_addr().map(|ip| ip.to_string()).unwrap_or_default(),
         },
         manager_status: node.manager.as_ref().map(|manager| wire::ManagerStatus {
             leader: swarm.leader == Some(node.id),

@@ -12,7 +12,8 @@ use shoal_transport::{
     token::same_secret,
 };
 use shoal_types::{
-    NodeId, Timestamp,
+    NodeCause, NodeId, Timestamp,
+    nat::{LayoutError, Site},
     object::{Node, NodeState, Trust},
     spec::Role,
     wire::{Accepted, JoinAnswer, JoinRequest, RenewRequest},
@@ -25,7 +26,7 @@ use super::{
 use crate::dispatch;
 
 /// The time that a node has to send its request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Certificates are backdated by an hour, and nothing else depends on closer agreement of the clocks.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_mins(30);
@@ -48,13 +49,15 @@ async fn decide_join(port: &Port, remote: SocketAddr, request: JoinRequest) -> J
     }
     let state = port.store.state();
     let now = clock::now();
-    let role = match check_join(&state, &request, now) {
+    let role = match check_join(&state, &request, remote, now) {
         Ok(role) => role,
         Err(error) => return refused(error.to_string()),
     };
     let mut node = Node::new(request.node, role, request.description, now);
     node.spec.availability = request.availability;
     node.status.addr = remote.ip().to_string();
+    node.extensions.joined_behind_nat =
+        std::mem::take(&mut node.description.extensions.joins_behind_nat);
     let created = port.store.propose(Command {
         at: now,
         changes: vec![Change::CreateNode(Box::new(node))],
@@ -108,6 +111,8 @@ enum JoinError {
         shoal_types::NO_WIREGUARD
     )]
     NoWireGuard,
+    #[error(transparent)]
+    Layout(#[from] LayoutError),
     #[error(
         "node {node} ({hostname}) is already in this swarm with the address {addr}; give this node another address with \
          --advertise-addr or --data-path-addr"
@@ -120,7 +125,12 @@ enum JoinError {
 }
 
 /// Returns the role that the request's secret grants.
-fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Role, JoinError> {
+fn check_join(
+    state: &State,
+    request: &JoinRequest,
+    remote: SocketAddr,
+    now: Timestamp,
+) -> Result<Role, JoinError> {
     let cluster = state.cluster().ok_or(JoinError::NoCluster)?;
     let role = role_of(&cluster.trust, &request.secret).ok_or(JoinError::Token)?;
     let difference = now.since(request.now).max(request.now.since(now));
@@ -138,6 +148,19 @@ fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Ro
         return Err(JoinError::NoWireGuard);
     }
     if let Some(data_addr) = request.description.data_addr {
+        let is_behind_nat = request.description.extensions.joins_behind_nat;
+        let site = Site {
+            name: &request.description.hostname,
+            data_addr,
+            outside: is_behind_nat.then(|| remote.ip().to_canonical()),
+            is_manager: role == Role::Manager,
+        };
+        let others = state
+            .nodes()
+            .filter(|node| node.status.cause() != Some(NodeCause::Left))
+            .filter_map(|node| Site::of(node));
+        site.check(&others.collect::<Vec<_>>())?;
+
         let taken = state.nodes().find(|other| {
             other.description.data_addr == Some(data_addr) && other.status.state == NodeState::Ready
         });
@@ -152,7 +175,7 @@ fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Ro
     Ok(role)
 }
 
-fn role_of(trust: &Trust, secret: &[u8; 16]) -> Option<Role> {
+pub(super) fn role_of(trust: &Trust, secret: &[u8; 16]) -> Option<Role> {
     if trust.root_key.is_empty() {
         return None;
     }

@@ -10,6 +10,7 @@ mod image_sources;
 mod images;
 mod join;
 mod member;
+mod nat;
 pub(crate) mod no_quorum;
 mod peers;
 mod pool;

@@ -45,6 +45,7 @@ impl Port {
         let result = match (purpose, identity) {
             (Purpose::Join, None) => join::join(self, remote, stream).await,
             (Purpose::Join, Some(caller)) => join::rejoin(self, &caller, stream).await,
+            (Purpose::NatCheck, _) => super::nat::serve(self, remote, stream).await,
             (Purpose::Renew, Some(caller)) => join::renew(self, &caller, stream).await,
             (Purpose::Session, Some(caller)) => {
                 let from = Caller {

@@ -85,6 +85,9 @@ impl Control {
             if encrypt && !state.encrypts_traffic() {
                 check_wireguard(&state)?;
             }
+            if !encrypt && state.encrypts_traffic() {
+                check_no_nat(&state)?;
+            }
             cluster.extensions.encrypt_traffic = encrypt;
         }
         // An outdated spec has an outdated `ForceRotate`, and must fail as out of sequence.
@@ -114,6 +117,18 @@ impl Control {
         self.propose(Change::UpdateCluster { version, cluster })
             .await
     }
+}
+
+/// Fails if unencrypted traffic would not reach a node.
+fn check_no_nat(state: &State) -> Result<(), ControlError> {
+    let Some(node) = state.nodes().find(|node| node.is_behind_nat()) else {
+        return Ok(());
+    };
+    Err(ControlError::precondition(format!(
+        "encryption must stay on, because only encrypted traffic reaches node {} behind NAT: \
+         remove that node first",
+        node.description.hostname
+    )))
 }
 
 /// Fails if encryption would disconnect a node.

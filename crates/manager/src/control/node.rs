@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use shoal_raft_store::{Applied, Change, MembershipError, ProposeError, State};
 use shoal_types::{
     NodeId, RaftId, Version,
+    nat::LayoutError,
     object::{Node, NodeState},
     spec::{NodeSpec, Role},
 };
@@ -26,6 +27,10 @@ impl Control {
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let node = state.existing_node(id)?;
+        if node.is_behind_nat() && !node.is_manager() && spec.role == Role::Manager {
+            let name = node.description.hostname.clone();
+            return Err(ControlError::precondition(LayoutError::Manager(name)));
+        }
         if node.is_manager() && spec.role == Role::Worker {
             let managers = state.nodes().filter(|node| node.is_manager()).count();
             if managers == 1 {

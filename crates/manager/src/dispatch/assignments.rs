@@ -50,6 +50,7 @@ struct NodeList {
     /// Includes nodes that are down, because their containers and connections may outlive their daemon.
     peers: Vec<DataPeer>,
     all_proxy_ipv6: bool,
+    behind_nat: BTreeSet<std::net::IpAddr>,
     /// The tasks that do not answer some router, or `None` if a node is too old to probe them.
     silent_tasks: Option<BTreeSet<TaskId>>,
 }
@@ -67,6 +68,7 @@ impl NodeList {
         Self {
             managers: managers(state),
             peers: state.nodes().filter_map(peer).collect(),
+            behind_nat: state.nodes().filter_map(|node| node.lan_addr()).collect(),
             all_proxy_ipv6: state.supports(FeatureLevel::NETWORKS),
             silent_tasks: state
                 .supports(FeatureLevel::CHANGES)
@@ -259,6 +261,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     }
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
     extensions.silent_tasks = nodes.silent_among(&tasks);
+    extensions.behind_nat.clone_from(&nodes.behind_nat);
     extensions.is_drill = state.is_drill();
     Assignments {
         generation: generation(state),

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use shoal_types::{
     NodeCause, Timestamp,
+    nat::{NEEDS_ENCRYPTION, Site},
     object::{Node, NodeState, kind},
     spec::{Availability, PublishMode},
     wire::RouterStatus,
@@ -193,6 +194,25 @@ fn check_ahead(findings: &mut Findings<'_>, node: &Node) {
     }
 }
 
+/// Continues the sentence that `observer` cannot reach `node` at `addr`.
+fn explain_silence(node: &Node, observer: &Node, addr: IpAddr, port: u16) -> String {
+    if node.is_behind_nat() != observer.is_behind_nat() {
+        let public = if node.is_behind_nat() { observer } else { node };
+        let name = &public.description.hostname;
+        return format!(" through NAT. Open UDP port {port} of {name} to all addresses");
+    }
+    if let Some((own, other)) = Site::of(node).zip(Site::of(observer))
+        && let Err(error) = own.check(&[other])
+    {
+        return format!(": {error}");
+    }
+
+    format!(
+        " at {addr}, UDP port {port}. Open that port between the nodes. If a node's address has \
+         changed, restore the address, or run the join command there with the new --advertise-addr"
+    )
+}
+
 /// Finds the nodes that reach the leader, but do not answer other nodes through the overlay.
 fn check_overlay(findings: &mut Findings<'_>) {
     let state = findings.state;
@@ -232,10 +252,22 @@ fn check_overlay(findings: &mut Findings<'_>) {
             continue;
         }
 
+        if node.is_behind_nat() && !state.encrypts_traffic() {
+            let (name, command) = (node_name(state, node), "shoal swarm update --encrypt");
+            findings.add(
+                ProblemKind::OverlayBroken,
+                &name,
+                NEEDS_ENCRYPTION,
+                command.to_owned(),
+            );
+            continue;
+        }
+
         // An isolated node reports all others, so each broken path counts for its worse end.
         let own = observers_of(node);
         let observer = own
             .iter()
+            .filter(|other| state.encrypts_traffic() || !other.is_behind_nat())
             .find(|other| observers_of(other).len() <= own.len());
         let (Some(observer), Some(addr)) = (observer, node.description.data_addr) else {
             continue;
@@ -244,9 +276,9 @@ fn check_overlay(findings: &mut Findings<'_>) {
         let port = state.cluster().map_or(0, |cluster| cluster.data_path_port);
         let port = port.saturating_add(state.encrypts_traffic().into());
         let message = format!(
-            "containers on {} cannot reach it at {addr}, UDP port {port}. Open that port between the nodes. If a node's address \
-             has changed, restore the address, or run the join command there with the new --advertise-addr",
-            node_name(state, observer)
+            "containers on {} cannot reach it{}",
+            node_name(state, observer),
+            explain_silence(node, observer, addr, port)
         );
         findings
             .add(

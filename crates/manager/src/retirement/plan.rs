@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, TaskId, Timestamp,
+    nat::LayoutError,
     object::{Node, NodeState},
     spec::{Availability, NodeSpec, Role},
 };
@@ -141,7 +142,7 @@ fn replace_manager<'a>(
     // The newest worker is most likely the server that was added as the replacement.
     let successor = workers
         .into_iter()
-        .filter(|own| is_healthy(own) && takes_new_tasks(own))
+        .filter(|own| is_healthy(own) && takes_new_tasks(own) && !own.is_behind_nat())
         .max_by_key(|own| (own.meta.created_at, own.id))
         .filter(|_| managers.iter().all(|own| Some(own.id) != promoted));
     managers.extend(successor);
@@ -149,8 +150,12 @@ fn replace_manager<'a>(
     // A sick manager may not vote, but one of several sick ones must be the first to go.
     let votes = |own: &Node| !is_lost(state, own.id) && (is_healthy(own) || !is_healthy(node));
     if managers.iter().filter(|own| votes(own)).count() * 2 <= managers.len() {
+        let behind_nat = state.nodes().find(|own| own.is_behind_nat());
+        let nat = behind_nat.map_or_else(String::new, |own| {
+            format!(". {}", LayoutError::Manager(node_name(state, own.id)))
+        });
         return Err(ControlError::precondition(format!(
-            "without {}, the swarm would have no quorum of managers. Retire those that are down or sick first, or add a server: shoal node add USER@HOST",
+            "without {}, the swarm would have no quorum of managers. Retire those that are down or sick first, or add a server: shoal node add USER@HOST{nat}",
             node_name(state, node.id)
         )));
     }

@@ -80,6 +80,7 @@ pub(crate) struct Device {
     /// The UDP port to listen on.
     pub(crate) port: u16,
     /// Each peer's endpoint. Its IP address is also the peer's only allowed address inside the tunnel.
+    /// With port 0, the kernel learns the endpoint from the peer's first packet.
     pub(crate) peers: BTreeMap<TunnelKey, SocketAddr>,
 }
 
@@ -188,9 +189,11 @@ fn remove(batch: &mut Batch, key: TunnelKey) {
 
 fn set(batch: &mut Batch, key: TunnelKey, at: SocketAddr) {
     batch.nest(0, |b| {
+        if at.port() != 0 {
+            b.attr(WGPEER_A_ENDPOINT, &sockaddr(at));
+        }
         b.attr(WGPEER_A_PUBLIC_KEY, &key.0)
             .attr_u32(WGPEER_A_FLAGS, WGPEER_F_REPLACE_ALLOWEDIPS)
-            .attr(WGPEER_A_ENDPOINT, &sockaddr(at))
             .attr(
                 WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL,
                 &KEEP_ALIVE.to_ne_bytes(),

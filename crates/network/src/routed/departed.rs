@@ -80,6 +80,7 @@ mod tests {
                 silent: nodes(silent),
                 keys: None,
                 has_peers_without_proxy: false,
+                behind_nat: BTreeSet::new(),
             }),
         }
     }

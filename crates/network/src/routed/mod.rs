@@ -357,7 +357,9 @@ fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
 fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
     let of = |state: &NetworkState| {
         let (subnet, gateway) = (state.subnet, state.gateway);
-        let tunnel = state.tunnel().map(|to| (identity(to), to.local));
+        let tunnel = state
+            .tunnel()
+            .map(|to| (identity(to), to.local, to.behind_nat.clone()));
         (
             subnet,
             gateway,

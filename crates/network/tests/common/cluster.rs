@@ -100,6 +100,7 @@ impl Cluster {
             silent: BTreeSet::new(),
             keys: None,
             has_peers_without_proxy: false,
+            behind_nat: BTreeSet::new(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::{
 use shoal_engine::datapath::Overlay;
 use shoal_types::{
     NetworkId, NodeId, TunnelKey,
+    nat::NEEDS_ENCRYPTION,
     wire::{Assignments, NetworkAssignment},
 };
 
@@ -29,6 +30,8 @@ pub struct Nodes {
     are_probes_encrypted: bool,
     /// Whether every node can proxy IPv6 clients.
     all_proxy_ipv6: bool,
+    /// The data addresses of the nodes behind NAT, which may include this node.
+    behind_nat: BTreeSet<IpAddr>,
     /// Messages that explain why certain peers are unreachable.
     pub problems: Vec<String>,
 }
@@ -52,6 +55,9 @@ impl Nodes {
             }
         };
         nodes.here = Some((local, port));
+        nodes
+            .behind_nat
+            .clone_from(&assignments.extensions.behind_nat);
         nodes.all_proxy_ipv6 = assignments.extensions.all_nodes_proxy_ipv6;
         for peer in &assignments.peers {
             let addr = peer.addr;
@@ -108,20 +114,34 @@ impl Nodes {
     /// Keeps new connections away from the `silent` nodes, as long as other backends remain.
     #[must_use]
     pub fn avoiding(mut self, silent: &BTreeSet<IpAddr>) -> Self {
-        let port = self.here.map_or(0, |(_, port)| port);
-        let port = port.saturating_add(self.are_probes_encrypted.into());
         for (node, addr) in self.peers.iter().filter(|(_, addr)| silent.contains(addr)) {
             self.silent.insert(*addr);
             // A node that the managers consider down is not expected to answer probes.
             if self.down.contains(node) {
                 continue;
             }
-            self.problems.push(format!(
-                "node {node} does not answer at {addr}, UDP port {port}: new connections go to containers \
-                 on other nodes where possible"
-            ));
+            self.problems.push(self.explain_silence(*node, *addr));
         }
         self
+    }
+
+    fn explain_silence(&self, node: NodeId, addr: IpAddr) -> String {
+        let (local, port) = self.here.unwrap_or((addr, 0));
+        let port = port.saturating_add(self.are_probes_encrypted.into());
+        let sides = [local, addr].map(|addr| self.behind_nat.contains(&addr));
+        match (sides, self.are_probes_encrypted) {
+            ([true, false], false) => {
+                format!("node {node} does not answer: this node {NEEDS_ENCRYPTION}")
+            }
+            ([false, true], false) => format!("node {node} {NEEDS_ENCRYPTION}"),
+            ([false, true], true) => format!(
+                "node {node} behind NAT does not answer: open UDP port {port} of this node to all addresses"
+            ),
+            _ => format!(
+                "node {node} does not answer at {addr}, UDP port {port}: new connections go to containers \
+                 on other nodes where possible"
+            ),
+        }
     }
 
     pub(super) fn overlay(&self, network: &NetworkAssignment) -> Option<Overlay> {
@@ -154,6 +174,7 @@ impl Nodes {
             silent: self.silent.clone(),
             keys: network.encrypted.then(|| keys.collect()),
             has_peers_without_proxy: !self.all_proxy_ipv6,
+            behind_nat: self.behind_nat.clone(),
         })
     }
 

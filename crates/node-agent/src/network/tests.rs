@@ -105,6 +105,7 @@ fn endpoints_on_other_nodes_are_reached_at_those() {
         silent: BTreeSet::new(),
         keys: None,
         has_peers_without_proxy: true,
+        behind_nat: BTreeSet::new(),
     };
     let state = &desired(&set, &BTreeSet::new(), &BTreeMap::new(), &nodes)[0];
     assert_eq!(state.overlay, Some(overlay));

@@ -73,7 +73,11 @@ impl State {
     /// Returns whether `node` runs a router while a route exists.
     pub fn is_router(&self, node: &Node) -> bool {
         let cluster = self.cluster();
-        cluster.is_some_and(|c| Constraint::all_match(&c.extensions.router.constraints, node))
+        cluster.is_some_and(|c| match &c.extensions.router.constraints {
+            // Visitors cannot connect to such a node, so only explicit constraints select it.
+            none if none.is_empty() => !node.is_behind_nat(),
+            constraints => Constraint::all_match(constraints, node),
+        })
     }
 
     /// Returns the nodes that run a router while a route exists, including those that are down.

@@ -68,7 +68,7 @@ pub(super) fn admit(
     }) = certificate
     else {
         return match purpose {
-            Purpose::Join => Ok(None),
+            Purpose::Join | Purpose::NatCheck => Ok(None),
             _ => Err(Refusal::NoCertificate),
         };
     };
@@ -94,6 +94,7 @@ pub(super) fn admit(
     let for_managers = match purpose {
         Purpose::Raft { .. } | Purpose::Api | Purpose::Member => true,
         Purpose::Join
+        | Purpose::NatCheck
         | Purpose::Renew
         | Purpose::Session
         | Purpose::Reply { .. }

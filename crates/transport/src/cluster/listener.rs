@@ -36,7 +36,7 @@ const LINGER_BYTES: u64 = 64 << 10;
 
 /// An accepted connection.
 pub struct Incoming {
-    /// The identity in the node's certificate; `None` only if `purpose` is [`Purpose::Join`].
+    /// The identity in the node's certificate; `None` only if `purpose` needs none.
     pub identity: Option<Identity>,
     /// When that certificate was issued, to the second.
     pub issued: Option<Timestamp>,

@@ -7,7 +7,8 @@ use shoal_manager::{
 };
 use shoal_types::{
     TaskState, Timestamp,
-    object::{Node, NodeState, Service, is_local_host, kind},
+    nat::NEEDS_ENCRYPTION,
+    object::{Network, Node, NodeState, Service, is_local_host, kind},
     spec::Route,
     wire::RouterStatus,
 };
@@ -114,6 +115,12 @@ fn check_routers(state: &State, service: Option<&Service>, reasons: &mut Vec<Str
         reasons.push(reason.to_owned());
     }
     let network = service.and_then(|service| state.route_network(service));
+    let tasks = service.map_or_else(Vec::new, |own| RunningTasks::of(state, own.id).ready);
+    let homes: Vec<&Node> = tasks
+        .iter()
+        .filter_map(|task| Some(&**state.node(&task.node?)?))
+        .collect();
+
     let (mut is_served, mut is_starting) = (false, false);
     for node in state.router_nodes() {
         let name = &node.description.hostname;
@@ -129,11 +136,40 @@ fn check_routers(state: &State, service: Option<&Service>, reasons: &mut Vec<Str
                 "the router on node {name} has no address in network {}: if this persists, use a larger subnet or fewer router nodes",
                 network.spec.name
             ));
+        } else if let Some(cause) = network.and_then(|own| broken_paths(state, own, node, &homes)) {
+            reasons.push(format!(
+                "the router on node {name} reaches no task: {cause}"
+            ));
         } else {
             is_served = true;
         }
     }
     is_served && !is_starting
+}
+
+/// Returns a cause if `router` reaches none of the nodes `homes` in `network`.
+fn broken_paths(
+    state: &State,
+    network: &Network,
+    router: &Node,
+    homes: &[&Node],
+) -> Option<String> {
+    // Nodes probe each other in the ingress network, which then takes another path.
+    if network.spec.is_encrypted() && !state.encrypts_traffic() {
+        return None;
+    }
+
+    let silent = &router.description.extensions.silent_peers;
+    let causes = homes.iter().map(|home| {
+        let name = &home.description.hostname;
+        if home.is_behind_nat() && !router.is_behind_nat() && !state.encrypts_traffic() {
+            return Some(format!("node {name} {NEEDS_ENCRYPTION}"));
+        }
+        silent
+            .contains(&home.description.data_addr?)
+            .then(|| format!("node {name} does not answer it. See shoal status"))
+    });
+    causes.collect::<Option<Vec<_>>>()?.pop()
 }
 
 fn task_problem(state: &State, service: &Service, route: &Route) -> String {

@@ -1,7 +1,7 @@
 //! `shoal node-probe`: reports a server's addresses and tests its paths to other servers, for `shoal node add`.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream, UdpSocket},
     thread,
@@ -18,19 +18,31 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The time to keep sending after every peer is known to be listening.
 const LINGER: Duration = Duration::from_millis(250);
 
+/// As in [`Response::senders`].
+type Senders = BTreeMap<usize, IpAddr>;
+
 pub(crate) fn run() -> Result<()> {
     let input = io::read_to_string(io::stdin()).context("failed to read the request")?;
     let request: Request = serde_json::from_str(&input).context("invalid request")?;
     let ports_in_use = request.ports.iter().copied();
     let ports_in_use = ports_in_use.filter(|port| is_in_use(*port)).collect();
-    let open_paths = match request.local {
+    let (open_paths, senders) = match request.local {
         Some(local) => test(&request, local).context("failed to test the ports")?,
-        None => Vec::new(),
+        None => (Vec::new(), Senders::new()),
     };
+
+    let manager = request.manager.as_ref();
+    let source = shoal_daemon::source_address(manager.map(|(addr, _)| addr.as_str()));
+    let reach = manager.and_then(|(addr, token)| shoal_daemon::check_nat(addr, token, source?));
+
     let response = Response {
         addresses: shoal_daemon::host_addresses(),
         ports_in_use,
         open_paths,
+        senders,
+        source,
+        reach,
+        has_wireguard: shoal_engine::datapath::host_has_wireguard(),
         backups: request
             .repository
             .as_ref()
@@ -49,7 +61,7 @@ fn is_in_use(port: Port) -> bool {
     error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-fn test(request: &Request, local: IpAddr) -> io::Result<Vec<usize>> {
+fn test(request: &Request, local: IpAddr) -> io::Result<(Vec<usize>, Senders)> {
     let deadline = Instant::now() + TIMEOUT;
     thread::scope(|scope| {
         let paths = request.paths.iter().enumerate();
@@ -57,11 +69,12 @@ fn test(request: &Request, local: IpAddr) -> io::Result<Vec<usize>> {
             .filter(|(_, path)| path.port.is_tcp && path.from == local)
             .map(|(index, path)| scope.spawn(move || connects(path, deadline).then_some(index)))
             .collect();
-        let mut open = exchange(request, local, deadline)?;
+        let senders = exchange(request, local, deadline)?;
+        let mut open: Vec<usize> = senders.keys().copied().collect();
         for connection in connections {
             open.extend(connection.join().ok().flatten());
         }
-        Ok(open)
+        Ok((open, senders))
     })
 }
 
@@ -76,7 +89,7 @@ fn connects(path: &Path, deadline: Instant) -> bool {
 }
 
 /// Sends and receives datagrams, and accepts connections, until all peers were heard. Returns the open inbound UDP paths.
-fn exchange(request: &Request, local: IpAddr, mut deadline: Instant) -> io::Result<Vec<usize>> {
+fn exchange(request: &Request, local: IpAddr, mut deadline: Instant) -> io::Result<Senders> {
     let (family, any): (_, IpAddr) = match local {
         IpAddr::V4(_) => (AddressFamily::Inet, Ipv4Addr::UNSPECIFIED.into()),
         IpAddr::V6(_) => (AddressFamily::Inet6, Ipv6Addr::UNSPECIFIED.into()),
@@ -101,9 +114,15 @@ fn exchange(request: &Request, local: IpAddr, mut deadline: Instant) -> io::Resu
         callers.extend(inbound(true).map(|(_, path)| path.from));
     }
     let mut missing: Vec<usize> = inbound(false).map(|(index, _)| index).collect();
+    // A server behind NAT does not hear its public peers, so it cannot know when they listen.
+    let hears_all = request
+        .paths
+        .iter()
+        .filter(|path| !path.port.is_tcp && path.from == local)
+        .all(|sent| inbound(false).any(|(_, path)| path.from == sent.to));
 
     let payload = |index: usize| format!("shoal {:016x} {index:08}", request.nonce);
-    let (mut open, mut buffer, mut next_round) = (Vec::new(), [0; 256], Instant::now());
+    let (mut open, mut buffer, mut next_round) = (Senders::new(), [0; 256], Instant::now());
     while Instant::now() < deadline {
         if Instant::now() >= next_round {
             next_round = Instant::now() + RETRY;
@@ -117,13 +136,13 @@ fn exchange(request: &Request, local: IpAddr, mut deadline: Instant) -> io::Resu
                 callers.remove(&caller.ip());
             }
         }
-        if let Ok(length) = receiver.recv(&mut buffer) {
+        if let Ok((length, from)) = receiver.recv_from(&mut buffer) {
             let matches = |index: &usize| buffer[..length].ends_with(payload(*index).as_bytes());
             if let Some(at) = missing.iter().position(matches) {
-                open.push(missing.swap_remove(at));
+                open.insert(missing.swap_remove(at), from.ip());
             }
         }
-        if missing.is_empty() && callers.is_empty() {
+        if hears_all && missing.is_empty() && callers.is_empty() {
             deadline = deadline.min(Instant::now() + LINGER);
         }
     }

@@ -3,12 +3,16 @@
 //! The client uploads the program that answers, so both sides belong to the same release.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     net::{IpAddr, SocketAddr},
 };
 
 use serde::{Deserialize, Serialize};
-use shoal_types::wire::backup::{Backup, Failure, Repository};
+use shoal_types::{
+    nat::Reach,
+    wire::backup::{Backup, Failure, Repository},
+};
 
 /// The hidden command. It reads a [`Request`] from standard input and writes a [`Response`] to standard output.
 pub const COMMAND: &str = "node-probe";
@@ -25,6 +29,8 @@ pub struct Request {
     pub nonce: u64,
     /// A repository whose backups are listed.
     pub repository: Option<Repository>,
+    /// A manager's address and a join token, to find [`Response::reach`].
+    pub manager: Option<(String, String)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +41,14 @@ pub struct Response {
     /// Indexes into [`Request::paths`]. The sender confirms a TCP path, and the receiver confirms a UDP path.
     pub open_paths: Vec<usize>,
     pub backups: Result<Vec<Backup>, Failure>,
+    /// The source address with which each open inbound UDP path arrived, by its index.
+    #[serde(default)]
+    pub senders: BTreeMap<usize, IpAddr>,
+    /// The server's source address toward the manager, or else on its default route.
+    pub source: Option<IpAddr>,
+    pub reach: Option<Reach>,
+    #[serde(default)]
+    pub has_wireguard: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

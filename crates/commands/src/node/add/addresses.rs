@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, net::IpAddr};
 
+use shoal_types::nat::is_private;
+
 /// The number of networks that are tried, each of which can take a timeout.
 const MAX_CANDIDATES: usize = 4;
 
@@ -9,14 +11,6 @@ const MAX_CANDIDATES: usize = 4;
 const BRIDGES: [&str; 8] = [
     "br-", "cni", "docker", "flannel", "lxc", "lxd", "podman", "virbr",
 ];
-
-pub(super) fn is_private(address: IpAddr) -> bool {
-    match address {
-        // 100.64.0.0/10 is the range of carrier NAT and of VPNs such as Tailscale.
-        IpAddr::V4(v4) => v4.is_private() || v4.to_bits() >> 22 == 0x6440_0000 >> 22,
-        IpAddr::V6(v6) => v6.is_unique_local(),
-    }
-}
 
 /// Returns the addresses that a new node may advertise: those of `interface`, or else all that can lead to other servers.
 pub(super) fn usable(all: &[(String, IpAddr)], interface: Option<&str>) -> Vec<IpAddr> {
@@ -70,7 +64,7 @@ pub(super) fn candidates(servers: &[Vec<IpAddr>], manager: Option<IpAddr>) -> Ve
     candidates
 }
 
-fn common_prefix(a: IpAddr, b: IpAddr) -> u32 {
+pub(super) fn common_prefix(a: IpAddr, b: IpAddr) -> u32 {
     match (a, b) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use shoal_api_types::{client::Client, wire::Node};
+use shoal_api_types::{
+    client::Client,
+    wire::{Availability, Node},
+};
 
 use super::{server::Server, swarm::Swarm};
 use crate::{
@@ -70,6 +73,22 @@ fn report_swarm(swarm: &Swarm) {
     if swarm.is_encrypted() {
         output::note("All traffic between nodes is encrypted.");
     }
+    let (public, inside): (Vec<_>, Vec<_>) = swarm
+        .nodes
+        .iter()
+        .partition(|node| node.status.lan_addr.is_empty());
+    for node in public.iter().filter(|_| !inside.is_empty()) {
+        let (name, address) = (node.name(), &node.status.addr);
+        output::note(format!(
+            "Visitors reach the nodes behind NAT through {name} ({address})."
+        ));
+        if node.spec.availability == Availability::Active {
+            output::note(format!(
+                "  To start no tasks there, run: shoal node update --availability pause {name}"
+            ));
+        }
+    }
+
     for name in repeated_names(&swarm.nodes) {
         output::note(format!(
             "WARNING: several nodes are named {name:?}, so commands need their IDs. Rename a server with \

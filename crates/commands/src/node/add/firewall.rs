@@ -12,6 +12,7 @@ pub(super) struct Peer<'a> {
     pub(super) name: &'a str,
     pub(super) address: IpAddr,
     pub(super) is_member: bool,
+    pub(super) is_behind_nat: bool,
     /// As in [`Survey::firewall`](super::survey::Survey::firewall).
     pub(super) firewall: &'a str,
 }
@@ -33,9 +34,17 @@ pub(super) fn paths(peers: &[Peer<'_>], managers: &[SocketAddr], vxlan: u16) -> 
             add(manager.ip(), Port::tcp(manager.port()));
         }
         for other in peers {
+            // Only WireGuard passes NAT, and only from the inside.
+            let crosses_nat = peer.is_behind_nat != other.is_behind_nat;
+            if crosses_nat && other.is_behind_nat {
+                continue;
+            }
             // A member may drop VXLAN from other addresses, so this path can be tested only after the join.
             let is_filtered = other.is_member && !peer.is_member;
-            for port in data_ports(vxlan).into_iter().skip(is_filtered.into()) {
+            for port in data_ports(vxlan)
+                .into_iter()
+                .skip((is_filtered || crosses_nat).into())
+            {
                 add(other.address, port);
             }
         }
@@ -52,18 +61,26 @@ pub(super) fn advice(peers: &[Peer<'_>], closed: &[Path]) -> String {
     }
     let find = |address: IpAddr| peers.iter().find(|peer| peer.address == address);
     let label = |address: &IpAddr| match find(*address) {
+        Some(peer) if peer.is_behind_nat => format!("{} ({address}, behind NAT)", peer.name),
         Some(peer) => format!("{} ({address})", peer.name),
         None => format!("the manager at {address}"),
     };
+    let is_behind_nat = |address| find(address).is_some_and(|peer| peer.is_behind_nat);
     let mut lines = Vec::new();
     for (to, ports) in by_destination {
         let firewall = find(to).map_or("", |peer| peer.firewall);
         let mut commands = Vec::new();
         for (port, sources) in ports {
             let names: Vec<String> = sources.iter().map(label).collect();
-            let (to, names) = (label(&to), names.join(", "));
-            lines.push(format!("{to} does not receive {port} from {names}"));
-            let rules = sources.iter().map(|from| rule(firewall, *from, port));
+            let (name, names) = (label(&to), names.join(", "));
+            lines.push(format!("{name} does not receive {port} from {names}"));
+            // The public address of a home changes.
+            if !is_behind_nat(to) && sources.iter().any(|from| is_behind_nat(*from)) {
+                lines.push(format!("  Open {port} to all addresses."));
+                commands.extend(rule(firewall, None, port));
+                continue;
+            }
+            let rules = sources.iter().map(|from| rule(firewall, Some(*from), port));
             commands.extend(rules.flatten());
         }
         if commands.is_empty() {
@@ -87,12 +104,14 @@ pub(super) fn advice(peers: &[Peer<'_>], closed: &[Path]) -> String {
     lines.join("\n")
 }
 
-fn rule(firewall: &str, from: IpAddr, port: Port) -> Option<String> {
+/// Without `from`, the rule admits every IPv4 address.
+fn rule(firewall: &str, from: Option<IpAddr>, port: Port) -> Option<String> {
     let (protocol, number) = (port.protocol(), port.number);
     let (ip, family) = match from {
-        IpAddr::V4(_) => ("ip", "ipv4"),
-        IpAddr::V6(_) => ("ip6", "ipv6"),
+        Some(IpAddr::V4(_)) | None => ("ip", "ipv4"),
+        Some(IpAddr::V6(_)) => ("ip6", "ipv6"),
     };
+    let from = from.map_or_else(|| "0.0.0.0/0".to_owned(), |from| from.to_string());
     Some(match firewall {
         "ufw" => format!("ufw allow from {from} to any port {number} proto {protocol}"),
         "firewalld" => format!(
@@ -117,6 +136,7 @@ mod tests {
             name,
             address: [10, 0, 0, last].into(),
             is_member,
+            is_behind_nat: false,
             firewall,
         })
     }

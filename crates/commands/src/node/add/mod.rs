@@ -7,6 +7,7 @@ mod addresses;
 mod context;
 mod finish;
 mod firewall;
+mod layout;
 mod nat;
 mod network;
 mod plan;
@@ -18,16 +19,14 @@ mod survey;
 mod survivors;
 mod swarm;
 
-use std::{
-    net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
-};
+use std::{net::IpAddr, path::PathBuf};
 
 use futures_util::{FutureExt, future::join_all};
-use shoal_api_types::wire::{Node, NodeRole, SwarmInfo};
+use shoal_api_types::wire::{Node, SwarmInfo};
 
 use self::{
     context::Selection,
+    layout::Layout,
     network::{Host, Network, VXLAN_PORT},
     plan::{Role, Standing},
     program::Program,
@@ -245,33 +244,21 @@ fn members<'a>(
     CliError::all(errors).map(|()| members)
 }
 
-/// Gives each server its role. A new server has no address yet.
-fn place<'a>(
-    servers: &'a [Server],
-    members: &[Option<&Node>],
-    managers: usize,
-    role: Option<Role>,
-) -> Vec<Host<'a>> {
-    let new = members.iter().filter(|node| node.is_none()).count();
-    let mut roles = plan::roles(managers, new, role).into_iter();
-    let host = |(server, node): (&'a Server, Option<&Node>)| {
-        let address = node.and_then(|node| node.status.addr.parse().ok());
-        Host {
-            server,
-            role: match node {
-                Some(node) if node.spec.role == NodeRole::Manager => Role::Manager,
-                Some(_) => Role::Worker,
-                None => roles.next().unwrap_or(Role::Worker),
-            },
-            is_member: node.is_some(),
-            address: address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-        }
-    };
-    servers
-        .iter()
-        .zip(members.iter().copied())
-        .map(host)
-        .collect()
+/// A new server gets its role and address later.
+fn host<'a>(server: &'a Server, member: Option<&Node>) -> Host<'a> {
+    let site = member.map(layout::site);
+    let is_manager = site.is_some_and(|site| site.is_manager);
+    Host {
+        server,
+        role: if is_manager {
+            Role::Manager
+        } else {
+            Role::Worker
+        },
+        is_member: member.is_some(),
+        address: site.map_or(layout::UNKNOWN, |site| site.data_addr),
+        outside: site.and_then(|site| site.outside),
+    }
 }
 
 /// `programs` has the program for each server, and `public` its value of `--public-addr`.
@@ -298,27 +285,33 @@ async fn add(
     let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
     let nodes = nodes.unwrap_or_default();
     let members = members(servers, &states, &nodes)?;
-    let managers = existing.as_ref().map_or(0, Swarm::managers);
-    let mut hosts = place(servers, &members, managers, args.role);
+    let hosts = servers.iter().zip(&members);
+    let mut hosts: Vec<_> = hosts.map(|(server, node)| host(server, *node)).collect();
     let network = match &existing {
         Some(swarm) => swarm.network(),
         None => Network {
             managers: Vec::new(),
             vxlan: VXLAN_PORT,
+            token: String::new(),
         },
     };
     let interface = args.interface.as_deref();
-    let usable = hosts.iter().zip(public);
-    let usable = usable.map(|(host, public)| {
-        network
-            .usable_addresses(host, interface, *public)
-            .boxed_local()
-    });
-    let usable = all(usable.collect()).await?;
+    let links = hosts.iter().zip(public);
+    let links = links.map(|(host, public)| network.links(host, interface, *public).boxed_local());
+    let links = all(links.collect()).await?;
     let (listed_members, is_new_swarm) = (members.iter().flatten().count(), existing.is_none());
     if listed_members < hosts.len() {
-        network.choose_addresses(&mut hosts, &usable).await?;
+        let layout = Layout {
+            network: &network,
+            existing: existing.as_ref(),
+            links: &links,
+            role: args.role,
+        };
+        layout.settle(&mut hosts).boxed_local().await?;
     }
+    let usable: Vec<_> = links.into_iter().map(|own| own.usable).collect();
+    // A public server creates the swarm, whatever the order of the arguments.
+    hosts.sort_by_key(|host| host.outside.is_some());
 
     // Members are upgraded first, because an older manager may not admit a newer node.
     if let Some(swarm) = &existing {
@@ -342,25 +335,7 @@ async fn add(
         install_new(others).await?;
     }
 
-    let remotes = swarm.network().managers;
-    for (index, host) in hosts.iter_mut().enumerate() {
-        if host.is_member {
-            continue;
-        }
-        if !is_new_swarm {
-            swarm.join(host, &remotes).await?;
-        } else if index > 0 {
-            swarm.join_new(host, &remotes).await?;
-        }
-        host.is_member = true;
-        let role = if host.role == Role::Manager {
-            "manager"
-        } else {
-            "worker"
-        };
-        let (name, address) = (host.server.name(), host.address);
-        output::line(format!("{name}: joined as a {role} at {address}"))?;
-    }
+    join(&swarm, &mut hosts, is_new_swarm).await?;
 
     let with_role = |role: Role| -> Vec<SshAddress> {
         let hosts = hosts.iter().filter(|host| host.role == role);
@@ -385,6 +360,34 @@ async fn add(
             .await;
     }
     purpose.finish(&swarm.api, servers).boxed_local().await
+}
+
+/// Joins the new servers. The first server of a new swarm has created it.
+async fn join(swarm: &Swarm, hosts: &mut [Host<'_>], is_new_swarm: bool) -> Result {
+    let remotes = swarm.network().managers;
+    for (index, host) in hosts.iter_mut().enumerate() {
+        if host.is_member {
+            continue;
+        }
+        if host.outside.is_some() && !swarm.is_encrypted() {
+            swarm.set_encryption(true).await?;
+        }
+        if !is_new_swarm {
+            swarm.join(host, &remotes).await?;
+        } else if index > 0 {
+            swarm.join_new(host, &remotes).await?;
+        }
+        host.is_member = true;
+
+        let role = match (host.role, host.outside) {
+            (Role::Manager, _) => "manager",
+            (Role::Worker, None) => "worker",
+            (Role::Worker, Some(_)) => "worker behind NAT",
+        };
+        let (name, address) = (host.server.name(), host.address);
+        output::line(format!("{name}: joined as a {role} at {address}"))?;
+    }
+    Ok(())
 }
 
 async fn install_new(servers: &[&Server]) -> Result {

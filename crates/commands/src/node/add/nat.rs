@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::addresses::is_private;
+use shoal_types::nat::is_private;
+
 use crate::error::{CliError, Result};
 
 /// Parses a public IPv4 address.

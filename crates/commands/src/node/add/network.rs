@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::FutureExt;
+use shoal_types::nat::{Reach, VPN_REMEDY, is_private};
 
 use super::{
     addresses,
@@ -28,6 +29,29 @@ pub(super) struct Host<'a> {
     pub(super) is_member: bool,
     /// The address of a member. [`Network::choose_addresses`] sets that of a new server.
     pub(super) address: IpAddr,
+    /// The public address of a server behind NAT. It is unspecified if no packet has shown it.
+    pub(super) outside: Option<IpAddr>,
+}
+
+/// What a server has reported about its network. A member has only its address.
+#[derive(Default)]
+pub(super) struct Links {
+    /// The addresses that it may use.
+    pub(super) usable: Vec<IpAddr>,
+    /// The usable address from which it sends, unless the user has given its public address.
+    pub(super) source: Option<IpAddr>,
+    /// Its public address, if a manager has found it to be behind NAT.
+    pub(super) outside: Option<IpAddr>,
+    pub(super) lacks_wireguard: bool,
+}
+
+/// The result of a test of all paths.
+#[derive(Default)]
+pub(super) struct Tested {
+    open: Vec<Path>,
+    closed: Vec<Path>,
+    /// The open UDP paths, each with the source address that its receiver saw.
+    pub(super) arrivals: Vec<(Path, IpAddr)>,
 }
 
 /// The ports of the swarm.
@@ -35,16 +59,18 @@ pub(super) struct Network {
     /// The existing managers, whether they are listed or not.
     pub(super) managers: Vec<SocketAddr>,
     pub(super) vxlan: u16,
+    /// The join token for workers, if there are managers.
+    pub(super) token: String,
 }
 
 impl Network {
-    /// Returns the addresses that `host` may use. Fails if it is new and another program has one of the swarm's ports.
-    pub(super) async fn usable_addresses(
+    /// Fails if `host` is new and another program has one of the swarm's ports.
+    pub(super) async fn links(
         &self,
         host: &Host<'_>,
         interface: Option<&str>,
         public: Option<IpAddr>,
-    ) -> Result<Vec<IpAddr>> {
+    ) -> Result<Links> {
         if host.is_member {
             if public.is_some_and(|public| public != host.address) {
                 return Err(host.server.error(&format!(
@@ -52,15 +78,20 @@ impl Network {
                     host.address
                 )));
             }
-            return Ok(vec![host.address]);
+            return Ok(Links {
+                usable: vec![host.address],
+                ..Links::default()
+            });
         }
         let mut ports = vec![Port::tcp(CLUSTER_PORT)];
         ports.extend(firewall::data_ports(self.vxlan));
         ports.extend(ROUTER_PORTS);
+        let manager = self.managers.first().filter(|_| public.is_none());
         let (server, request) = (
             host.server,
             Request {
                 ports,
+                manager: manager.map(|addr| (addr.to_string(), self.token.clone())),
                 ..Request::default()
             },
         );
@@ -76,15 +107,31 @@ impl Network {
                 "port {port} is in use, so this node cannot serve routes"
             ));
         }
+
+        let mut links = Links {
+            lacks_wireguard: !response.has_wireguard,
+            ..Links::default()
+        };
         if let Some(public) = public {
-            return Ok(vec![public]);
+            links.usable.push(public);
+            return Ok(links);
         }
 
         let mut usable = addresses::usable(&response.addresses, interface);
+        links.source = response.source.filter(|source| usable.contains(source));
+        match links.source.zip(response.reach) {
+            Some((source, Reach::BehindNat(outside))) => {
+                (links.usable, links.outside) = (vec![source], Some(outside));
+                return Ok(links);
+            }
+            Some((_, Reach::Forwarded(outside))) if interface.is_none() && !is_private(outside) => {
+                usable.push(outside);
+            }
+            _ => {}
+        }
+
         // A server that answers SSH at a public address, but has none, is behind NAT.
-        let has_public = usable
-            .iter()
-            .any(|own| own.is_ipv4() && !addresses::is_private(*own));
+        let has_public = usable.iter().any(|own| own.is_ipv4() && !is_private(*own));
         if interface.is_none() && !has_public {
             usable.extend(nat::public(server.name()));
         }
@@ -96,7 +143,7 @@ impl Network {
                 all.join(", ")
             )));
         }
-        Ok(usable)
+        Ok(Links { usable, ..links })
     }
 
     /// Sets each host's address to one of its `usable` ones. Fails if a path from or to a new server is closed.
@@ -111,7 +158,9 @@ impl Network {
             for (host, address) in hosts.iter_mut().zip(candidate) {
                 host.address = address;
             }
-            let (open, mut closed) = self.test(hosts).await?;
+            let Tested {
+                open, mut closed, ..
+            } = self.test(hosts).await?;
             let new = || hosts.iter().filter(|host| !host.is_member);
             let touches =
                 |path: &Path, host: &Host<'_>| [path.from, path.to].contains(&host.address);
@@ -132,18 +181,22 @@ impl Network {
             }
             first_advice.get_or_insert(advice);
         }
-        Err(CliError::message(match first_advice {
+
+        let message = match first_advice {
             Some(advice) => format!(
                 "{advice}\nNo server has joined. Open the ports and run the command again, or choose another network with --interface. \
-                 For a server behind NAT, pass --public-addr HOST=ADDRESS"
+                 For a server behind 1:1 NAT, pass --public-addr HOST=ADDRESS"
             ),
             None => "the servers have no distinct addresses of the same IP version. Choose a network with --interface, or pass --public-addr".to_owned(),
-        }))
+        };
+        Err(CliError::message(format!(
+            "{message}\nIs a manager behind a home router, or are the servers behind different ones? {VPN_REMEDY}"
+        )))
     }
 
     /// Tests the paths between members, and fails if one is closed.
     pub(super) async fn verify(&self, hosts: &[Host<'_>]) -> Result {
-        let (_, closed) = self.test(hosts).await?;
+        let closed = self.test(hosts).await?.closed;
         if closed.is_empty() {
             return Ok(());
         }
@@ -153,8 +206,7 @@ impl Network {
         ))
     }
 
-    /// Returns the open paths and the closed paths.
-    async fn test(&self, hosts: &[Host<'_>]) -> Result<(Vec<Path>, Vec<Path>)> {
+    pub(super) async fn test(&self, hosts: &[Host<'_>]) -> Result<Tested> {
         let mut managers = self.managers.clone();
         for host in hosts.iter().filter(|host| host.role == Role::Manager) {
             if !managers.iter().any(|known| known.ip() == host.address) {
@@ -162,9 +214,9 @@ impl Network {
             }
         }
         let paths = firewall::paths(&peers(hosts), &managers, self.vxlan);
-        let (mut open, mut closed) = (Vec::new(), Vec::new());
+        let mut tested = Tested::default();
         if paths.is_empty() {
-            return Ok((open, closed));
+            return Ok(tested);
         }
         let nonce = rand::random();
         let probes = hosts.iter().map(|host| {
@@ -179,12 +231,14 @@ impl Network {
         let responses = all(probes.collect()).await?;
         for (index, path) in paths.into_iter().enumerate() {
             if responses.iter().any(|own| own.open_paths.contains(&index)) {
-                open.push(path);
+                tested.open.push(path);
             } else {
-                closed.push(path);
+                tested.closed.push(path);
             }
+            let sender = responses.iter().find_map(|own| own.senders.get(&index));
+            tested.arrivals.extend(sender.map(|sender| (path, *sender)));
         }
-        Ok((open, closed))
+        Ok(tested)
     }
 }
 
@@ -193,6 +247,7 @@ fn peers<'a>(hosts: &[Host<'a>]) -> Vec<Peer<'a>> {
         name: host.server.name(),
         address: host.address,
         is_member: host.is_member,
+        is_behind_nat: host.outside.is_some(),
         firewall: &host.server.survey.firewall,
     };
     hosts.iter().map(peer).collect()

@@ -12,10 +12,10 @@ use shoal_api_types::{
         Reachability, SwarmInfo,
     },
 };
+use shoal_types::nat::is_private;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    addresses::is_private,
     network::{CLUSTER_PORT, Host, Network, VXLAN_PORT},
     plan::Role,
     server::Server,
@@ -104,6 +104,7 @@ impl Swarm {
         Network {
             managers: managers.filter_map(|own| own.addr.parse().ok()).collect(),
             vxlan: port.filter(|port| *port != 0).unwrap_or(VXLAN_PORT),
+            token: self.details.join_tokens.worker.clone(),
         }
     }
 
@@ -122,10 +123,12 @@ impl Swarm {
 
     pub(super) async fn join(&self, host: &Host<'_>, managers: &[SocketAddr]) -> Result {
         let tokens = &self.details.join_tokens;
+        // The default address follows the changes that a home router's DHCP server makes.
+        let fixed = host.outside.is_none().then_some(host.address);
         let request = JoinRequest {
             listen_addr: listen_address(host.address),
-            advertise_addr: host.address.to_string(),
-            data_path_addr: data_path(host.address),
+            advertise_addr: fixed.map(|ip| ip.to_string()).unwrap_or_default(),
+            data_path_addr: fixed.map(data_path).unwrap_or_default(),
             remote_addrs: managers.iter().map(ToString::to_string).collect(),
             join_token: match host.role {
                 Role::Manager => tokens.manager.clone(),
@@ -148,11 +151,15 @@ impl Swarm {
 
         host.server
             .warn("its kernel has no WireGuard, so the swarm cannot encrypt its traffic");
-        crate::swarm::change(&self.api, None, |swarm| {
-            swarm.spec.encryption_config.encrypt_traffic = Some(false);
-        })
-        .await?;
+        self.set_encryption(false).await?;
         self.join(host, managers).await
+    }
+
+    pub(super) async fn set_encryption(&self, is_on: bool) -> Result {
+        let changed = crate::swarm::change(&self.api, None, |swarm| {
+            swarm.spec.encryption_config.encrypt_traffic = Some(is_on);
+        });
+        changed.await.map(drop)
     }
 
     /// Tells other clients how to reach the server, for the time when it is a manager.

@@ -43,6 +43,7 @@ virtual_machines() {
     local status=0
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
     phase "reboot of a virtual machine" tests/vm.sh --node-reboot || status=1
+    phase "home server in a virtual machine" tests/vm.sh --home || status=1
     return "$status"
 }
 
@@ -55,6 +56,7 @@ case ${1:-} in
     install_packages h2load=nghttp2-client chromium certutil=libnss3-tools psql=postgresql-client
     unpack knot knot
     unpack nginx nginx
+    unpack wireguard wireguard-go wireguard-tools
     docker_daemon
     # A failure in one phase does not hide the results of the next.
     status=0

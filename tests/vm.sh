@@ -8,6 +8,7 @@
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --only node_add    only the installation by "shoal node add"
 #   tests/vm.sh --node-reboot      only "shoal node reboot", from outside the machine (tests/vm/node_reboot.sh)
+#   tests/vm.sh --home             only servers behind NAT, as namespaces of the machine (tests/vm/home.sh)
 #   tests/vm.sh --debian 13        boots Debian 13 instead of 12
 #   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
@@ -113,17 +114,18 @@ boot() {
     return "${status:-255}"
 }
 
-shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot=''
+shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot='' home=''
 while [ $# -gt 0 ]; do
     case $1 in
     --prepare) prepare_only=yes ;;
     --node-reboot) node_reboot=yes ;;
+    --home) home=yes ;;
     --debian) debian=${2:?--debian needs a version}; shift ;;
     --selinux) security='security=selinux' only=${only:-compose_project,add_outside,with_networkd,selinux} ;;
     --shoal) shoal=${2:?--shoal needs a file}; shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;
-    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --node-reboot, --debian VERSION, --selinux and --prepare" ;;
+    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --node-reboot, --home, --debian VERSION, --selinux and --prepare" ;;
     esac
     shift
 done
@@ -145,6 +147,12 @@ if [ -z "$shoal" ] || [ -n "$tests" ]; then
 fi
 install -m 755 "${shoal:-$TARGET/debug/shoal}" "$job/debug/shoal"
 strip "$job/debug/shoal"
+if [ -n "$home" ]; then
+    cp tests/cluster/src/server.sh "$job/"
+    cp tests/vm/home.sh "$job/run.sh"
+    boot "$job"
+    exit
+fi
 if [ -n "$node_reboot" ]; then
     # The forwarded SSH port exists only in this network namespace.
     export -f boot

@@ -8,6 +8,8 @@ mod directories;
 mod joining;
 mod joining_slow;
 mod many_agents_slow;
+mod nat;
+mod nat_slow;
 mod packages;
 mod reboot_slow;
 mod refusals;

@@ -153,7 +153,7 @@ debian_docker() {
     [ -n "$mirror" ] || { echo "apt has no source for Debian's packages: add one, and run apt-get update" >&2; return 1; }
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" >"$apt/sources.list"
     apt-get "${options[@]}" update || return
-    (cd "$apt" && apt-get "${options[@]}" download docker.io docker-cli docker-buildx containerd) || return
+    (cd "$apt" && apt-get "${options[@]}" download docker.io docker-cli docker-buildx docker-compose containerd) || return
     for file in "$apt"/*.deb; do dpkg -x "$file" "$directory.new" || return; done
     rm -rf "$apt"
     mv "$directory.new" "$directory"

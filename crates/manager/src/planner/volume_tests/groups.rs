@@ -529,3 +529,24 @@ fn a_drain_waits_for_a_task_that_is_never_restarted_and_then_replaces_it() {
     world.finish_moves();
     assert_eq!(world.running("once"), [2]);
 }
+
+fn foreign(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.task.placement.platforms = vec![shoal_types::spec::Platform {
+        architecture: "s390x".into(),
+        os: "linux".into(),
+    }];
+    spec
+}
+
+#[test]
+fn a_waiting_group_names_the_platform_that_no_node_has() {
+    let mut world = World::current();
+    world.create(foreign(member("db", 1, &["data"])));
+    finish(&mut world);
+
+    let status = &world.state.tasks().next().unwrap().status;
+    assert!(
+        status.err.contains("db needs the platform linux/s390x"),
+        "{status:?}"
+    );
+}

@@ -9,7 +9,10 @@ use shoal_types::{
     spec::{RestartCondition, VolumePolicy},
 };
 
-use super::room::Room;
+use super::{
+    demands::{contradiction, demands},
+    room::Room,
+};
 use crate::{
     schedule::NodeIndex,
     volumes::{
@@ -395,10 +398,11 @@ impl<'a> Case<'a> {
     /// Explains why no node can be the home.
     fn explain(&self) -> String {
         let (state, voters) = (self.state, self.voters());
-        if !state.nodes().any(|node| suits(&voters, node)) {
-            return "no node meets the constraints of all services in its group".to_owned();
+        if let Some(reason) = contradiction(state, &voters) {
+            return reason;
         }
 
+        let needs = demands(state, &voters);
         let pinned = self.survey.pinned();
         if let Some(node) = pinned.first().and_then(|node| state.node(node)) {
             if let Some(other) = self.survey.pin_against(node.id) {
@@ -406,7 +410,10 @@ impl<'a> Case<'a> {
             } else if is_drained(node) {
                 return self.explain_pin(node.id, "is drained");
             } else if !suits(&voters, node) {
-                return self.explain_pin(node.id, "does not meet the group's constraints");
+                return self.explain_pin(
+                    node.id,
+                    &format!("does not meet the group's constraints ({needs})"),
+                );
             }
         }
 
@@ -419,8 +426,10 @@ impl<'a> Case<'a> {
                     && self.survey.pin_against(node.id).is_none()
             })
             .peekable();
-        let reason = if candidates.peek().is_none() {
-            "no available node meets the constraints of all services in its group".to_owned()
+        let reason = if candidates.peek().is_none() && needs.is_empty() {
+            "no available node can take its group".to_owned()
+        } else if candidates.peek().is_none() {
+            format!("no available node meets all constraints: {needs}")
         } else {
             candidates
                 .find_map(|node| self.obstacle(&cargoes, node))

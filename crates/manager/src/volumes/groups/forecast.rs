@@ -11,12 +11,13 @@ use shoal_types::{
 
 use super::{
     decide::{Decision, GroupPlanner, Progress},
+    demands::contradiction,
     records::volume_records,
     room::clash,
 };
 use crate::{
     draft::Draft,
-    schedule::{NodeIndex, cdi_devices, platform_names, runs_image},
+    schedule::NodeIndex,
     volumes::{
         copies::survey::{Nodes, Survey, has_started},
         mounts::{self, next_task},
@@ -195,7 +196,8 @@ fn judge(
             (Some(reason.clone()), None)
         };
     }
-    if let Some(problem) = clash(own).or_else(|| contradiction(state, own)) {
+    let users: Vec<_> = own.iter().map(|member| &member.user).collect();
+    if let Some(problem) = clash(own).or_else(|| contradiction(state, &users)) {
         return (Some(problem), None);
     }
 
@@ -218,29 +220,4 @@ fn judge(
         }
         _ => (None, None),
     }
-}
-
-/// Lists the members' constraints, if no node meets all of them.
-fn contradiction(state: &State, members: &[&Member<'_>]) -> Option<String> {
-    if state
-        .nodes()
-        .any(|node| members.iter().all(|m| m.user.request.suits(node)))
-    {
-        return None;
-    }
-    let demands = members.iter().filter_map(|member| {
-        let spec = &member.user.service.spec.task;
-        let (mut constraints, platforms) = (
-            spec.placement.constraints.clone(),
-            &spec.placement.platforms,
-        );
-        if !state.nodes().all(|node| runs_image(node, platforms)) {
-            constraints.push(format!("the platform {}", platform_names(platforms)));
-        }
-        constraints.extend(cdi_devices(spec).map(|name| format!("the device {name}")));
-        (!constraints.is_empty())
-            .then(|| format!("{} needs {}", member.name(), constraints.join(" and ")))
-    });
-    let demands: Vec<String> = demands.collect();
-    (!demands.is_empty()).then(|| format!("no node meets all constraints: {}", demands.join("; ")))
 }

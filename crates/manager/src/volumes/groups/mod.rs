@@ -12,6 +12,7 @@
 //! specs first, and the client writes the chosen node into each spec as a preference.
 
 mod decide;
+mod demands;
 pub(super) mod forecast;
 mod records;
 mod room;

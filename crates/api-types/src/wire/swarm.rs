@@ -137,6 +137,11 @@ object! {
         services: Vec<DeployedService> = "Services" omitempty;
         /// The lifetime that the deployment's lease will ask for.
         lifetime: i64 = "Lifetime" omitempty;
+        /// Also checks that each task of these new services would get a node with its devices and
+        /// runtime. It is ignored for a stack's token.
+        checks_placement: bool = "ChecksPlacement" omitempty;
+        /// The labels that this check assumes, by the ID of their node.
+        node_labels: std::collections::BTreeMap<String, super::Map> = "NodeLabels" omitempty;
     }
 
     DeployedService {

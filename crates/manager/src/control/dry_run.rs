@@ -1,5 +1,7 @@
 //! Applies a sequence of user requests to a private copy of the state, to find those that the cluster would refuse.
 
+mod placement;
+
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use rand::{RngExt, rng};

@@ -3,6 +3,8 @@
 //!
 //! Services refer to secrets and configs by name, and these are assumed to exist.
 
+mod placement;
+
 use std::collections::BTreeSet;
 
 use shoal_manager::{
@@ -118,31 +120,39 @@ pub(super) async fn check(
     }
     // The caller may deploy all named services now, so it may also learn where they are.
     if found.is_empty() && !names.is_empty() {
-        verdict.groups = run.groups(&names).into_iter().map(group).collect();
-        verdict.empty_volumes = run.empty_volumes(&names);
-        verdict.protection_notes = protection_notes(run.state(), &names);
-        let retained = retained_notes(run.state(), &names, &verdict.empty_volumes);
-        verdict.protection_notes.extend(retained);
-        verdict
-            .protection_notes
-            .extend(backup_notes(run.state(), &names));
-        let stack = run
-            .state()
-            .service_named(&names[0])
-            .and_then(|own| stack_of(&own.spec.labels));
-        verdict.has_protected_data =
-            stack.is_some_and(|stack| !Coverage::of(&state, stack, false).captured.is_empty());
-        verdict.snapshot_volumes = snapshot_volumes(run.state(), &names);
-        verdict.architectures = names
-            .iter()
-            .map(|name| (name.clone(), run.architectures(name)))
-            .collect();
+        forecast(&mut verdict, &state, &run, &names);
+        if request.checks_placement && caller.confinement().is_none() {
+            found = placement::problems(&backend, &run, &names, &request.node_labels).await;
+        }
         if query.flag("hostPaths") {
             verdict.host_paths = host_paths::survey(&backend, run.state(), &names).await?;
         }
     }
     verdict.problems = found;
     Ok(Json(verdict))
+}
+
+/// Adds what would become of the services `names` and their data.
+fn forecast(verdict: &mut wire::DeploymentVerdict, before: &State, run: &DryRun, names: &[String]) {
+    verdict.groups = run.groups(names).into_iter().map(group).collect();
+    verdict.empty_volumes = run.empty_volumes(names);
+    verdict.protection_notes = protection_notes(run.state(), names);
+    let retained = retained_notes(run.state(), names, &verdict.empty_volumes);
+    verdict.protection_notes.extend(retained);
+    verdict
+        .protection_notes
+        .extend(backup_notes(run.state(), names));
+    let stack = run
+        .state()
+        .service_named(&names[0])
+        .and_then(|own| stack_of(&own.spec.labels));
+    verdict.has_protected_data =
+        stack.is_some_and(|stack| !Coverage::of(before, stack, false).captured.is_empty());
+    verdict.snapshot_volumes = snapshot_volumes(run.state(), names);
+    verdict.architectures = names
+        .iter()
+        .map(|name| (name.clone(), run.architectures(name)))
+        .collect();
 }
 
 fn group(forecast: GroupForecast) -> wire::DeployedGroup {

@@ -11,7 +11,7 @@ use std::{
 use axum::body::{Body, to_bytes};
 use futures_util::future::join_all;
 use http::{Request, header};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_manager::{State, bound_data_paths};
 use shoal_types::{
     NodeId,
@@ -30,7 +30,7 @@ use crate::{
     wire,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PATHS: usize = 1000;
 /// The number of subdirectories in which a node looks for a file.
 const MAX_DIRECTORIES: usize = 100;
@@ -193,6 +193,15 @@ async fn ask(backend: &Backend, node: NodeId, check: &wire::HostPathCheck) -> Op
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(serde_json::to_vec(check).ok()?))
         .ok()?;
+    fetch(backend, node, request).await
+}
+
+/// Returns the JSON of a node's response, or `None` after any failure.
+pub(super) async fn fetch<T: DeserializeOwned>(
+    backend: &Backend,
+    node: NodeId,
+    request: Request<Body>,
+) -> Option<T> {
     let response = node_proxy::send_to_node(backend, node, request)
         .await
         .ok()?;

@@ -550,3 +550,41 @@ fn a_waiting_group_names_the_platform_that_no_node_has() {
         "{status:?}"
     );
 }
+
+#[test]
+fn a_dry_run_places_every_replica() {
+    let world = World::current();
+    let mut many = member("many", 100, &[]);
+    many.task.placement.max_replicas_per_node = 1;
+    let mut labelled = member("labelled", 1, &[]);
+    labelled.task.placement.constraints = vec!["node.labels.disk==ssd".into()];
+    let specs = [
+        many,
+        labelled,
+        foreign(member("web", 1, &[])),
+        foreign(member("idle", 0, &[])),
+    ];
+
+    let (mut run, names) = (
+        DryRun::new(&world.state),
+        specs.clone().map(|spec| spec.name),
+    );
+    for spec in specs {
+        run.create_service(spec).unwrap();
+    }
+    let labels = [(
+        node_id(1).to_string(),
+        [("disk".into(), "ssd".into())].into(),
+    )];
+    let placed = run.placements(&names, &labels.into());
+
+    assert_eq!(placed["labelled"], Ok(vec![node_id(1)]));
+    assert!(
+        placed["many"]
+            .as_ref()
+            .unwrap_err()
+            .contains("max replicas")
+    );
+    assert!(placed["web"].as_ref().unwrap_err().contains("linux/s390x"));
+    assert!(!placed.contains_key("idle"));
+}

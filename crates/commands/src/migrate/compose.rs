@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use shoal_api_types::wire::Mount;
 
 use super::{
+    images::choice,
     plan::Project,
     protocol::{
         Container, MAX_SECRET_BYTES, PROJECT_LABEL, PathFacts, SecretSource, is_running, is_set,
@@ -115,12 +116,7 @@ impl Writer<'_, '_> {
             self.project.entry.project.clone(),
         );
         let name = format!("{stack}_{}", key.replace('.', "-"));
-        let image = survey
-            .images
-            .get(text(first, "/Image"))
-            .cloned()
-            .unwrap_or_default();
-        let (mut service, omitted) = settings::convert(first, &image, &survey.info);
+        let (mut service, omitted) = settings::convert(first, survey.image_of(first), &survey.info);
         if !omitted.is_empty() {
             self.omit(&name, &omitted.join(", "));
         }
@@ -135,7 +131,8 @@ impl Writer<'_, '_> {
         } else {
             json!(reference)
         };
-        self.project.images.insert(name.clone(), image);
+        let hosted: Vec<_> = containers.iter().map(|own| (survey, *own)).collect();
+        choice::of_containers(self.project, self.storage, &name, &hosted);
 
         // An ended container gets no task, so that a finished migration or seed is not repeated.
         let replicas = containers

@@ -12,6 +12,7 @@ use shoal_api_types::{
 use super::{
     checks::{check_volumes, objections, surroundings},
     compose,
+    images::choice,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
     storage::{Copies, Destination, Storage},
     swarm::{
@@ -156,6 +157,7 @@ pub(super) async fn make(
             .networks
             .retain(|network| !networks.contains(&network.name));
 
+        choice::set_platforms(&mut project, &target.node.description.platform.architecture);
         projects.push(project);
     }
 

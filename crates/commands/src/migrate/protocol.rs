@@ -100,7 +100,9 @@ pub(super) struct Survey {
     pub(super) info: Value,
     /// Each also has `Changes`, the differences from its image.
     pub(super) containers: Vec<Value>,
-    /// By the ID or reference that a container or service uses.
+    /// By the ID of a container, or by the reference that a service uses. An image that Docker no
+    /// longer has is described by `ExportOf`, the container with its files, and by `Tagged`, the
+    /// image that now has its name.
     pub(super) images: BTreeMap<String, Value>,
     pub(super) networks: Vec<Value>,
     pub(super) volumes: Vec<Value>,
@@ -161,6 +163,12 @@ impl Survey {
     pub(super) fn size_of(&self, source: &str) -> Option<u64> {
         let path = self.volume(source).map_or(Some(source), directory_of)?;
         self.paths.get(path).map(|facts| facts.bytes)
+    }
+
+    pub(super) fn image_of(&self, container: &Value) -> &Value {
+        self.images
+            .get(text(container, "/Id"))
+            .unwrap_or(&Value::Null)
     }
 
     pub(super) fn real_path<'a>(&'a self, path: &'a str) -> &'a str {

@@ -12,7 +12,7 @@ use super::protocol::{
 };
 use crate::{
     deploy::{
-        hazards::Hazard,
+        hazards::{Hazard, Kind},
         paths::{data_volume, is_data_file},
     },
     json::text,
@@ -154,6 +154,15 @@ impl<'a> Storage<'a> {
             self.omitted.insert(format!("the data of {name} (--leave)"));
         }
         is_left
+    }
+
+    /// Adds a hazard, unless the plan has it already. `subject` is `SERVICE` or `SERVICE:DETAIL`.
+    pub(super) fn hazard(&mut self, kind: Kind, subject: &str, text: &str) {
+        let service = subject.split(':').next().unwrap_or_default();
+        let hazard = Hazard::new(kind, subject, service, &format!("{service} {text}"));
+        if self.hazards.iter().all(|other| other.id != hazard.id) {
+            self.hazards.push(hazard);
+        }
     }
 
     /// Prevents the migration, unless the user does without this data.

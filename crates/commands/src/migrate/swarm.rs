@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use shoal_api_types::wire::{self, NetworkCreate, SecretSpec, ServiceSpec};
 
 use super::{
+    images::choice,
     plan::Project,
     protocol::{SecretSource, Start, Survey, fields, is_active, is_set, items},
     storage::Storage,
@@ -73,7 +74,7 @@ pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>) -> Resu
                 .insert(id.to_owned(), service["Spec"].clone());
         }
 
-        image(project, storage, id, &spec);
+        choice::of_service(project, storage, service, &tasks, &mut spec)?;
         // A port that Swarm has chosen keeps its number.
         if is_set(&service["Endpoint"]["Ports"]) {
             spec.endpoint_spec.get_or_insert_default().ports =
@@ -87,35 +88,6 @@ pub(super) fn describe(project: &mut Project, storage: &mut Storage<'_>) -> Resu
         });
     }
     Ok(())
-}
-
-/// Finds the image that the service's tasks run, and a node that has it.
-fn image(project: &mut Project, storage: &mut Storage<'_>, id: &str, spec: &ServiceSpec) {
-    let survey = storage.survey;
-    let running = survey.hosts().flat_map(|host| {
-        let tasks = host.tasks_of(id).into_iter();
-        tasks.filter_map(move |task| Some((host, host.images.get(text(task, "/Image"))?)))
-    });
-    let running: Vec<_> = running.collect();
-    let stored = survey
-        .hosts()
-        .find_map(|host| Some((host, host.images.get(spec.image())?)));
-    let (host, image) = running
-        .first()
-        .copied()
-        .or(stored)
-        .unwrap_or((survey, &Value::Null));
-
-    // IDs depend on the node's image store, so the layers are compared.
-    if let Some((other, _)) = running.iter().find(|(_, other)| {
-        other["Architecture"] == image["Architecture"] && other["RootFS"] != image["RootFS"]
-    }) {
-        storage.problems.insert(format!("{0} runs different images on {1} and {2}: give the nodes the same one, and run docker service update --force {0}", spec.name, host.hostname(), other.hostname()));
-    }
-    project.images.insert(spec.name.clone(), image.clone());
-    project
-        .image_hosts
-        .insert(spec.name.clone(), host.node_id().to_owned());
 }
 
 /// Returns a node on which a task has the secret, or else the manager.

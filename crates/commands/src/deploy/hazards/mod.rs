@@ -48,6 +48,10 @@ pub(crate) enum Kind {
     Behind,
     /// A login or an address restriction disappears.
     Expose,
+    /// A migrated service may get another image than the one that ran.
+    Image,
+    /// A migrated service loses a setting that it may depend on.
+    Setting,
 }
 
 impl Kind {
@@ -60,6 +64,8 @@ impl Kind {
         "secret",
         "behind",
         "expose",
+        "image",
+        "setting",
     ];
 
     pub(super) fn id(self, subject: &str) -> String {

@@ -60,7 +60,7 @@ pub(super) async fn read(
             continue;
         };
         if is_wanted(project_of(&container)) {
-            images.insert(text(&container, "/Image").to_owned());
+            super::images::add(docker, &mut survey, &container).await?;
             mounts.extend_from_slice(items(&container["Mounts"]));
             if is_running(&container) {
                 container["Changes"] = find(docker, &["containers", id, "changes"])

@@ -24,8 +24,30 @@ use crate::{
     json::text,
     names::NAMESPACE,
     output::human,
-    stack::{changes, migrated::HELD_LABEL},
+    stack::changes,
 };
+
+/// Describes the project as a deployment. It replaces the services that an earlier run has staged.
+pub(super) fn request(
+    target: &Target<'_>,
+    project: &Project,
+    existing: &[Service],
+) -> DeploymentCheck {
+    let services = project.entry.starts.iter().map(|Start { spec, .. }| {
+        let old = existing
+            .iter()
+            .find(|old| old.spec.name == spec.name && target.holds(old));
+        DeployedService {
+            id: old.map(|old| old.id.clone()),
+            spec: spec.clone(),
+        }
+    });
+    DeploymentCheck {
+        networks: project.networks.clone(),
+        services: services.collect(),
+        ..DeploymentCheck::default()
+    }
+}
 
 /// Returns the reasons for which the cluster would not run the services.
 pub(super) async fn objections(
@@ -33,21 +55,7 @@ pub(super) async fn objections(
     project: &Project,
     existing: &[Service],
 ) -> Result<Vec<String>> {
-    let mut request = DeploymentCheck {
-        networks: project.networks.clone(),
-        ..DeploymentCheck::default()
-    };
-    let mut found = Vec::new();
-    for Start { spec, .. } in &project.entry.starts {
-        let old = existing.iter().find(|old| {
-            old.spec.name == spec.name && old.spec.labels.get(HELD_LABEL) == Some(&target.origin)
-        });
-        request.services.push(DeployedService {
-            id: old.map(|old| old.id.clone()),
-            spec: spec.clone(),
-        });
-    }
-
+    let (request, mut found) = (request(target, project, existing), Vec::new());
     let verdict = target
         .session
         .api

@@ -2,24 +2,20 @@
 
 pub(super) mod choice;
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_api_types::{
-    client::{Call, Client, Filters, JsonStream},
-    wire::{ImageInspect, Progress, ServiceSpec, TaskState},
+    client::{Call, Client, JsonStream},
+    wire::{ImageInspect, Progress, ServiceSpec},
 };
 
 use super::{
-    POLL, decode,
     host::{self, Host},
     plan::Project,
     protocol::items,
-    target::{Target, is_usable},
+    target::Target,
 };
 use crate::{
     error::{CliError, Result},
@@ -27,10 +23,6 @@ use crate::{
     output::{self, human},
     service,
 };
-
-/// No image has this program, so its task ends as soon as its node has the image.
-const NO_PROGRAM: &str = "/shoal-migrate-fetch";
-const FETCH_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Pins the image of each service.
 pub(super) async fn provide(target: &Target<'_>, host: &Host, projects: &mut [Project]) -> Result {
@@ -115,10 +107,6 @@ async fn pin(target: &Target<'_>, host: &Host, spec: &mut ServiceSpec, image: &V
         add_tag(api, &id, repository, Some(tag)).await?
     };
     service::pin_image(api, spec, true, auth.as_deref()).await;
-
-    if target.nodes.len() > 1 {
-        spread(target, spec, auth.as_deref()).await?;
-    }
     Ok(())
 }
 
@@ -205,57 +193,4 @@ async fn last_line(mut messages: JsonStream<Progress>) -> Result<String> {
         }
     }
     Ok(last)
-}
-
-/// Makes the nodes fetch the image, by means of a temporary job that runs nothing.
-async fn spread(target: &Target<'_>, of: &ServiceSpec, auth: Option<&str>) -> Result {
-    let (api, name) = (
-        &target.session.api,
-        format!("shoal-migrate-{}", target.origin),
-    );
-    let platform = &target.node.description.platform;
-    let job: ServiceSpec = decode(
-        json!({"Name": name, "Mode": {"GlobalJob": {}}, "TaskTemplate": {
-            "ContainerSpec": {"Image": of.image(), "Command": [NO_PROGRAM]},
-            "RestartPolicy": {"Condition": "none"},
-            "Placement": {"Platforms": [platform]},
-        }}),
-    )?;
-    // It exists only after an interruption.
-    let _ = api.remove_service(&name).await;
-    let id = api.create_service(&job, auth).await?.id;
-
-    let deadline = Instant::now() + FETCH_TIMEOUT;
-    let (all, own) = (Filters::default(), Filters::default().with("service", &id));
-    let result = loop {
-        let (mut tasks, nodes) =
-            tokio::try_join!(api.tasks(&own).into_future(), api.nodes(&all).into_future())?;
-        tasks.retain(|task| {
-            matches!(
-                task.status.state,
-                TaskState::Complete | TaskState::Failed | TaskState::Rejected
-            )
-        });
-        if let Some(task) = tasks.iter().find(|task| {
-            task.status.state == TaskState::Rejected && !task.status.err.contains(NO_PROGRAM)
-        }) {
-            break Err(CliError::message(task.status.err.clone()));
-        }
-
-        let mut wanted = nodes
-            .iter()
-            .filter(|node| is_usable(node) && node.description.platform == *platform);
-        match wanted.find(|node| tasks.iter().all(|task| task.node_id != node.id)) {
-            None => break Ok(()),
-            Some(node) if Instant::now() > deadline => {
-                break Err(CliError::message(format!(
-                    "{} has not fetched it",
-                    node.name()
-                )));
-            }
-            Some(_) => tokio::time::sleep(POLL).await,
-        }
-    };
-    api.remove_service(&id).await?;
-    result
 }

@@ -6,12 +6,14 @@
 mod checks;
 mod compose;
 mod copy;
+mod fit;
 mod host;
 mod images;
 mod nodes;
 mod phase;
 mod plan;
 mod protocol;
+mod rehearsal;
 mod settings;
 #[cfg(target_os = "linux")]
 pub mod source;
@@ -250,6 +252,9 @@ async fn perform(
                 .boxed_local()
                 .await?;
             target.label_nodes(&plan.node_labels).boxed_local().await?;
+            rehearsal::run(target, &mut plan.projects)
+                .boxed_local()
+                .await?;
             for project in &mut plan.projects {
                 target.stage(host, project).boxed_local().await?;
             }
@@ -268,6 +273,7 @@ async fn perform(
             for project in &plan.projects {
                 refuse(checks::objections(target, project, &services).await?.iter())?;
             }
+            refuse(fit::problems(target, plan, &services).await?.iter())?;
         }
         Phase::Stop => {
             output::note(format!("Stopping {list} on {}", host.name()));

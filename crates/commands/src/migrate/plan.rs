@@ -11,7 +11,7 @@ use shoal_api_types::{
 
 use super::{
     checks::{check_volumes, objections, surroundings},
-    compose,
+    compose, fit,
     images::choice,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
     storage::{Copies, Destination, Storage},
@@ -197,6 +197,10 @@ pub(super) async fn make(
     };
     for node in target.successors.values() {
         check_volumes(target, node, &mut plan, leave).await?;
+    }
+    if plan.problems.is_empty() {
+        let unplaced = fit::problems(target, &plan, &services).await?;
+        plan.problems.extend(unplaced);
     }
     Ok(plan)
 }

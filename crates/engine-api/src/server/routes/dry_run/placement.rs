@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use axum::{body::Body, http::Request};
+use axum::body::Body;
+use http::Request;
 use serde_json::Value;
 use shoal_manager::DryRun;
 use shoal_types::{

@@ -125,7 +125,7 @@ fn is_enabled(check: Option<&HealthConfig>) -> Option<bool> {
     Some(check?.test.first()? != "NONE")
 }
 
-fn has_template(text: &str) -> bool {
+pub(crate) fn has_template(text: &str) -> bool {
     text.split_inclusive("}}").any(|part| {
         part.rfind("{{")
             .is_some_and(|start| template::check(&part[start..]).is_ok())

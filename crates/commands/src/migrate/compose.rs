@@ -9,6 +9,7 @@ use shoal_api_types::wire::Mount;
 
 use super::{
     images::choice,
+    losses,
     plan::Project,
     protocol::{
         Container, MAX_SECRET_BYTES, PROJECT_LABEL, PathFacts, SecretSource, is_running, is_set,
@@ -163,11 +164,26 @@ impl Writer<'_, '_> {
                     "{stack}_{other} is still running: wait until it has completed"
                 ));
             }
+            let loses_check = self.services[other]
+                .iter()
+                .copied()
+                .any(losses::is_unhealthy);
+            let condition = if loses_check {
+                "service_started"
+            } else {
+                condition
+            };
             service["depends_on"][other] = json!({"condition": condition});
         }
 
         for (index, container) in containers.iter().enumerate() {
             self.storage.changes(&name, container);
+            if is_running(container) {
+                losses::of_container(self.storage, &name, container);
+            }
+            if losses::is_unhealthy(container) {
+                service["healthcheck"] = json!({"disable": true});
+            }
             if container["HostConfig"]["AutoRemove"] == true {
                 self.storage.problems.insert(format!(
                     "Docker would delete {} when it stops",

@@ -9,6 +9,7 @@ mod copy;
 mod fit;
 mod host;
 mod images;
+mod losses;
 mod nodes;
 mod phase;
 mod plan;

@@ -13,6 +13,7 @@ use super::{
     checks::{check_volumes, objections, surroundings},
     compose, fit,
     images::choice,
+    losses,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
     storage::{Copies, Destination, Storage},
     swarm::{
@@ -157,6 +158,9 @@ pub(super) async fn make(
             .networks
             .retain(|network| !networks.contains(&network.name));
 
+        for start in &project.entry.starts {
+            losses::of_spec(&mut storage, &start.spec);
+        }
         choice::set_platforms(&mut project, &target.node.description.platform.architecture);
         projects.push(project);
     }

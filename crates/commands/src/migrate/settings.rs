@@ -163,6 +163,11 @@ fn setting(
             });
             ("ulimits", limits.collect())
         }
+        "DeviceRequests" => (
+            "deploy",
+            json!({"resources": {"reservations": {"devices": each(device_request)}}}),
+        ),
+        "Runtime" if value == "io.containerd.runc.v2" => ("runtime", Value::Null),
         "Devices" => (
             "devices",
             each(|device| {
@@ -187,6 +192,23 @@ pub(super) fn labels(all: &Value, inherited: &Value) -> Value {
     });
     own.map(|(key, value)| (key.clone(), value.clone()))
         .collect()
+}
+
+fn device_request(request: &Value) -> Value {
+    let mut converted = json!({"capabilities": items(&request["Capabilities"][0])});
+    for (field, key) in [
+        ("Driver", "driver"),
+        ("DeviceIDs", "device_ids"),
+        ("Options", "options"),
+    ] {
+        if is_set(&request[field]) {
+            converted[key] = request[field].clone();
+        }
+    }
+    if request["Count"].as_i64() > Some(0) {
+        converted["count"] = request["Count"].clone();
+    }
+    converted
 }
 
 fn healthcheck(check: &Value) -> Value {

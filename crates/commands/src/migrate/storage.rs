@@ -354,6 +354,7 @@ impl<'a> Storage<'a> {
             !parents.contains(path) && ignored.iter().all(|other| below(path, other).is_none())
         });
         let mut files: Vec<&str> = files.collect();
+        super::losses::of_files(self, service, container, &files);
         files.sort_by_key(|path| (path.matches('/').count(), *path));
 
         if !files.is_empty() {

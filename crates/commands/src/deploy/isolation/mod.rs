@@ -22,7 +22,7 @@ use crate::stack::{
 
 const OLD_NODE: &str = "until all nodes run release 0.4.0 or later";
 /// The label that lists the keys which a service from an earlier release still runs without.
-const UNAPPLIED: &str = "shoal-stack.unapplied";
+pub(crate) const UNAPPLIED: &str = "shoal-stack.unapplied";
 
 pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
     let (project, stack) = (&mut loaded.project, Stack(&loaded.name));

@@ -66,6 +66,7 @@ pub(super) async fn read(
                 container["Changes"] = find(docker, &["containers", id, "changes"])
                     .await?
                     .unwrap_or_default();
+                mark_content(&mut container);
                 survey.injected.insert(id.to_owned(), injected(&container));
             }
         }
@@ -103,6 +104,17 @@ pub(super) async fn read(
         }
     }
     Ok(survey)
+}
+
+/// Sets `HasContent` for each changed path that is a file, and not empty.
+fn mark_content(container: &mut Value) {
+    let root = format!("/proc/{}/root", container["State"]["Pid"]);
+    for change in container["Changes"].as_array_mut().into_iter().flatten() {
+        let file = fs::symlink_metadata(format!("{root}{}", text(change, "/Path")));
+        change["HasContent"] = file
+            .is_ok_and(|file| file.is_file() && file.len() > 0)
+            .into();
+    }
 }
 
 /// Compose copies secrets and configs without a `file` into a new container, and records nothing.

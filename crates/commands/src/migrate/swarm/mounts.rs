@@ -49,6 +49,7 @@ pub(super) fn rewrite(
 
     anonymous(storage, id, spec, &unseen);
     for container in survey.hosts().flat_map(|host| host.tasks_of(id)) {
+        crate::migrate::losses::of_task(storage, &name, container);
         storage.changes(&name, &without_configs(container, spec));
     }
 

@@ -1,0 +1,151 @@
+//! Finds the differences from Docker that may break a service or lose its data, and makes them
+//! hazards. This module does no IO.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use shoal_api_types::wire::ServiceSpec;
+
+use super::{
+    protocol::{below, is_running, items},
+    storage::Storage,
+};
+use crate::{
+    deploy::{differences::has_template, hazards::Kind, isolation::UNAPPLIED},
+    json::text,
+};
+
+pub(super) fn is_unhealthy(container: &Value) -> bool {
+    is_running(container) && container["State"]["Health"]["Status"] == "unhealthy"
+}
+
+/// Checks a running container of the Compose service `name`.
+pub(super) fn of_container(storage: &mut Storage<'_>, name: &str, container: &Value) {
+    let (host, survey) = (&container["HostConfig"], storage.survey);
+    let mut add =
+        |key: &str, why: &str| storage.hazard(Kind::Setting, &format!("{name}:{key}"), why);
+
+    for (field, key) in [("/PidMode", "pid"), ("/IpcMode", "ipc")] {
+        if text(host, field).starts_with("container:") {
+            add(
+                key,
+                &format!("no longer shares the {key} namespace of another container"),
+            );
+        }
+    }
+    if !items(&host["DeviceCgroupRules"]).is_empty() {
+        add(
+            "device_cgroup_rules",
+            "loses the devices of its device_cgroup_rules: list them under devices",
+        );
+    }
+    if items(&host["SecurityOpt"])
+        .iter()
+        .any(|option| text(option, "").contains('{'))
+    {
+        add(
+            "seccomp",
+            "gets the default seccomp profile instead of its own, until the next deployment",
+        );
+    }
+    if is_unhealthy(container) {
+        add(
+            "healthcheck",
+            "is unhealthy, so it loses its health check: the cluster would keep replacing its task",
+        );
+    }
+    if container["State"]["Paused"] == true {
+        add("paused", "is paused, and would run in the cluster");
+    }
+
+    let inherited = items(&survey.image_of(container)["Config"]["Env"]);
+    let own = items(&container["Config"]["Env"])
+        .iter()
+        .filter(|entry| !inherited.contains(entry));
+    for entry in own.map(|entry| text(entry, "")) {
+        match entry.split_once('=') {
+            Some((key, value)) if has_template(value) => {
+                add(
+                    key,
+                    &format!(
+                        "gets another value of {key}, because the cluster expands its template"
+                    ),
+                );
+            }
+            None if inherited
+                .iter()
+                .any(|other| text(other, "").split('=').next() == Some(entry)) =>
+            {
+                add(
+                    entry,
+                    &format!("gets its image's value of {entry}, which Docker has unset"),
+                );
+            }
+            _ => {}
+        }
+    }
+
+    if container["State"]["Restarting"] == true {
+        storage.problems.insert(format!(
+            "{name} keeps restarting, so it would never become ready: repair or stop it"
+        ));
+    }
+}
+
+/// Checks a container of a Swarm service, whose runtime is its host's default.
+pub(super) fn of_task(storage: &mut Storage<'_>, name: &str, container: &Value) {
+    let runtime = text(container, "/HostConfig/Runtime");
+    if !matches!(runtime, "" | "runc" | "crun" | "io.containerd.runc.v2") {
+        let why = format!(
+            "gets its node's default runtime instead of {runtime}, which may provide its GPUs or its isolation"
+        );
+        storage.hazard(Kind::Setting, &format!("{name}:runtime"), &why);
+    }
+}
+
+/// Checks for the keys about which a deployment only warns, such as `gpus` without CDI files.
+pub(super) fn of_spec(storage: &mut Storage<'_>, spec: &ServiceSpec) {
+    let keys = spec
+        .labels
+        .get(UNAPPLIED)
+        .filter(|_| spec.mode.replicas() != Some(0));
+    for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
+        let why = format!("would run without {key}, which no node can provide");
+        storage.hazard(Kind::Setting, &format!("{}:{key}", spec.name), &why);
+    }
+}
+
+/// Checks the `files` that a container has changed outside its mounts.
+pub(super) fn of_files(storage: &mut Storage<'_>, name: &str, container: &Value, files: &[&str]) {
+    let files: BTreeSet<&str> = files.iter().copied().collect();
+    let written = items(&container["Changes"])
+        .iter()
+        .filter(|change| change["HasContent"] == true);
+    let data = written
+        .map(|change| text(change, "/Path"))
+        .filter(|path| files.contains(path) && !is_disposable(path));
+    if let Some(path) = data.min() {
+        let why = format!(
+            "has written files outside its volumes, such as {path}, and would lose them. If they are data, move them into a volume first"
+        );
+        storage.hazard(Kind::Detach, name, &why);
+    }
+}
+
+/// Returns whether programs usually write this file again, or never read it.
+fn is_disposable(path: &str) -> bool {
+    const DIRECTORIES: [&str; 8] = [
+        "__pycache__",
+        ".cache",
+        ".npm",
+        "cache",
+        "log",
+        "logs",
+        "temp",
+        "tmp",
+    ];
+    const ENDINGS: [&str; 5] = [".lock", ".log", ".pid", ".pyc", "_history"];
+    below(path, "/etc").is_some()
+        || path.split('/').any(|part| DIRECTORIES.contains(&part))
+        || ENDINGS.iter().any(|ending| path.ends_with(ending))
+}

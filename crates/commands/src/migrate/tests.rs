@@ -1,3 +1,5 @@
+mod sameness;
+
 use serde_json::{Value, json};
 
 use super::{

@@ -1,6 +1,8 @@
 //! `shoal migrate` from Debian's dockerd, with PostgreSQL under write load.
 
 mod compare;
+mod refusals;
+mod versions;
 
 use std::{
     fs::File,
@@ -50,17 +52,17 @@ impl<'a> Docker<'a> {
 
     fn on(server: &'a Server, version: Version, store: ImageStore) -> Self {
         let (docker, cache) = (Self(server), cache().unwrap());
-        let (newer, clients) = match version {
-            Version::System => (None, "python"),
-            Version::Debian13 => (Some("docker-trixie"), "python"),
-            Version::Newest => (Some("docker-sid"), "clients"),
+        let (newer, compose) = match version {
+            Version::System => (None, "python/bin"),
+            Version::Debian13 => (Some("docker-trixie"), "docker-trixie/usr/bin"),
+            Version::Newest => (Some("docker-sid"), "clients/bin"),
         };
         for packages in ["docker"].into_iter().chain(newer) {
             assert!(cache.join(packages).exists(), "run tests/run.sh --full");
             docker.upload(&cache.join(packages).join("usr"), "/usr");
         }
         docker.upload(Path::new(FILES), "/srv");
-        let compose = File::open(cache.join(clients).join("bin/docker-compose")).unwrap();
+        let compose = File::open(cache.join(compose).join("docker-compose")).unwrap();
         docker.feed(
             "cd /usr/local/bin; cat >docker-compose; chmod +x docker-compose",
             compose.into(),

@@ -6,6 +6,7 @@
 mod checks;
 mod compose;
 mod copy;
+mod exposure;
 mod fit;
 mod host;
 mod images;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
-    convert::options,
+    convert::{container_options::port_addresses, options},
     wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec},
 };
 
 use super::{
     checks::{check_volumes, objections, surroundings},
-    compose, fit,
+    compose, exposure, fit,
     images::choice,
     losses,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
@@ -154,6 +154,7 @@ pub(super) async fn make(
                 ));
             }
         }
+        exposure::review(&mut project, &mut storage, &target.nodes);
         project
             .networks
             .retain(|network| !networks.contains(&network.name));
@@ -307,11 +308,13 @@ impl Plan {
                     Some(count @ 2..) => facts.push(format!("{count} replicas")),
                     _ => {}
                 }
-                facts.extend(
-                    spec.ports()
+                facts.extend(spec.ports().iter().map(|port| {
+                    let addresses: Vec<_> = port_addresses(spec, port)
                         .iter()
-                        .map(|port| format!("port {}", port.published_port)),
-                );
+                        .map(|address| format!(" on {address}"))
+                        .collect();
+                    format!("port {}{}", port.published_port, addresses.join(" and"))
+                }));
                 lines.push(format!("  service {} ({})", spec.name, facts.join(", ")));
             }
             lines.extend(

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
 
-use super::phase::State;
+use super::{exposure::Firewall, phase::State};
 use crate::{json::text, names::NAMESPACE};
 
 pub(super) const MAX_SECRET_BYTES: u64 = 500 << 10;
@@ -111,6 +111,7 @@ pub(super) struct Survey {
     pub(super) nodes: Vec<Value>,
     pub(super) secrets: Vec<Value>,
     pub(super) configs: Vec<Value>,
+    pub(super) firewall: Firewall,
     /// The mounted paths that exist.
     pub(super) paths: BTreeMap<String, PathFacts>,
     /// The same paths without symbolic links.

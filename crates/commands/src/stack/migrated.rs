@@ -133,6 +133,7 @@ pub(crate) fn keep_volumes(desired: &mut Desired, existing: &Existing) {
     for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
         if let Some(old) = existing.service(&spec.name) {
             keep_placement(spec, &old.spec);
+            super::migrated_ports::keep(spec, &old.spec);
         }
     }
 

@@ -16,6 +16,7 @@ mod file_keys;
 pub(crate) mod held;
 pub(crate) mod internals;
 pub(crate) mod migrated;
+pub(crate) mod migrated_ports;
 pub(crate) mod objects;
 mod order;
 pub(crate) mod plan;

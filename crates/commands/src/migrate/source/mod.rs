@@ -4,6 +4,7 @@
 //! has stopped, unless they are committed.
 
 mod cutover;
+mod firewall;
 mod images;
 mod journal;
 mod secrets;

@@ -103,6 +103,7 @@ pub(super) async fn read(
             survey.paths.extend(facts(&path).map(|facts| (path, facts)));
         }
     }
+    survey.firewall = super::firewall::read(&survey);
     Ok(survey)
 }
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::io;
 use std::io::ErrorKind::NotFound;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
+use rustix::io::{ReadWriteFlags, pwritev2};
 
 use crate::errors::ignore;
 use crate::paths::rotated;
@@ -156,9 +157,14 @@ impl LogFile {
         }
     }
 
-    /// Opens the file, unless it is open.
+    /// Opens the file. If it is open, notices whether another program has truncated it.
     pub(super) fn open(&mut self) -> io::Result<()> {
-        if self.file.is_none() {
+        if let Some(file) = &self.file {
+            let length = file.metadata()?.len();
+            if length < self.size {
+                (self.size, self.reach, self.measured_at) = (length, length, 0);
+            }
+        } else {
             let file = open(&self.path)?;
             self.size = file.metadata()?.len();
             self.reach = self.size;
@@ -197,7 +203,14 @@ impl LogFile {
         let end = offset + bytes.len() as u64;
         let before = self.reach;
         self.reach = before.max(end);
-        let written = file.write_all_at(bytes, offset);
+        // Appending leaves no hole if the file was truncated a moment ago.
+        let append = || pwritev2(file, &[IoSlice::new(bytes)], 0, ReadWriteFlags::APPEND);
+        let appended = if offset == before {
+            append().unwrap_or(0)
+        } else {
+            0
+        };
+        let written = file.write_all_at(&bytes[appended..], offset + appended as u64);
         self.size = if written.is_ok() { end } else { offset };
         if written.is_err() || self.size < before {
             match file.set_len(self.size) {
@@ -363,6 +376,22 @@ mod tests {
         );
         let expected = "{\"log\":\"say \\\"hi\\\"\\n\",\"stream\":\"stderr\",\"time\":\"2024-01-02T03:04:05.5Z\"}\n";
         assert_eq!(String::from_utf8(line).expect("UTF-8"), expected);
+    }
+
+    #[test]
+    fn a_truncated_log_continues_at_its_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("c-json.log");
+        let mut log = LogFile::new(&path, LogConfig::default());
+        for line in ["first\n", "next\n"] {
+            log.prepare().expect("prepares");
+            fs::write(&path, "").expect("truncates");
+            log.write_at(log.size(), line.as_bytes()).expect("writes");
+            assert_eq!(fs::read_to_string(&path).expect("a log"), line);
+        }
+
+        log.prepare().expect("prepares");
+        assert_eq!(log.size(), 5);
     }
 
     #[test]

@@ -27,6 +27,7 @@ mod images;
 mod json_file;
 mod log_drivers;
 mod log_limit;
+mod log_view;
 mod logs;
 mod machine;
 mod names;

@@ -86,7 +86,7 @@ impl Engine {
             socket: config.socket,
             discover: config.volatile.join(Self::DISCOVER_SOCKET),
             volumes: volumes.dir().to_owned(),
-            containers: config.runtime.containers_dir(),
+            logs: config.runtime.log_view().root().to_owned(),
         };
         let forwarding = Forwarding::open(
             config.dir.join("output"),

@@ -21,6 +21,7 @@ mod client;
 mod errors;
 mod id_map;
 mod idle_memory;
+mod log_view;
 pub mod oci;
 mod paths;
 mod plan;
@@ -46,6 +47,7 @@ pub use client::{
 };
 pub use id_map::{FileOwnerGuard, IdMap, IdRanges, InvalidRanges, UnmappedId};
 pub use idle_memory::release_idle_memory;
+pub use log_view::LogView;
 pub use paths::rotated;
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,

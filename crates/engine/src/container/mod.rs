@@ -16,7 +16,7 @@ pub mod stand_ins;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use crate::error::EngineError;
@@ -41,7 +41,7 @@ use self::{
 };
 use crate::{
     blueprint::{Blueprint, MountSource, NetworkMode, PortBinding},
-    engine::Engine,
+    engine::{Engine, Inner},
     events::{EventKind, Subject},
     image_config::{image_config, image_labels},
     log_drivers::{JobState, LogSource},
@@ -52,6 +52,7 @@ use crate::{
 /// A container of this node, with the addresses and ports that it holds.
 pub struct Container {
     tools: Arc<Tools>,
+    engine: Weak<Inner>,
     id: ContainerId,
     pub events: Reporter,
     /// The endpoints that this daemon attached.
@@ -75,6 +76,7 @@ impl Container {
             id: subject.id,
             events: Reporter::new(subject, Some(tools.events.sender())),
             tools,
+            engine: Arc::downgrade(&engine.inner),
             attached: None,
             detached,
             held: None,
@@ -161,6 +163,12 @@ impl Container {
     ) -> Result<(), StepError> {
         let filled = self.tools.stand_ins.fill(blueprint);
         let blueprint = filled.as_ref().unwrap_or(blueprint);
+        if self.tools.stand_ins.has_logs(blueprint)
+            && let Some(inner) = self.engine.upgrade()
+        {
+            Box::pin(Engine { inner }.create_log_view()).await?;
+        }
+
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
         self.provide_volumes(blueprint).await?;
@@ -171,7 +179,12 @@ impl Container {
         let request = make::request(blueprint, &defaults, &node, volumes, context, files);
         let mut request = request.map_err(StepError::permanent)?;
         self.set_up_logging(blueprint.log.as_ref(), &mut request, image)?;
-        self.create_sandbox(blueprint, request, endpoints).await
+        self.create_sandbox(blueprint, request, endpoints).await?;
+
+        self.tools
+            .show_log(&self.events.subject, image.id.as_str())
+            .await;
+        Ok(())
     }
 
     /// Creates the container if the runtime is fake, and returns whether it is.
@@ -561,6 +574,8 @@ impl Tools {
         let filled = self.stand_ins.fill(blueprint);
         let mut mounts = filled.as_ref().unwrap_or(blueprint).mounts.iter();
         mounts.try_for_each(|mount| match &mount.source {
+            // The view of the logs is created when the container starts.
+            MountSource::Bind(bind) if bind.source.starts_with(&self.stand_ins.logs) => Ok(()),
             MountSource::Bind(bind) if !bind.create_mountpoint && !bind.source.exists() => {
                 Err(EngineError::Invalid(sources::no_source(&bind.source)))
             }

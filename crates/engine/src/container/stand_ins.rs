@@ -7,7 +7,8 @@ use crate::blueprint::{Blueprint, MountSource};
 
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const VOLUMES: &str = "/var/lib/docker/volumes";
-const CONTAINERS: &str = "/var/lib/docker/containers";
+const ROOT: &str = "/var/lib/docker";
+pub(crate) const CONTAINERS: &str = "/var/lib/docker/containers";
 
 /// This node's equivalents of Docker's paths.
 #[derive(Debug, Clone, Default)]
@@ -18,8 +19,8 @@ pub struct StandIns {
     pub discover: PathBuf,
     /// The parent directory of all volumes.
     pub volumes: PathBuf,
-    /// The directory with `ID/ID-json.log` for each container.
-    pub containers: PathBuf,
+    /// The directory with `containers/ID/ID-json.log` for each container.
+    pub logs: PathBuf,
 }
 
 impl StandIns {
@@ -30,6 +31,10 @@ impl StandIns {
             let MountSource::Bind(bind) = &mount.source else {
                 continue;
             };
+            // Docker in a container keeps its own data there.
+            if bind.source == Path::new(ROOT) && blueprint.host.privileged && !mount.read_only {
+                continue;
+            }
             let Some(source) = self.instead_of(&bind.source, is_on_host) else {
                 continue;
             };
@@ -41,6 +46,13 @@ impl StandIns {
         filled
     }
 
+    /// Returns whether a filled blueprint mounts the logs.
+    pub(crate) fn has_logs(&self, blueprint: &Blueprint) -> bool {
+        blueprint.mounts.iter().any(|mount| {
+            matches!(&mount.source, MountSource::Bind(bind) if bind.source.starts_with(&self.logs))
+        })
+    }
+
     fn instead_of(&self, source: &Path, exists: impl Fn(&Path) -> bool) -> Option<PathBuf> {
         if SOCKETS.iter().any(|socket| source == Path::new(socket)) {
             // The installer may have made Docker's socket a link to ours.
@@ -50,7 +62,12 @@ impl StandIns {
                 .clone()
                 .filter(|own| !exists(source) || is_linked(own));
         }
-        let directories = [(VOLUMES, &self.volumes), (CONTAINERS, &self.containers)];
+        if source == Path::new(ROOT) {
+            return (!exists(source)).then(|| self.logs.clone());
+        }
+
+        let containers = self.logs.join("containers");
+        let directories = [(VOLUMES, &self.volumes), (CONTAINERS, &containers)];
         directories.into_iter().find_map(|(dockers, own)| {
             let rest = source.strip_prefix(dockers).ok()?;
             let own = own.components().chain(rest.components());
@@ -59,8 +76,13 @@ impl StandIns {
     }
 }
 
-/// An empty directory of containers does not count: release 0.2.0 created one for containers that mounted it.
+/// Empty directories for logs do not count: earlier releases created them for containers that mounted them.
 fn is_on_host(path: &Path) -> bool {
+    if path == Path::new(ROOT) {
+        return path
+            .read_dir()
+            .is_ok_and(|all| all.flatten().any(|entry| is_on_host(&entry.path())));
+    }
     if path == Path::new(CONTAINERS) {
         return path.read_dir().is_ok_and(|mut all| all.next().is_some());
     }
@@ -77,7 +99,7 @@ mod tests {
             socket: Some("/run/shoal/shoal.sock".into()),
             discover: PathBuf::new(),
             volumes: "/var/lib/shoal/volumes".into(),
-            containers: "/logs".into(),
+            logs: "/logs".into(),
         };
         let of = |source: &str, there: &str| {
             let found = own.instead_of(Path::new(source), |path| path == Path::new(there));
@@ -99,9 +121,14 @@ mod tests {
             assert_eq!(of(asked, VOLUMES), None);
         }
         let log = "/var/lib/docker/containers/a/a-json.log";
-        assert_eq!(of(log, "").as_deref(), Some("/logs/a/a-json.log"));
+        assert_eq!(
+            of(log, "").as_deref(),
+            Some("/logs/containers/a/a-json.log")
+        );
         assert_eq!(of(log, CONTAINERS), None);
-        for other in ["/var/lib/docker", "/var/run", "/srv/docker.sock"] {
+        assert_eq!(of("/var/lib/docker/", "").as_deref(), Some("/logs"));
+        assert_eq!(of(ROOT, ROOT), None);
+        for other in ["/var/lib/docker/data", "/var/run", "/srv/docker.sock"] {
             assert_eq!(of(other, ""), None, "{other}");
         }
     }

@@ -249,6 +249,9 @@ impl Engine {
             *member = attachments::member(&desired, &run, network);
         });
         self.inner.networks.apply().await;
+        let image = self.images().get(&desired.image_id).ok();
+        let subject = super::worker::subject(&self.inner, &desired, image.as_deref());
+        self.inner.tools.show_log(&subject, &desired.image_id).await;
         self.inner.emit(&entry, EventKind::Renamed { from });
         Ok(())
     }

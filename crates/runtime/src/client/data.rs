@@ -12,6 +12,7 @@ use super::discard::DISCARDED;
 use super::error::{DeleteError, OperationError};
 use super::executor::join;
 use super::runtime::Runtime;
+use crate::log_view::LogView;
 use crate::plan::StorageDriver;
 use crate::protocol::Request;
 use crate::quota::{QuotaError, check_quota_support, set_quota};
@@ -41,6 +42,10 @@ impl Runtime {
     /// The directory that holds `ID/ID-json.log` for every container.
     pub fn containers_dir(&self) -> PathBuf {
         self.inner.paths.states()
+    }
+
+    pub fn log_view(&self) -> LogView {
+        LogView::new(&self.inner.paths.states())
     }
 
     pub fn places(&self, id: &str) -> DataPaths {
@@ -84,7 +89,15 @@ impl Runtime {
             let trash = self.inner.paths.trash();
             let number = self.inner.trash_number.fetch_add(1, Ordering::Relaxed);
             let aside = trash.join(format!("{id}.{}.{number}", std::process::id()));
-            let work = move || remove_state(&own.state, &own.log(), &aside, keep);
+            let (view, id) = (self.log_view(), id.to_owned());
+            let work = move || {
+                let removed = remove_state(&own.state, &own.log(), &aside, keep);
+                if !keep.log {
+                    // What another container has done to the view must not prevent a removal.
+                    let _ = view.remove(id.as_ref());
+                }
+                removed
+            };
             join(spawn_blocking(work)).await
         })
     }

@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use jiff::{SignedDuration, Timestamp};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
+use super::log::note;
 use crate::errors::ignore;
+use crate::log_view::LogView;
 use crate::paths::rotated;
 use crate::plan::LogConfig;
 use crate::state::Stream;
@@ -289,6 +291,13 @@ impl LogFile {
 
         self.file = Some(file);
         (self.size, self.reach, self.measured_at) = (0, 0, 0);
+
+        if let Err(error) = LogView::follow(&self.path) {
+            note(&format!(
+                "failed to show {} to log shippers: {error}",
+                self.path.display()
+            ));
+        }
         Ok(())
     }
 }

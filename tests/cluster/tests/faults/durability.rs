@@ -289,3 +289,58 @@ fn log_options_and_log_files_match_docker() {
     );
     assert_eq!(shipped, if has_docker { "" } else { entry.trim() });
 }
+
+#[test]
+fn a_mount_of_dockers_directory_shows_only_logs() {
+    // On a host with Docker, the container would get Docker's real files.
+    if fs::read_dir("/var/lib/docker").is_ok_and(|mut all| all.next().is_some()) {
+        return;
+    }
+    let host = Host::local();
+    import(&host, 0);
+    let exec = |name: &str, script: &str| host.shoal(&["exec", name, "sh", "-c", script]);
+    let start = |options: &str| {
+        sh(
+            &host,
+            &format!("run -d --stop-timeout 0 {options}"),
+            "sleep 900",
+        )
+    };
+    let say = |name: &str, line: &str| {
+        exec(name, &format!("echo {line} >/proc/1/fd/1"));
+        wait_for(
+            "the line",
+            || host.shoal(&["logs", name]),
+            |log| log.contains(line),
+        )
+    };
+    let store = start("--name store -l tier=db -e PASSWORD=hunter2");
+    exec("store", "echo row >/000003.log");
+    say("store", "before");
+    start("--name shipper -v /var/lib/docker/containers:/logs -v /var/lib/docker:/parent:ro");
+
+    shoal(&host, "rename store db");
+    let shown = exec("shipper", &format!("cat /parent/containers/{store}/*"));
+    contains_all(&shown, &["before", r#""Name":"/db""#, r#""tier":"db""#]);
+    assert!(!shown.contains("hunter2"));
+
+    exec(
+        "shipper",
+        "busybox find /logs -name '*.log' -exec busybox truncate -s0 {} +",
+    );
+    assert_eq!(exec("db", "cat /000003.log"), "row\n");
+    assert_eq!(say("db", "after"), "after\n");
+
+    let later = start("--name later --log-opt max-size=1k --log-opt max-file=2");
+    exec("later", "busybox seq 300 >/proc/1/fd/1");
+    say("later", "newest");
+    let log = inspect(&host, "later", ".LogPath");
+    let files = [log.clone(), log + ".1"].map(|path| fs::read_to_string(path).unwrap());
+    assert_eq!(
+        exec("shipper", &format!("cat /logs/{later}/*-json.log*")),
+        files.concat()
+    );
+
+    shoal(&host, "rm -f later");
+    assert!(!exec("shipper", "ls /logs").contains(&later));
+}

@@ -219,6 +219,7 @@ impl Node {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            firewall_file: None,
         };
         let runtime = namespace.thread(|| {
             let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -40,5 +40,6 @@ pub(crate) fn network_config(
         dns_process: true,
         userland_proxy: false,
         vxlan_nodes_only: false,
+        firewall_file: Some(dirs.data.join("engine/docker-firewall.json")),
     }
 }

@@ -33,6 +33,8 @@ pub struct NetworkConfig {
     pub userland_proxy: bool,
     /// Whether the host drops VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
+    /// Records across reboots which firewall chains accepted published ports beside Docker.
+    pub firewall_file: Option<PathBuf>,
 }
 
 /// An invalid configuration.
@@ -157,6 +159,7 @@ mod tests {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            firewall_file: None,
         }
     }
 

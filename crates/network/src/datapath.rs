@@ -309,7 +309,14 @@ impl Datapath {
     /// change, each with its fix.
     pub async fn host_faults(&self) -> Vec<String> {
         let faults = self
-            .run(|state| [state.host.faults.clone(), crate::rootless::faults()].concat())
+            .run(|state| {
+                [
+                    state.host.faults.clone(),
+                    state.host.closed_ports.clone(),
+                    crate::rootless::faults(),
+                ]
+                .concat()
+            })
             .await;
         faults.unwrap_or_default()
     }

@@ -232,6 +232,7 @@ impl State {
         let published: BTreeSet<_> = entries.iter().filter_map(Entry::one_address).collect();
         let left = self.reserved.left().difference(&published).copied();
         self.left = left.map(Entry::to_itself).collect();
+        self.host.review_ports(&entries);
         entries.extend(&self.left);
         let kept = self.kept_ports(&untouched, &content);
         self.apply_proxy(&entries, &kept);

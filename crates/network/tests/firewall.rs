@@ -108,6 +108,65 @@ fn published_ports_work_alongside_the_firewall_rules_of_docker() {
 }
 
 #[test]
+fn removing_docker_keeps_ports_open_unless_its_chain_filtered_them() {
+    in_world(|mut world| async move {
+        world.config.firewall_file = Some(world.config.exec_root.join("firewall.json"));
+        let mut datapath = world.open().await;
+        apply(&datapath, &[published()]).await;
+        let container = world.attached(&datapath, &[("a", "10.0.1.11")]).await;
+        let _server = container.serve("me", 80);
+
+        for (filtered, is_open) in [(99, true), (8001, false)] {
+            nft(IPTABLES);
+            nft(&format!(
+                "add chain ip filter DOCKER; add chain ip filter DOCKER-USER; \
+                 add rule ip filter DOCKER-USER tcp dport {filtered} drop"
+            ));
+            apply(&datapath, &[published()]).await;
+            datapath.close().await;
+
+            nft(&format!("delete table ip filter; {IPTABLES}"));
+            datapath = world.open().await;
+            apply(&datapath, &[published()]).await;
+            assert_eq!(works(&world, &container), (is_open, true));
+            assert_eq!(datapath.host_faults().await.is_empty(), is_open);
+        }
+
+        // A firewall that is enabled later has nothing to do with Docker.
+        datapath.close().await;
+        nft("delete table ip filter");
+        let datapath = world.open().await;
+        apply(&datapath, &[published()]).await;
+        nft(IPTABLES);
+        apply(&datapath, &[published()]).await;
+        assert!(datapath.host_faults().await.is_empty());
+    });
+}
+
+#[test]
+fn a_published_port_that_ufw_allows_only_for_input_is_a_fault() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        nft(&format!("{IPTABLES}; add chain ip filter ufw-user-input"));
+        for (rule, is_fault) in [
+            ("ufw-user-input tcp dport 22 accept", false),
+            ("ufw-user-input udp dport 8001 accept", false),
+            ("ufw-user-input tcp dport 8001 accept", true),
+            ("FORWARD tcp dport 8001 accept", false),
+        ] {
+            nft(&format!("add rule ip filter {rule}"));
+            apply(&datapath, &[published()]).await;
+            let faults = datapath.host_faults().await.concat();
+            assert_eq!(
+                faults.ends_with("ufw route allow proto tcp to any port 8001"),
+                is_fault,
+                "{rule}"
+            );
+        }
+    });
+}
+
+#[test]
 fn shoal_does_not_override_the_firewall_rules_of_an_administrator() {
     in_world(|world| async move {
         let datapath = world.open().await;

@@ -11,11 +11,19 @@ pub(super) enum End {
     Policy,
     /// The policy of a chain whose table also has Docker's chains.
     DockerPolicy,
+    /// The same after Docker has been removed.
+    FormerDockerPolicy,
     /// The rule with this handle.
     Rule(u64),
     /// The last rule of another chain, which also accepts packets. A rule before the jump would
     /// bypass that chain, and a rule in it might also apply to the host's own ports.
     Shared(ChainName),
+}
+
+impl End {
+    pub(super) fn accepts_published(&self) -> bool {
+        matches!(self, Self::DockerPolicy | Self::FormerDockerPolicy)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,14 +8,15 @@
 //! rule for them, and one pair for each bridge.
 //!
 //! The administrator decides who can reach a published port. The exception is a default policy set by Docker: Docker opens
-//! its own published ports, so Shoal's are opened too.
+//! its own published ports, so Shoal's are opened too, [also after its removal](super::published).
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{collections::BTreeSet, net::IpAddr, time::Instant};
 
 use super::{
     Host, blocked, bus,
     closed::{ClosedChain, End, closed_chains},
     firewalld::Firewalld,
+    published::open_command,
 };
 use crate::{
     hash::fnv32,
@@ -23,6 +24,7 @@ use crate::{
         KernelError,
         nft::{self, ChainName, Expr, ForeignRule},
     },
+    tables::host::Entry,
 };
 
 /// The traffic that Shoal's rules accept. It is recorded in each rule's comment, after the table name.
@@ -87,7 +89,9 @@ fn decide(
         let closed = closed.iter().find(|closed| closed.name == *chain);
         let (wanted, before) = match closed.filter(|_| count > 0).map(|closed| &closed.end) {
             Some(End::Policy) => (Some(Accepted::Sent), None),
-            Some(End::DockerPolicy) => (Some(Accepted::SentAndPublished), None),
+            Some(End::DockerPolicy | End::FormerDockerPolicy) => {
+                (Some(Accepted::SentAndPublished), None)
+            }
             Some(End::Rule(handle)) => (Some(Accepted::Sent), Some(*handle)),
             Some(End::Shared(_)) | None => (None, None),
         };
@@ -160,7 +164,15 @@ impl Host {
 
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
         let (chains, rules) = self.read_firewall(are_any)?;
-        let (closed, bridges) = (closed_chains(&chains, &rules), self.bridge_names());
+        let (closed, bridges) = (
+            self.ports.recall(closed_chains(&chains, &rules)),
+            self.bridge_names(),
+        );
+        if are_any {
+            let foreign: Vec<_> = rules.iter().filter(|rule| !is_of(&table, rule)).collect();
+            self.ports.observe(&closed, &foreign);
+        }
+
         let mut faults = Vec::new();
         let mut generation = before;
         for change in decide(&table, &bridges, &closed, &rules) {
@@ -195,6 +207,21 @@ impl Host {
         let known = known.filter(|(known, _)| is_ours && *known == before);
         self.known = known.map(|(_, content)| (generation, content));
         Ok(())
+    }
+
+    /// Compares the published ports with the firewall that [`Host::accept_forwarded`] has read.
+    pub(crate) fn review_ports(&mut self, entries: &[Entry]) {
+        self.ports.remember(entries);
+
+        let mut has_ipv6_clients = || {
+            let mut addresses = self.route.addresses().into_iter().flatten();
+            // Global addresses are in 2000::/3.
+            addresses
+                .any(|(_, addr, _)| matches!(addr, IpAddr::V6(v6) if v6.segments()[0] >> 13 == 1))
+        };
+        let faults = self.ports.faults(entries).into_iter();
+        let relevant = faults.filter(|(chain, _)| !chain.is_ipv6() || has_ipv6_clients());
+        self.closed_ports = relevant.map(|(_, text)| text).collect();
     }
 
     fn change_chain(&mut self, change: &Change, bridges: &[String]) -> Result<(), KernelError> {
@@ -239,7 +266,7 @@ impl Host {
         }
 
         let (chains, rules) = self.read_firewall(are_any)?;
-        let closed = closed_chains(&chains, &rules);
+        let closed = self.ports.recall(closed_chains(&chains, &rules));
         let changes = decide(
             &self.config.host_table(),
             &self.bridge_names(),
@@ -267,18 +294,23 @@ impl Host {
             .join(", ");
 
         let mut found = Vec::new();
-        for ClosedChain { name, end } in closed_chains(&chains, &rules) {
+        for ClosedChain { name, end } in self.ports.recall(closed_chains(&chains, &rules)) {
             if end == End::DockerPolicy || (bridges.is_empty() && is_decided(&table, &name, &rules))
             {
                 continue;
             }
+            if let (End::FormerDockerPolicy, Some(file)) = (end, &self.config.firewall_file) {
+                found.push(format!(
+                    "chain {name} leaves published ports open, as it did beside Docker. To close \
+                     them by default, delete {} and restart the daemon",
+                    file.display()
+                ));
+                continue;
+            }
+
             let mut here = chains.iter().filter(|other| other.name.is_beside(&name));
-            let command = if here.any(|other| other.name.chain.starts_with("ufw")) {
-                "ufw route allow proto tcp to any port PORT".to_owned()
-            } else {
-                let iptables = "-p tcp --dport PORT -m conntrack --ctstate DNAT";
-                name.accept_command(iptables, "ct status dnat tcp dport PORT")
-            };
+            let has_ufw = here.any(|other| other.name.chain.starts_with("ufw"));
+            let command = open_command(&name, has_ufw, "tcp", "PORT");
             found.push(format!(
                 "chain {name} drops forwarded packets by default: other hosts reach published \
                  ports only if it has rules that accept traffic to interfaces {interfaces}. \

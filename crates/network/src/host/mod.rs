@@ -8,6 +8,7 @@ mod firewall;
 mod firewalld;
 mod forwarding;
 mod networkd;
+mod published;
 mod uplinks;
 
 use std::{
@@ -56,6 +57,9 @@ pub(crate) struct Host {
     is_forwarding: bool,
     /// The firewall settings that blocked containers at the last apply, each with its fix.
     pub(crate) faults: Vec<String>,
+    /// The same for published ports.
+    pub(crate) closed_ports: Vec<String>,
+    ports: published::PublishedPorts,
     firewalld: firewalld::Firewalld,
     /// The requested bridge names for which systemd-networkd was last configured.
     unmanaged: Option<BTreeSet<String>>,
@@ -94,6 +98,8 @@ impl Host {
             accepted: None,
             is_forwarding: false,
             faults: Vec::new(),
+            closed_ports: Vec::new(),
+            ports: published::PublishedPorts::open(config.firewall_file.clone()),
             firewalld: firewalld::Firewalld::new(config),
             unmanaged: None,
             strangers: forwarding::strangers(config),

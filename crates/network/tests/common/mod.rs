@@ -135,6 +135,7 @@ impl World {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            firewall_file: None,
         };
         Self { config, client }
     }

@@ -32,6 +32,10 @@ impl fmt::Display for ChainName {
 }
 
 impl ChainName {
+    pub(crate) fn is_ipv6(&self) -> bool {
+        self.family == NFPROTO_IPV6
+    }
+
     /// Returns whether both chains are in the same table.
     pub(crate) fn is_beside(&self, other: &Self) -> bool {
         (self.family, &self.table) == (other.family, &other.table)

@@ -1,6 +1,6 @@
 //! Decodes what another program's rule matches and what it does, as far as Shoal needs to know.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use shoal_types::spec::Ipv4Net;
 
@@ -8,6 +8,8 @@ use super::NFPROTO_IPV6;
 use crate::netlink::Attrs;
 
 const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
+const PORT_OFFSET: u32 = 2;
 const PROTOCOL_OFFSET: u32 = 9;
 const SOURCE_OFFSET: u32 = 12;
 const DESTINATION_OFFSET: u32 = 16;
@@ -51,6 +53,9 @@ pub(crate) struct Summary {
     pub(crate) destination: Option<Ipv4Net>,
     /// The incoming interface. A final `+` marks a prefix, as in iptables and firewalld.
     pub(crate) incoming: Option<String>,
+    pub(crate) protocol: Option<u8>,
+    /// The destination ports. They include all ports if their comparison is not understood.
+    pub(crate) ports: Vec<RangeInclusive<u16>>,
     pub(crate) condition: Condition,
     pub(crate) verdict: Verdict,
 }
@@ -62,6 +67,7 @@ enum Loaded {
     Family,
     Protocol,
     Incoming,
+    Port,
     Other,
 }
 
@@ -91,7 +97,12 @@ impl Summary {
             expression.text(1)?,
             std::mem::replace(loaded, Loaded::Other),
         ) {
-            ("payload", _) => *loaded = payload(data).unwrap_or(Loaded::Other),
+            ("payload", _) => {
+                *loaded = payload(data).unwrap_or(Loaded::Other);
+                if matches!(loaded, Loaded::Port) {
+                    self.ports = vec![0..=u16::MAX];
+                }
+            }
             ("meta", _) => match data.be32(2)? {
                 META_NFPROTO => *loaded = Loaded::Family,
                 META_L4PROTO => *loaded = Loaded::Protocol,
@@ -107,7 +118,10 @@ impl Summary {
             ("match", _) => match data.text(1)? {
                 "comment" => {}
                 "tcp" | "udp" if data.get(3)?.starts_with(&ALL_PORTS) => {}
-                _ => return None,
+                name => {
+                    self.ports.extend(matched_ports(name, data.get(3)?)?);
+                    return None;
+                }
             },
             ("immediate", _) => {
                 let verdict = data.nested(2).nested(2);
@@ -152,8 +166,16 @@ impl Summary {
                 });
                 Some(Condition::Other)
             }
-            (Loaded::Protocol, _) => Some(Condition::Protocol),
-            (Loaded::Family, _) | (Loaded::Incoming | Loaded::Other, UNEQUAL) => {
+            (Loaded::Port, EQUAL) => {
+                let port = u16::from_be_bytes(value.try_into().ok()?);
+                self.ports = vec![port..=port];
+                None
+            }
+            (Loaded::Protocol, _) => {
+                self.protocol = value.first().copied().filter(|_| operator == EQUAL);
+                Some(Condition::Protocol)
+            }
+            (Loaded::Family, _) | (Loaded::Incoming | Loaded::Port | Loaded::Other, UNEQUAL) => {
                 Some(Condition::Broad)
             }
             _ => None,
@@ -163,6 +185,7 @@ impl Summary {
 
 fn payload(data: Attrs<'_>) -> Option<Loaded> {
     match (data.be32(2)?, data.be32(3)?) {
+        (TRANSPORT_HEADER, PORT_OFFSET) => Some(Loaded::Port),
         (NETWORK_HEADER, PROTOCOL_OFFSET) => Some(Loaded::Protocol),
         (NETWORK_HEADER, offset @ (SOURCE_OFFSET | DESTINATION_OFFSET)) => {
             // A prefix of whole bytes is loaded without a mask.
@@ -170,6 +193,22 @@ fn payload(data: Attrs<'_>) -> Option<Loaded> {
             let mask = padded([u8::MAX; 4].get(..bytes)?)?;
             Some(Loaded::Address { offset, mask })
         }
+        _ => None,
+    }
+}
+
+/// Returns the destination ports in `xt_tcp`, `xt_udp` or `xt_multiport_v1`, unless it is inverted.
+fn matched_ports(name: &str, info: &[u8]) -> Option<Vec<RangeInclusive<u16>>> {
+    let port = |at: usize| Some(u16::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+    let inversion = if name == "tcp" { 11 } else { 8 };
+    match name {
+        "tcp" | "udp" if *info.get(inversion)? == 0 && !info.starts_with(&ALL_PORTS[..8]) => {
+            Some(vec![port(4)?..=port(6)?])
+        }
+        // A direction, a count, 15 ports, 15 flags for the start of a range, and the inversion.
+        "multiport" if *info.get(47)? == 0 && info[0] != 0 => (0..usize::from(info[1]))
+            .map(|n| Some(port(2 + 2 * n)?..=port(2 + 2 * (n + usize::from(*info.get(32 + n)?)))?))
+            .collect(),
         _ => None,
     }
 }

@@ -6,20 +6,21 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
-    wire::{DeployedService, DeploymentCheck, Node, Service},
+    wire::{DeployedService, DeploymentCheck, Node, Service, ServiceSpec},
 };
 
 use super::{
     PARALLEL,
     plan::{Plan, Project},
     protocol::{
-        PROJECT_LABEL, Start, fields, is_running, is_system, is_task, items, label, name_of,
-        project_of,
+        PROJECT_LABEL, Start, Survey, below, fields, is_running, is_system, is_task, items, label,
+        name_of, project_of,
     },
     storage::{Destination, Storage},
     target::Target,
 };
 use crate::{
+    deploy::hazards::{Hazard, Kind},
     error::{CliError, Result},
     json::text,
     names::NAMESPACE,
@@ -92,6 +93,30 @@ pub(super) async fn objections(
             .map(|problem| format!("{}: {}", problem.name, problem.message)),
     );
     Ok(found)
+}
+
+/// Finds the mounts that keep referring to Docker, on a server that also is a node.
+pub(super) fn docker_mounts(survey: &Survey, spec: &ServiceSpec) -> Vec<Hazard> {
+    let (name, root) = (&spec.name, text(&survey.info, "/DockerRootDir"));
+    let binds = changes::mounts(spec)
+        .iter()
+        .filter(|mount| mount.kind == "bind");
+    let hazards = binds.filter_map(|mount| {
+        let path = mount.source.as_str();
+        let is_socket = matches!(path, "/var/run/docker.sock" | "/run/docker.sock");
+        if !is_socket && below(survey.real_path(path), root)?.is_empty() {
+            return None;
+        }
+
+        let effect = if is_system(path) {
+            "shows Docker's containers or data instead of the cluster's. Remove Docker and its directory afterwards, and reboot"
+        } else {
+            "is deleted with Docker's directory. Omit its --leave, so that it is copied"
+        };
+        let text = format!("{name} mounts {path}, which {effect}");
+        Some(Hazard::new(Kind::Docker, &format!("{name}:{path}"), name, &text))
+    });
+    hazards.collect()
 }
 
 /// Lists what stays on the host, and refuses a host whose files have shifted owners.

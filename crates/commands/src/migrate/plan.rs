@@ -10,7 +10,7 @@ use shoal_api_types::{
 };
 
 use super::{
-    checks::{check_volumes, objections, surroundings},
+    checks::{check_volumes, docker_mounts, objections, surroundings},
     compose, exposure, fit,
     images::choice,
     losses,
@@ -153,6 +153,12 @@ pub(super) async fn make(
                     "{name} is both a stack and a Compose project: stop the project"
                 ));
             }
+        }
+        if project.entry.shares_server {
+            let starts = project.entry.starts.iter();
+            storage
+                .hazards
+                .extend(starts.flat_map(|start| docker_mounts(survey, &start.spec)));
         }
         exposure::review(&mut project, &mut storage, &target.nodes);
         project

@@ -104,6 +104,28 @@ fn unknown_settings_are_listed_and_inherited_ones_are_dropped() {
 }
 
 #[test]
+fn mounts_of_dockers_socket_and_data_are_hazards() {
+    let mut survey = survey(Vec::new());
+    survey.info = json!({"DockerRootDir": "/var/lib/docker"});
+    for (path, count) in [
+        ("/var/run/docker.sock", 1),
+        ("/var/lib/docker/volumes", 1),
+        ("/var/lib/docker/volumes/db/_data", 1),
+        ("/var/lib/docker", 0),
+        ("/etc/localtime", 0),
+    ] {
+        let mounts = json!([{"Type": "bind", "Source": path}]);
+        let spec =
+            crate::json::typed(json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}));
+        assert_eq!(
+            super::checks::docker_mounts(&survey, &spec).len(),
+            count,
+            "{path}"
+        );
+    }
+}
+
+#[test]
 fn a_held_service_has_no_tasks_or_ports() {
     let mut web = container("web", true, json!([]));
     web["HostConfig"]["PortBindings"] = json!({"80/tcp": [{"HostPort": "8080"}]});

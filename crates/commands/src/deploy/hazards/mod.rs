@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     Behind,
     /// A login or an address restriction disappears.
     Expose,
+    /// A migrated service still uses Docker's socket or files.
+    Docker,
     /// A migrated service may get another image than the one that ran.
     Image,
     /// A migrated service loses a setting that it may depend on.
@@ -64,6 +66,7 @@ impl Kind {
         "secret",
         "behind",
         "expose",
+        "docker",
         "image",
         "setting",
     ];

@@ -134,7 +134,7 @@ newest_clients() {
 }
 
 # For tests/cluster/tests/project/migrate_slow.rs.
-docker_daemon() { unpack docker docker.io containerd runc iptables; }
+docker_daemon() { unpack docker docker.io containerd runc iptables && unpack ufw ufw; }
 
 # Unpacks the Docker of another Debian release, without changing the system's package sources.
 # Its runc needs a newer C library, so the tests keep that of docker_daemon.

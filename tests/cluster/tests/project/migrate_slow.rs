@@ -1,6 +1,7 @@
 //! `shoal migrate` from Debian's dockerd, with PostgreSQL under write load.
 
 mod compare;
+mod ports;
 mod refusals;
 mod versions;
 

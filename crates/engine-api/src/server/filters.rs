@@ -1,6 +1,6 @@
 //! The `filters` parameter of lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
 use serde_json::Value;
@@ -10,60 +10,84 @@ use super::error::{ApiError, ApiResult};
 
 /// Filter values by key. An object must match every key, and any one value of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
+pub(crate) struct Filters {
+    values: BTreeMap<String, Vec<String>>,
+    /// Probable typos are refused even where dockerd accepts them.
+    is_strict: bool,
+}
 
 impl Filters {
-    /// Reads `{"key":{"value":true}}` or the older `{"key":["value"]}`.
-    pub(crate) fn parse(text: &str, known: &[&str]) -> ApiResult<Self> {
-        if text.is_empty() {
-            return Ok(Self::default());
-        }
+    /// Reads `{"key":{"value":true}}` or the older `{"key":["value"]}`, with any keys.
+    pub(crate) fn parse(text: &str, is_strict: bool) -> ApiResult<Self> {
         let invalid = || ApiError::bad_request("invalid filter: expected a JSON object of lists");
-        let Ok(Value::Object(object)) = serde_json::from_str(text) else {
-            return Err(invalid());
+        let object = match serde_json::from_str(if text.is_empty() { "null" } else { text }) {
+            Ok(Value::Object(object)) => object,
+            Ok(Value::Null) => serde_json::Map::new(),
+            _ => return Err(invalid()),
         };
-        let mut filters = BTreeMap::new();
-        for (key, values) in object {
-            if !known.contains(&key.as_str()) {
-                // Keys with a leading underscore are internal to Docker's client and daemon.
-                let shown: Vec<_> = known
-                    .iter()
-                    .copied()
-                    .filter(|key| !key.starts_with('_'))
-                    .collect();
-                return Err(ApiError::bad_request(format!(
-                    "invalid filter '{key}': valid filters are {}",
-                    shown.join(", ")
-                )));
-            }
-            let values: Vec<String> = match values {
-                Value::Object(values) => values
+
+        let mut values = BTreeMap::new();
+        for (key, given) in object {
+            // As in dockerd, a value that is marked `false` still counts, unless it widens a prune.
+            let widens = matches!(key.as_str(), "all" | "dangling");
+            let given: BTreeSet<String> = match given {
+                Value::Null => BTreeSet::new(),
+                Value::Object(given) => given
                     .into_iter()
-                    .filter(|(_, on)| on.as_bool() != Some(false))
+                    .filter(|(_, on)| !widens || on.as_bool() == Some(true))
                     .map(|(value, _)| value)
                     .collect(),
-                Value::Array(values) => values
+                Value::Array(given) => given
                     .into_iter()
                     .map(|v| v.as_str().map(str::to_owned).ok_or_else(invalid))
                     .collect::<ApiResult<_>>()?,
                 _ => return Err(invalid()),
             };
-            if !values.is_empty() {
-                filters.insert(key, values);
-            }
+            values.insert(key, Vec::from_iter(given));
         }
-        Ok(Self(filters))
+        Ok(Self { values, is_strict })
+    }
+
+    /// Rejects a key that is not in `known`.
+    pub(crate) fn only(self, known: &[&str]) -> ApiResult<Self> {
+        let Some(key) = self
+            .values
+            .keys()
+            .find(|key| !known.contains(&key.as_str()))
+        else {
+            return Ok(self);
+        };
+
+        // Keys with a leading underscore are internal to Docker's client and daemon.
+        let shown = known.iter().copied().filter(|key| !key.starts_with('_'));
+        Err(ApiError::bad_request(format!(
+            "invalid filter '{key}': valid filters are {}",
+            shown.collect::<Vec<_>>().join(", ")
+        )))
+    }
+
+    /// Like [`Self::only`], where dockerd accepts other keys.
+    pub(crate) fn only_if_strict(self, known: &[&str]) -> ApiResult<Self> {
+        if self.is_strict {
+            self.only(known)
+        } else {
+            Ok(self)
+        }
+    }
+
+    /// Whether `key` is present without a value. For some keys, dockerd then matches nothing.
+    pub(crate) fn is_blank(&self, key: &str) -> bool {
+        self.values.get(key).is_some_and(Vec::is_empty)
     }
 
     pub(crate) fn get(&self, key: &str) -> &[String] {
-        self.0.get(key).map_or(&[], Vec::as_slice)
+        self.values.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// Whether `key` has no value, or one for which `matches` is true.
     pub(crate) fn any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
-        self.0
-            .get(key)
-            .is_none_or(|values| values.iter().any(|v| matches(v)))
+        let values = self.get(key);
+        values.is_empty() || values.iter().any(|v| matches(v))
     }
 
     pub(crate) fn exact(&self, key: &str, value: &str) -> bool {
@@ -88,22 +112,25 @@ impl Filters {
 
     /// Whether the labels match the `label` filter, and are not excluded by the `label!` filter.
     pub(crate) fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        let is_excluded = !self.get("label!").is_empty() && self.labels("label!", labels);
+        let is_excluded = self.values.contains_key("label!") && self.labels("label!", labels);
         self.labels("label", labels) && !is_excluded
     }
 
     /// Returns the single `until` value: seconds since the epoch, a date, or a duration before `now` (`24h`, `1h30m`).
     pub(crate) fn until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
+        if self.is_blank("until") {
+            return Err(ApiError::bad_request("the until filter has no value"));
+        }
         if self.get("until").len() > 1 {
             return Err(ApiError::bad_request(
                 "more than one until filter specified",
             ));
         }
-        self.earliest_until(now)
+        self.earliest("until", now)
     }
 
-    /// The earliest of any number of `until` values.
-    pub(crate) fn earliest_until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
+    /// The earliest of the times in `key`, which have the syntax of `until`.
+    pub(crate) fn earliest(&self, key: &str, now: Timestamp) -> ApiResult<Option<Timestamp>> {
         let ago = |text: &str| {
             // Unlike `units::label_duration`, this accepts a negative duration: a future time.
             let ago: SignedDuration = text.parse().ok()?;
@@ -116,13 +143,13 @@ impl Filters {
             let at = date.to_zoned(TimeZone::system()).ok()?.timestamp();
             Some(Timestamp(i64::try_from(at.as_nanosecond()).ok()?))
         };
-        let times = self.get("until").iter().map(|text| {
+        let times = self.get(key).iter().map(|text| {
             let at = parse_time(text)
                 .or_else(|| ago(text))
                 .or_else(|| date(text));
             at.ok_or_else(|| {
                 ApiError::bad_request(format!(
-                    "failed to parse value as time or duration: {text:?} (until)"
+                    "failed to parse value as time or duration: {text:?} ({key})"
                 ))
             })
         });
@@ -161,12 +188,23 @@ impl Filters {
         }
     }
 
-    /// Rejects keys that Docker supports and Shoal does not.
-    pub(crate) fn without(&self, keys: &[&str]) -> ApiResult<()> {
-        match keys.iter().find(|key| !self.get(key).is_empty()) {
-            None => Ok(()),
-            Some(key) => Err(ApiError::not_yet(&format!("the filter '{key}'"))),
+    /// Like [`Self::one_of`], where dockerd accepts other values.
+    pub(crate) fn one_of_if_strict(&self, key: &str, allowed: &[&str]) -> ApiResult<()> {
+        if self.is_strict {
+            self.one_of(key, allowed)
+        } else {
+            Ok(())
         }
+    }
+
+    /// Like [`Self::one_of`], where dockerd ignores the letter case. The values become lower case.
+    pub(crate) fn one_of_any_case(&mut self, key: &str, allowed: &[&str]) -> ApiResult<()> {
+        if !self.is_strict {
+            for value in self.values.get_mut(key).into_iter().flatten() {
+                value.make_ascii_lowercase();
+            }
+        }
+        self.one_of(key, allowed)
     }
 }
 
@@ -195,19 +233,23 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
+    fn parse(text: &str, known: &[&str]) -> ApiResult<Filters> {
+        Filters::parse(text, false)?.only(known)
+    }
+
     #[test]
     fn api_filters_can_be_given_as_json_lists_or_json_maps() {
         let known = ["name", "label"];
-        let new = Filters::parse(r#"{"name":{"a":true,"b":false},"label":{}}"#, &known).unwrap();
-        let old = Filters::parse(r#"{"name":["a"]}"#, &known).unwrap();
+        let new = parse(r#"{"name":{"a":true,"b":false},"label":{}}"#, &known).unwrap();
+        let old = parse(r#"{"name":["a","b","a"],"label":null}"#, &known).unwrap();
         assert_eq!(new, old);
-        let error = Filters::parse(r#"{"nam":["a"]}"#, &known).unwrap_err();
+        let error = parse(r#"{"nam":["a"]}"#, &known).unwrap_err();
         assert_eq!(
             error.message,
             "invalid filter 'nam': valid filters are name, label"
         );
         for bad in ["x", "[]", r#"{"name":1}"#, r#"{"name":[1]}"#] {
-            let status = Filters::parse(bad, &known).unwrap_err().status;
+            let status = parse(bad, &known).unwrap_err().status;
             assert_eq!(status, http::StatusCode::BAD_REQUEST, "{bad}");
         }
     }
@@ -223,7 +265,7 @@ mod tests {
         let now = Timestamp::from_unix(1_000_000, 0);
         let until = |text: &str| {
             let text = serde_json::json!({"until": [text]}).to_string();
-            Filters::parse(&text, &["until"]).unwrap().until(now)
+            parse(&text, &["until"]).unwrap().until(now)
         };
         let at = |seconds| Ok(Some(Timestamp::from_unix(seconds, 0)));
         assert_eq!(until("24h"), at(1_000_000 - 86_400));
@@ -237,7 +279,7 @@ mod tests {
 
     #[test]
     fn an_object_must_match_every_label_filter_to_be_listed() {
-        let filters = Filters::parse(
+        let filters = parse(
             r#"{"label":["a","b=1"],"name":["we","db"]}"#,
             &["label", "name"],
         )
@@ -251,5 +293,18 @@ mod tests {
         assert!(!filters.labels("label", &labels(&[("a", ""), ("b", "2")])));
         assert!(filters.prefix("name", "Web") && filters.prefix("name", "db"));
         assert!(!filters.prefix("name", "x"));
+    }
+
+    #[test]
+    fn only_a_strict_client_is_told_about_typos_that_dockerd_accepts() {
+        for is_strict in [false, true] {
+            let mut filters = Filters::parse(r#"{"role":["Worker"]}"#, is_strict).unwrap();
+            assert_eq!(filters.one_of_if_strict("role", &["x"]).is_err(), is_strict);
+            assert_eq!(
+                filters.one_of_any_case("role", &["worker"]).is_err(),
+                is_strict
+            );
+            assert_eq!(filters.only_if_strict(&["type"]).is_err(), is_strict);
+        }
     }
 }

@@ -14,13 +14,21 @@ use super::{
 
 /// The parameters of a request, in order.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Query(Vec<(String, String)>);
+pub(crate) struct Query {
+    pairs: Vec<(String, String)>,
+    /// The client is Shoal's CLI, whose user can correct a typo.
+    is_strict: bool,
+}
 
 impl<S: Sync> FromRequestParts<S> for Query {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Self::parse(parts.uri.query().unwrap_or_default()))
+        let agent = parts.headers.get(http::header::USER_AGENT);
+        Ok(Self {
+            is_strict: agent.is_some_and(|agent| agent.as_bytes().starts_with(b"shoal-cli/")),
+            ..Self::parse(parts.uri.query().unwrap_or_default())
+        })
     }
 }
 
@@ -31,24 +39,27 @@ impl Query {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             (percent::decode_form(key), percent::decode_form(value))
         });
-        Self(pairs.collect())
+        Self {
+            pairs: pairs.collect(),
+            is_strict: false,
+        }
     }
 
     /// Empty when absent.
     pub(crate) fn text(&self, key: &str) -> &str {
-        let found = self.0.iter().find(|(k, _)| k == key);
+        let found = self.pairs.iter().find(|(k, _)| k == key);
         found.map_or("", |(_, value)| value.as_str())
     }
 
     pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
+        self.pairs
             .iter()
             .filter(move |(k, _)| k == key)
             .map(|(_, v)| v.as_str())
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.0.iter().any(|(k, _)| k == key)
+        self.pairs.iter().any(|(k, _)| k == key)
     }
 
     /// Every value is true except a few words (moby `daemon/server/httputils/form.go`).
@@ -58,7 +69,11 @@ impl Query {
     }
 
     pub(crate) fn filters(&self, known: &[&str]) -> ApiResult<Filters> {
-        Filters::parse(self.text("filters"), known)
+        self.any_filters()?.only(known)
+    }
+
+    pub(crate) fn any_filters(&self) -> ApiResult<Filters> {
+        Filters::parse(self.text("filters"), self.is_strict)
     }
 
     /// Returns the object version that an update is based on.

@@ -66,7 +66,7 @@ pub(crate) async fn events(
     headers: HeaderMap,
     query: Query,
 ) -> ApiResult<Response> {
-    let filters = query.filters(FILTERS)?;
+    let filters = query.any_filters()?.only_if_strict(FILTERS)?;
     let since = query.time("since")?;
     let end = query.time("until")?;
     if let (Some(since), Some(end)) = (since, end)
@@ -226,7 +226,7 @@ mod tests {
         );
         let pulled = event("image", "pull", "app:1", &[("name", "app")]);
         let finds = |filter: &str, event: &Event| {
-            let filters = Filters::parse(filter, FILTERS).unwrap();
+            let filters = Filters::parse(filter, false).unwrap();
             wanted(&filters, event)
         };
         for filter in [

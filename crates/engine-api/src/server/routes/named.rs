@@ -73,7 +73,7 @@ pub(super) fn select<'a, K: Resource>(
     let objects = objects.filter(|object| {
         !object.extensions.replaced
             && (lists_variables || object.extensions.variable.is_none())
-            && filters.exact("names", &object.name)
+            && filters.any("names", |name| name.eq_ignore_ascii_case(&object.name))
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
             && filters.labels("label", &object.labels)

@@ -12,9 +12,9 @@ const FILTERS: &[&str] = &["id", "label", "membership", "name", "node.label", "r
 
 pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Node>>> {
     let manager = backend.manager()?;
-    let filters = query.filters(FILTERS)?;
-    filters.one_of("role", &["worker", "manager"])?;
-    filters.one_of("membership", &["accepted", "pending"])?;
+    let mut filters = query.filters(FILTERS)?;
+    filters.one_of_any_case("role", &["worker", "manager"])?;
+    filters.one_of_any_case("membership", &["accepted", "pending"])?;
     let state = manager.state().await?;
     let nodes = state.nodes().filter(|node| {
         let (spec, description) = (&node.spec, &node.description);

@@ -62,11 +62,11 @@ pub(crate) async fn list(
 ) -> ApiResult<Json<Vec<wire::Service>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
-    filters.one_of(
+    filters.one_of_if_strict(
         "mode",
         &["replicated", "global", "replicated-job", "global-job"],
     )?;
-    filters.one_of("runtime", &["container", "plugin"])?;
+    filters.one_of_if_strict("runtime", &["container", "plugin"])?;
     let state = manager.state().await?;
     let services = state.services().filter(|service| {
         caller.sees(&service.spec.labels)

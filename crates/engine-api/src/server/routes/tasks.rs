@@ -40,13 +40,24 @@ pub(crate) async fn list(
     query: Query,
 ) -> ApiResult<Json<Vec<wire::Task>>> {
     let manager = backend.manager()?;
-    let filters = query.filters(FILTERS)?;
+    let mut filters = query.filters(FILTERS)?;
     // As in Docker, `accepted` is valid but matches no task.
     let known = [
         "ready", "running", "complete", "shutdown", "accepted", "remove",
     ];
-    filters.one_of("desired-state", &known)?;
-    filters.one_of("runtime", &["container", "plugin"])?;
+    filters.one_of_if_strict("desired-state", &known)?;
+    let never_desired = [
+        "new",
+        "pending",
+        "assigned",
+        "preparing",
+        "starting",
+        "failed",
+        "rejected",
+        "orphaned",
+    ];
+    filters.one_of_any_case("desired-state", &[&known[..], &never_desired].concat())?;
+    filters.one_of_if_strict("runtime", &["container", "plugin"])?;
     let up_to_date = filters.flag("_up-to-date")?.unwrap_or(false);
     let state = manager.state().await?;
     let services = found(&filters, "service", |text| {

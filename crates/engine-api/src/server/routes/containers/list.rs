@@ -54,7 +54,7 @@ pub(crate) async fn list(
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ContainerSummary>>> {
     let filters = query.filters(FILTERS)?;
-    filters.without(&["isolation"])?;
+    filters.one_of_if_strict("isolation", &["default"])?;
     let ports = |key| {
         filters
             .get(key)
@@ -186,7 +186,7 @@ type Ports = ApiResult<Vec<(RangeInclusive<u16>, Protocol)>>;
 fn port_range(text: &str) -> ApiResult<(RangeInclusive<u16>, Protocol)> {
     let invalid = || ApiError::bad_request(format!("invalid port in a filter: {text:?}"));
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let protocol = match protocol {
+    let protocol = match protocol.to_ascii_lowercase().as_str() {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,
         "sctp" => Protocol::Sctp,
@@ -209,6 +209,9 @@ async fn created(backend: &Backend, filters: &Filters, key: &str) -> ApiResult<O
 fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bool {
     let health = container.health_status();
     filters.any("id", |id| container.id().as_str().starts_with(id))
+        && !["ancestor", "network", "volume"]
+            .iter()
+            .any(|key| filters.is_blank(key))
         && filters.any("name", |name| {
             let with_slash = format!("/{}", container.name());
             matches(name, container.name()) || matches(name, &with_slash)

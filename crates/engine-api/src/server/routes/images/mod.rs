@@ -54,7 +54,7 @@ pub(crate) async fn list(
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
     let filters = query.filters(FILTERS)?;
-    let until = filters.earliest_until(now())?;
+    let until = filters.earliest("until", now())?;
     let before = created(&backend, &filters, "before")?.into_iter().min();
     let since = created(&backend, &filters, "since")?.into_iter().max();
     let dangling = filters.flag("dangling")?;
@@ -66,6 +66,7 @@ pub(crate) async fn list(
             && since.is_none_or(|other| created > other)
             && dangling.is_none_or(|wanted| wanted == image.repo_tags.is_empty())
             && filters.selects(&labels)
+            && !filters.is_blank("reference")
     });
     images.sort_by_key(|(image, _)| std::cmp::Reverse(convert::image_created(image)));
     let images = images

@@ -24,7 +24,7 @@ impl ListFilter {
     pub(super) fn parse(query: &Query) -> ApiResult<Self> {
         let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
         let filters = query.filters(&known)?;
-        filters.one_of("scope", &["swarm", "local", "global"])?;
+        filters.one_of_if_strict("scope", &["swarm", "local", "global"])?;
         filters.one_of("type", &["custom", "builtin"])?;
         let dangling = filters.flag("dangling")?;
         Ok(Self { filters, dangling })
@@ -41,6 +41,7 @@ impl ListFilter {
             && filters.any("name", |name| matches(name, &network.name))
             && filters.exact("driver", &network.driver)
             && filters.exact("scope", &network.scope)
+            && !filters.is_blank("type")
             && filters.exact("type", if is_builtin { "builtin" } else { "custom" })
             && filters.labels("label", network.labels.as_ref().unwrap_or(&no_labels))
             && self.dangling.is_none_or(|dangling| dangling != is_used())

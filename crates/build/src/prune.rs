@@ -92,6 +92,10 @@ pub struct CacheFilter {
     /// Values of [`CacheEntry::kind`]. Empty matches all.
     pub kinds: Vec<String>,
     pub excluded_kinds: Vec<String>,
+    /// The required value of [`CacheEntry::is_shared`].
+    pub shared: Option<bool>,
+    /// The request has a condition that no entry meets.
+    pub matches_nothing: bool,
     /// Include the entries that share their layer with an image, and so free no space.
     pub all: bool,
     /// Match only entries that were last used before this time.
@@ -124,13 +128,31 @@ impl SpaceLimits {
 }
 
 impl CacheFilter {
-    /// Whether an entry matches the ID, kind and age filters.
+    /// Adds one of BuildKit's conditions. Without a value, it asks whether the field is present.
+    pub fn require(&mut self, field: &str, value: Option<&str>) {
+        match (field, value) {
+            ("id" | "type", None) => {}
+            ("id", Some(id)) => self.ids.push(id.to_owned()),
+            ("type", Some(kind)) => self.kinds.push(kind.to_owned()),
+            ("shared" | "private", None) => {
+                let is_shared = field == "shared";
+                self.matches_nothing |= self.shared == Some(!is_shared);
+                self.shared = Some(is_shared);
+            }
+            // Entries have no other fields, and BuildKit's flags have no value to compare.
+            _ => self.matches_nothing = true,
+        }
+    }
+
+    /// Whether an entry meets all conditions.
     pub fn matches(&self, one: &CacheEntry) -> bool {
         let is_named = |id: &String| {
             let id = id.trim_start_matches("sha256:");
             one.id.starts_with(id) || id.starts_with(&one.id)
         };
-        self.before.is_none_or(|before| one.used < before)
+        !self.matches_nothing
+            && self.shared.is_none_or(|shared| shared == one.is_shared)
+            && self.before.is_none_or(|before| one.used < before)
             && (self.ids.is_empty() || self.ids.iter().any(is_named))
             && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == one.kind))
             && self.excluded_kinds.iter().all(|kind| kind != one.kind)

@@ -57,10 +57,13 @@ fn parse_filter(filters: &[String], min_age: i64) -> Result<CacheFilter, Status>
         let (key, rest) = condition.split_at(at);
         let value = rest.trim_start_matches(['=', '!', '~']).to_owned();
         match (key, rest.starts_with('!')) {
-            ("id", false) => filter.ids.push(value),
-            ("type", false) => filter.kinds.push(value),
             ("type", true) => filter.excluded_kinds.push(value),
-            ("until" | "unused-for", false) => {}
+            // The age has its own field, and no entry has a label that could exclude it.
+            ("until" | "unused-for", false) | ("label", true) => {}
+            (
+                "id" | "type" | "label" | "parent" | "description" | "inuse" | "shared" | "private",
+                false,
+            ) => filter.require(key, (!rest.is_empty()).then_some(value.as_str())),
             _ => return Err(Status::unsupported(format!("the filter {condition}"))),
         }
     }
@@ -96,6 +99,6 @@ mod tests {
             (vec!["ab".into()], vec!["regular".into()])
         );
         assert_eq!(found.excluded_kinds, ["x", "y"]);
-        assert!(read("id!=ab").is_err() && read("description~=a").is_err());
+        assert!(read("id!=ab").is_err() && read("colour==a").is_err());
     }
 }

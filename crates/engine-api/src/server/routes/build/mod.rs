@@ -28,6 +28,17 @@ use crate::{
 
 const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
+/// The fields of a cache entry that dockerd can filter by.
+const CACHE_FIELDS: &[&str] = &[
+    "id",
+    "type",
+    "parent",
+    "description",
+    "inuse",
+    "shared",
+    "private",
+];
+
 /// `POST /grpc`: upgrades to a gRPC connection on which the client calls the daemon.
 pub(crate) async fn grpc(
     backend: Backend,
@@ -92,10 +103,28 @@ pub(super) async fn usage(backend: &Backend) -> Vec<wire::BuildCacheUsage> {
     entries.into_iter().map(view).collect()
 }
 
-pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::BuildsPruned>> {
-    backend.require_builder()?;
-    let filters = query.filters(PRUNE_FILTERS)?;
-    let before = filters.until(now())?;
+fn cache_filter(query: &Query) -> ApiResult<CacheFilter> {
+    // `docker system prune` passes its label filters on, and dockerd ignores them.
+    let known = [
+        CACHE_FIELDS,
+        &["label", "label!", "type!", "until", "unused-for"],
+    ]
+    .concat();
+    let filters = query
+        .any_filters()?
+        .only_if_strict(PRUNE_FILTERS)?
+        .only(&known)?;
+
+    if filters.get("until").len() + filters.get("unused-for").len() > 1 {
+        return Err(ApiError::bad_request(
+            "more than one until or unused-for filter specified",
+        ));
+    }
+    let ages = [
+        filters.earliest("until", now())?,
+        filters.earliest("unused-for", now())?,
+    ];
+    let before = ages.into_iter().flatten().min();
     let before = before.and_then(|at| jiff::Timestamp::from_nanosecond(at.0.into()).ok());
     let bytes = |name: &str| match query.text(name) {
         "" => Ok(0),
@@ -105,10 +134,10 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
             ))
         }),
     };
-    let filter = CacheFilter {
+
+    let mut filter = CacheFilter {
         all: query.flag("all"),
-        ids: filters.get("id").to_vec(),
-        kinds: filters.get("type").to_vec(),
+
         excluded_kinds: filters.get("type!").to_vec(),
         before,
         space: SpaceLimits {
@@ -117,11 +146,59 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
             max_used: bytes("max-used-space")?,
             min_free: bytes("min-free-space")?,
         },
+        ..CacheFilter::default()
     };
-    let pruned = shoal_build::prune(&backend.engine, filter).await?;
+    for field in CACHE_FIELDS {
+        if filters.is_blank(field) {
+            filter.require(field, None);
+        }
+        for value in filters.get(field) {
+            filter.require(field, Some(value));
+        }
+    }
+    Ok(filter)
+}
+
+pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::BuildsPruned>> {
+    backend.require_builder()?;
+    let pruned = shoal_build::prune(&backend.engine, cache_filter(&query)?).await?;
     backend.journal.cache_pruned(pruned.bytes);
     Ok(Json(wire::BuildsPruned {
         deleted: Some(pruned.steps).filter(|steps| !steps.is_empty()),
         reclaimed: pruned.bytes,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prune_of_the_cache_ignores_only_label_filters() {
+        let entry = CacheEntry {
+            id: "abc".to_owned(),
+            kind: "regular",
+            bytes: 1,
+            is_shared: false,
+            used: jiff::Timestamp::now(),
+        };
+        for (filters, is_removed) in [
+            (r#"{"label!":["keep"]}"#, true),
+            (r#"{"private":[]}"#, true),
+            (r#"{"shared":[]}"#, false),
+            (r#"{"unused-for":["24h"]}"#, false),
+            (r#"{"parent":["abc"]}"#, false),
+            (r#"{"inuse":["false"]}"#, false),
+            (r#"{"id":{"other":false}}"#, false),
+        ] {
+            let filter = cache_filter(&Query::parse(&format!("filters={filters}"))).unwrap();
+            assert_eq!(filter.matches(&entry), is_removed, "{filters}");
+        }
+    }
+
+    #[test]
+    fn a_prune_of_the_cache_takes_only_one_age() {
+        let query = Query::parse(r#"filters={"until":["1h"],"unused-for":["2h"]}"#);
+        assert!(cache_filter(&query).is_err());
+    }
 }

@@ -5,6 +5,7 @@ mod build;
 mod defaults;
 mod image;
 mod ipam;
+mod letter_case;
 mod network;
 mod network_driver;
 mod node;
@@ -21,6 +22,7 @@ pub(crate) use self::{
         distribution, image_created, image_health_check, image_history, image_inspect,
         image_summary, set,
     },
+    letter_case::lower_service_values,
     network::{
         assigned_network, builtin_networks, is_predefined, local_network, network_inspect,
         network_spec, network_warnings, new_network, pool6,

@@ -14,7 +14,7 @@ pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {
     Ok(NodeSpec {
         name: spec.name,
         labels: spec.labels,
-        role: match spec.role {
+        role: match wire::NodeRole::from(&*spec.role.as_str().to_ascii_lowercase()) {
             wire::NodeRole::Worker => Role::Worker,
             wire::NodeRole::Manager => Role::Manager,
             other => {
@@ -28,7 +28,7 @@ pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {
 }
 
 pub(crate) fn availability(text: &str) -> Result<Availability> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "active" => Ok(Availability::Active),
         "pause" => Ok(Availability::Pause),
         "drain" => Ok(Availability::Drain),

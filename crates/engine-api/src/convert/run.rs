@@ -252,7 +252,7 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
         let message = "invalid Annotations: the empty string is not permitted as an annotation key";
         return Err(SpecError::invalid(field("Annotations"), message));
     }
-    if !matches!(host.isolation.as_str(), "" | "default") {
+    if !matches!(host.isolation.to_ascii_lowercase().as_str(), "" | "default") {
         let message = format!("{} is for Windows containers", host.isolation);
         return Err(SpecError::unsupported(field("Isolation"), message));
     }

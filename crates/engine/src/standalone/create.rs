@@ -326,8 +326,11 @@ fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
 /// Parses an exposed port such as `80` or `80/tcp`.
 pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let protocol = if protocol.is_empty() { "tcp" } else { protocol };
     let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-    let protocol = all.into_iter().find(|known| known.as_str() == protocol)?;
+    let protocol = all
+        .into_iter()
+        .find(|known| known.as_str().eq_ignore_ascii_case(protocol))?;
     Some((number.parse().ok()?, protocol))
 }
 

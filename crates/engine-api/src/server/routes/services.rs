@@ -187,8 +187,9 @@ pub(crate) async fn create(
     caller: Caller,
     query: Query,
     headers: HeaderMap,
-    Json(spec): Json<wire::ServiceSpec>,
+    Json(mut spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
+    convert::lower_service_values(&mut spec);
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let mut warnings = convert::service_warnings(&spec);
@@ -246,6 +247,7 @@ pub(crate) async fn update(
     mut headers: HeaderMap,
     Json(mut spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Json<wire::ServiceUpdated>> {
+    convert::lower_service_values(&mut spec);
     let manager = backend.manager()?;
     let version = query.version("service")?;
     let rollback = match query.text("rollback") {

@@ -91,7 +91,7 @@ pub fn wanted(blueprint: &Blueprint) -> &str {
 /// Rejects a profile that is not loaded.
 pub(crate) fn check(blueprint: &Blueprint) -> Result<(), EngineError> {
     let named = &blueprint.host.apparmor;
-    if named.is_empty() || named == UNCONFINED || is_on() {
+    if matches!(named.as_str(), "" | DEFAULT | UNCONFINED) || is_on() {
         return Ok(());
     }
     Err(EngineError::Invalid(format!(

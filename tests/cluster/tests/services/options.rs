@@ -197,7 +197,7 @@ fn a_task_can_be_prevented_from_gaining_new_privileges() {
     };
     let refused = post(&body.replace(
         r#""NoNewPrivileges":true"#,
-        r#""AppArmor":{"Mode":"default"}"#,
+        r#""AppArmor":{"Mode":"strict"}"#,
     ));
     assert!(refused.contains("AppArmor"), "{refused}");
     post(body);

@@ -182,7 +182,7 @@ fn bad_services_are_refused_in_dockers_words_with_the_field() {
         (
             "TaskTemplate.LogDriver".into(),
             serde_json::json!({"Name": "json-file", "Options": {"max-size": "1m", "color": "x"}}),
-            "unknown log opt 'color' for json-file log driver: valid options are compress, max-buffer-size, max-file, max-size, mode (TaskTemplate.LogDriver.Options.color)",
+            "unknown log opt 'color' for json-file log driver: valid options are cache-compress, cache-disabled, cache-max-file, cache-max-size, compress, env, env-regex, labels, labels-regex, max-buffer-size, max-file, max-size, mode, tag (TaskTemplate.LogDriver.Options.color)",
         ),
         (
             "TaskTemplate.LogDriver".into(),

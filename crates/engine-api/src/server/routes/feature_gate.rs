@@ -227,6 +227,18 @@ pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiR
     Ok(())
 }
 
+/// Requires [`FeatureLevel::CHANGES`] for a cache option of a log driver that has no cache. Older
+/// nodes would fail to start the tasks.
+pub(super) fn check_logs(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if let Some(driver) = &spec.task_template.log_driver
+        && matches!(driver.name.as_str(), "json-file" | "local")
+        && driver.options.keys().any(|key| key.starts_with("cache-"))
+    {
+        return require(backend, FeatureLevel::CHANGES);
+    }
+    Ok(())
+}
+
 pub(super) fn require(backend: &Backend, level: FeatureLevel) -> ApiResult<()> {
     if let Some(control) = backend.membership.control() {
         let admitted = control.local_state().admit(level);

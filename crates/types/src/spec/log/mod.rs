@@ -169,19 +169,18 @@ impl LogDriver {
     }
 
     fn check_files_options(&self) -> Result<(), LogDriverError> {
-        let known = [
-            "compress",
-            "max-buffer-size",
-            "max-file",
-            "max-size",
-            "mode",
-        ];
-        let is_known = |option: &&String| {
-            let option = option.as_str();
-            known.contains(&option)
-                || Self::WITHOUT_EFFECT.contains(&option) && self.name != "local"
-        };
-        match self.options.keys().find(|option| !is_known(option)) {
+        let mut known = [
+            &["compress", "max-file", "max-size"][..],
+            &destination::COMMON,
+        ]
+        .concat();
+        known.retain(|option| self.name != "local" || !Self::WITHOUT_EFFECT.contains(option));
+        known.sort_unstable();
+        match self
+            .options
+            .keys()
+            .find(|option| !known.contains(&option.as_str()))
+        {
             Some(option) => Err(self.unknown(option, &known)),
             None => Ok(()),
         }
@@ -324,7 +323,7 @@ mod tests {
         );
         assert_eq!(
             refused("local", &[("tag", "x")]),
-            "unknown log opt 'tag' for local log driver: valid options are compress, max-buffer-size, max-file, max-size, mode"
+            "unknown log opt 'tag' for local log driver: valid options are cache-compress, cache-disabled, cache-max-file, cache-max-size, compress, max-buffer-size, max-file, max-size, mode"
         );
         assert_eq!(
             refused("", &[("max-file", "0")]),

@@ -154,6 +154,7 @@ pub(crate) async fn forward_spec(
     if let Ok(spec) = &spec {
         feature_gate::check_routes(&backend, spec)?;
         feature_gate::check_volumes(&backend, spec)?;
+        feature_gate::check_logs(&backend, spec)?;
         feature_gate::check_operations(&backend, spec)?;
     }
     describe_image(

@@ -99,6 +99,9 @@ impl Router {
             let (parts, _) = request.into_parts();
             return not_found(parts.method, parts.uri).await.into_response();
         };
+        if let Some(path) = without_extra_slash(request.method(), request.uri().path()) {
+            *request.uri_mut() = proxy::with_path(request.uri(), &path);
+        }
         let mut wildcards = self.0.wildcards.iter();
         let (method, path) = (request.method(), request.uri().path());
         if let Some(path) = wildcards.find_map(|route| escape_name(route, method, path)) {
@@ -295,6 +298,12 @@ fn escape_name(route: &Route, method: &Method, path: &str) -> Option<String> {
     let (prefix, suffix) = route.path.split_once("{*name}")?;
     let name = path.strip_prefix(prefix)?.strip_suffix(suffix)?;
     Some(format!("{prefix}{}{suffix}", name.replace('/', "%2F")))
+}
+
+/// Removes the slash with which a container's name starts in a list. An empty name stays an error.
+fn without_extra_slash(method: &Method, path: &str) -> Option<String> {
+    let rest = path.strip_prefix("/containers//")?;
+    (method == Method::DELETE || rest.contains('/')).then(|| format!("/containers/{rest}"))
 }
 
 /// Docker returns the same error for an unknown path and for a wrong method.

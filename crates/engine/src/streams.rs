@@ -73,6 +73,12 @@ impl Engine {
         let entry = self.entry(reference)?;
         match self.runtime().resize(entry.id.as_str(), size).await {
             Ok(()) => Ok(()),
+            // As in Docker, a running container without a terminal ignores the size.
+            Err(OperationError::State(_))
+                if !entry.desired().blueprint.spec.tty && entry.observed().pid != 0 =>
+            {
+                Ok(())
+            }
             Err(OperationError::NotFound(_) | OperationError::State(_)) => Err(not_running(&entry)),
             Err(error) => Err(EngineError::failed(error)),
         }?;

@@ -48,13 +48,11 @@ impl Snapshot {
         image_config(self.image.as_deref())
     }
 
-    /// Returns the status as Docker reports it: a container whose first start failed is still `created`.
+    /// Returns the status as Docker reports it: a container whose starts have all failed is still `created`.
     pub fn status(&self) -> Status {
         let run = &self.observed.run;
         match self.observed.status {
-            Status::Exited if run.start == 1 && run.restarts == 0 && run.started.is_none() => {
-                Status::Created
-            }
+            Status::Exited if run.start > 0 && run.has_never_started() => Status::Created,
             status => status,
         }
     }

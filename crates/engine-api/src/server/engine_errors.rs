@@ -41,13 +41,17 @@ impl From<EngineError> for ApiError {
             EngineError::Ambiguous(_)
             | EngineError::Invalid(_)
             | EngineError::InvalidSignal(_)
-            | EngineError::Start { .. }
+            | EngineError::Start {
+                code: 126 | 127, ..
+            }
             | EngineError::Network(
                 NetworkError::Invalid(_)
                 | NetworkError::Parent(_)
                 | NetworkError::AddressOutside { .. },
             ) => StatusCode::BAD_REQUEST,
-            EngineError::Network(_) | EngineError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            EngineError::Network(_) | EngineError::Failed(_) | EngineError::Start { .. } => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
         let message = match &error {
             EngineError::Start { message, .. } => docker_phrases::start_error(message),

@@ -9,8 +9,8 @@ use shoal_runtime::{OperationError, Phase, Signal};
 use tokio::{sync::watch, time};
 
 use super::{
-    Desired, Goal, GoalState, Observed, RestartPolicy, Status, attachments, entry::Entry,
-    updates::Apply,
+    Desired, Goal, GoalState, Membership, Observed, RestartPolicy, Status, attachments,
+    entry::Entry, updates::Apply,
 };
 use crate::{
     container::{make, signal},
@@ -18,6 +18,7 @@ use crate::{
     error::EngineError,
     events::EventKind,
     names,
+    network::scope::Scope,
     owner::{Ended, Update, WaitFor},
     spawn::to_completion,
     table::Key,
@@ -72,8 +73,18 @@ impl Engine {
                 return Err(EngineError::Conflict(text));
             }
         };
+        let is_missing = |membership: &Membership| {
+            membership.scope() == Scope::Local
+                && self.inner.networks.get(&membership.network).is_none()
+        };
         match observed {
             Ok(observed) => match &observed.run.end {
+                Some(end)
+                    if observed.run.started.is_none()
+                        && desired.networks.iter().any(is_missing) =>
+                {
+                    Err(EngineError::Missing(end.error.clone()))
+                }
                 Some(end) if observed.run.started.is_none() => Err(EngineError::Start {
                     message: end.error.clone(),
                     code: end.code,

@@ -177,6 +177,15 @@ pub struct Run {
     pub attachments: Vec<Attachment>,
     pub ports: Vec<PortBinding>,
     pub healthy: bool,
+    /// No earlier start of the container has succeeded.
+    pub is_first: bool,
+}
+
+impl Run {
+    /// Whether neither this run nor an earlier one has started a process.
+    pub(crate) fn has_never_started(&self) -> bool {
+        (self.start <= 1 || self.is_first) && self.restarts == 0 && self.started.is_none()
+    }
 }
 
 /// How a run ended.

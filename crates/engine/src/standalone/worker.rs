@@ -133,6 +133,7 @@ impl Workload for Worker {
                 // The start failed before a run was created, so create one in which to record the failure.
                 self.run = Run {
                     start: desired.goal.starts,
+                    is_first: self.run.has_never_started(),
                     ..Run::default()
                 };
             }
@@ -228,6 +229,7 @@ impl Worker {
         // Errors from here on belong to the new run.
         self.run = Run {
             start: desired.goal.starts,
+            is_first: self.run.has_never_started(),
             restarts: last.as_ref().map_or(0, |_| self.run.restarts + 1),
             pause_ms: last.map_or(0, |end| end.pause_ms),
             ..Run::default()

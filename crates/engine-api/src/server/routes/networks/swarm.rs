@@ -32,7 +32,7 @@ use crate::{
         routes::containers::network_members,
         version::ApiVersion,
     },
-    swarm::{Control, ControlError},
+    swarm::{Control, ControlError, SwarmState},
     wire,
 };
 
@@ -241,7 +241,6 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
-    let manager = backend.manager()?;
     let predefined = |name: &str| {
         let message = format!("{name} is a pre-defined network and cannot be removed");
         Err(ApiError::new(StatusCode::FORBIDDEN, message))
@@ -249,6 +248,18 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
     if let Some(network) = find::builtin_network(&id) {
         return predefined(&network.name);
     }
+    // A locked or joining manager may have the network, although it does not know yet.
+    let knows_networks = || {
+        matches!(
+            backend.membership.swarm(),
+            SwarmState::Inactive | SwarmState::Active(_)
+        )
+    };
+    if backend.membership.control().is_none() && knows_networks() {
+        find_local(assigned(&backend), &id)?;
+    }
+
+    let manager = backend.manager()?;
     let state = manager.basis().await?;
     let network = find::network(&state, &id)?;
     if network.predefined && !network.spec.ingress {

@@ -224,7 +224,9 @@ pub(crate) async fn prune(
         Ok(pruned)
     };
     if backend.membership.control().is_none() {
-        return Ok(Json(prune_local(wire::NetworksPruned::default()).await?).into_response());
+        let pruned = prune_local(wire::NetworksPruned::default()).await?;
+        backend.journal.note_pruned("network", 0);
+        return Ok(Json(pruned).into_response());
     }
     amend(&leader, prune_local).await
 }

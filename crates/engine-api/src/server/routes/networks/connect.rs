@@ -42,6 +42,11 @@ pub(crate) async fn disconnect(
         engine.leave_none(&request.container).await?;
         return Ok(StatusCode::OK);
     }
+    // Such a task leaves its networks by itself, and the removal of a network waits for that.
+    if request.force && is_stopping_task(&backend, &request.container).await {
+        return Ok(StatusCode::OK);
+    }
+
     let mut left = NetworkRequest {
         network: network.clone(),
         ..NetworkRequest::default()
@@ -50,14 +55,33 @@ pub(crate) async fn disconnect(
     let located = locate(&backend, &mut left).await;
     let disconnected = async {
         let engine = backend.require_standalone(&request.container).await?;
-        Ok(engine
-            .disconnect(&request.container, &left.network, &network)
-            .await?)
+        Ok::<_, ApiError>(
+            engine
+                .disconnect(&request.container, &left.network, &network)
+                .await?,
+        )
     };
     if let Err(error) = disconnected.await {
-        return Err(located.err().unwrap_or(error));
+        // A task's container is refused for its own reason, whatever the network.
+        let is_task = error.status == StatusCode::CONFLICT;
+        return Err(located.err().filter(|_| !is_task).unwrap_or(error));
     }
     Ok(StatusCode::OK)
+}
+
+/// Whether the container belongs to a task that this manager no longer wants to run.
+async fn is_stopping_task(backend: &Backend, reference: &str) -> bool {
+    let (Ok(container), Some(control)) = (
+        backend.engine.inspect(reference).await,
+        backend.membership.control(),
+    ) else {
+        return false;
+    };
+    let state = control.local_state();
+    let mut wanted = state
+        .tasks()
+        .filter(|task| task.desired.wants_run() && state.service(&task.service).is_some());
+    container.is_managed && !wanted.any(|task| task.id.container() == container.id())
 }
 
 /// Resolves the network that a standalone container joins or leaves. A local network takes precedence over the swarm's.

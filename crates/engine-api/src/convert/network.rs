@@ -110,15 +110,14 @@ pub(crate) fn new_network(
         );
         return Err(SpecError::forbidden("Name", message));
     }
-    let is_good = |b: u8| b.is_ascii_alphanumeric() || b"_.- ".contains(&b);
-    let begins_well = request
-        .name
-        .starts_with(|c: char| c.is_ascii_alphanumeric());
-    if !begins_well || !request.name.bytes().all(is_good) || request.name.len() > MAX_NAME {
+    let is_bad = |c: char| c.is_control() || c == '/';
+    if matches!(request.name.trim(), "" | "." | "..")
+        || request.name.contains(is_bad)
+        || request.name.len() > MAX_NAME
+    {
         let shown: String = request.name.chars().take(MAX_NAME).collect();
         let message = format!(
-            "invalid network name {shown:?}: it must begin with a letter or a digit, and may contain letters, digits, spaces, \"_\", \".\" and \"-\", \
-             up to {MAX_NAME} characters"
+            "invalid network name {shown:?}: use 1 to {MAX_NAME} bytes, without slashes or control characters"
         );
         return Err(SpecError::invalid("Name", message));
     }

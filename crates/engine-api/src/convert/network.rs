@@ -53,7 +53,9 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         let message = "a swarm network can have only one IPv4 and one IPv6 subnet, unless it uses --config-from";
         return Err(SpecError::unsupported("IPAM.Config", message));
     }
-    let driver = if lan.is_some() {
+    // Declarative clients recreate a network whose driver is not the one that they asked for.
+    let is_bridge = request.driver == "bridge" && request.scope == "swarm" && !request.ingress;
+    let driver = if lan.is_some() || is_bridge {
         request.driver
     } else {
         OVERLAY.to_owned()
@@ -168,7 +170,7 @@ fn is_lan_option(driver: LanDriver, option: &str) -> bool {
 pub(crate) fn network_warnings(request: &wire::NetworkCreate) -> String {
     let mut warnings = Vec::new();
     if matches!(request.driver.as_str(), "" | "bridge") {
-        warnings.push("the network uses the overlay driver and spans the swarm".to_owned());
+        warnings.push("the network spans the swarm, like an overlay network".to_owned());
     }
     // Docker's driver also ignores unknown options.
     let known = [

@@ -47,7 +47,7 @@ fn ignored_network_settings_produce_a_warning() {
     for driver in ["", "bridge"] {
         let (driver, mtu, warning) = made(driver, true, &[("color", "blue")]).unwrap();
         assert_eq!((driver, mtu), (overlay.clone(), None));
-        for part in ["overlay driver and", "no option color"] {
+        for part in ["spans the swarm", "no option color"] {
             assert!(warning.contains(part), "{part}: {warning}");
         }
     }

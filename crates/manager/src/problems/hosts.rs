@@ -28,7 +28,7 @@ fn check_overlap(findings: &mut Findings<'_>, node: &Node) {
     let state = findings.state;
     for network in state
         .networks()
-        .filter(|network| network.spec.driver == "overlay")
+        .filter(|network| network.spec.extensions.lan.is_none() && network.spec.name != "bridge")
     {
         let (name, subnet) = (&network.spec.name, network.subnet);
         let overlaps = |own: &&Ipv4Net| own.prefix() >= MIN_LAN_PREFIX && own.overlaps(subnet);

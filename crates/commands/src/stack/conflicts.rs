@@ -86,9 +86,13 @@ fn subnets(ipam: &Ipam) -> impl Iterator<Item = &str> {
     subnets.filter(|subnet| !subnet.is_empty())
 }
 
-/// Compares subnets by value, because an IPv6 address has several spellings.
-fn is_same_subnet(a: &str, b: &str) -> bool {
-    a.parse::<Cidr>() == b.parse::<Cidr>()
+/// Compares subnets by value, because an IPv6 address has several spellings. An unspecified
+/// address asks only for a size.
+fn is_same_subnet(known: &str, wanted: &str) -> bool {
+    match (known.parse::<Cidr>(), wanted.parse::<Cidr>()) {
+        (Ok(known), Ok(wanted)) if wanted.addr.is_unspecified() => known.prefix == wanted.prefix,
+        (known, wanted) => known == wanted,
+    }
 }
 
 /// Removes the driver option that the cluster adds.

@@ -49,7 +49,20 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
         let said = [&config.subnet, &config.gateway, &config.ip_range];
         let first = said.into_iter().find(|text| !text.is_empty());
         let (mut subnet, mut subnet6) = (None, None);
-        if first.is_some_and(|text| text.contains(':')) {
+        let is_bare = config.gateway.is_empty() && config.ip_range.is_empty();
+        let size = config
+            .subnet
+            .parse::<Ipv4Net>()
+            .ok()
+            .filter(|net| net.is_size_only());
+        if size.is_some() && is_bare {
+            addresses.secondary.push(Ipam {
+                subnet: size,
+                ..Ipam::default()
+            });
+        } else if config.subnet == "::/64" && is_bare {
+            addresses.secondary6.push(NewPool6::default());
+        } else if first.is_some_and(|text| text.contains(':')) {
             let pool: Pool<Ipv6Net> = Pool::of(&config, &at)?;
             subnet6 = pool.subnet;
             addresses.secondary6.push(NewPool6 {

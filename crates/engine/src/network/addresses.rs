@@ -17,15 +17,25 @@ const POOLS: [(Ipv4Addr, u8, u8); 5] = [
 
 /// Returns the first subnet of `pools`, or of Docker's if there are none, that overlaps nothing in `used`.
 pub(crate) fn free_subnet(pools: &[AddressPool], used: &[Ipv4Net]) -> Option<Ipv4Net> {
+    free_subnet_of_size(pools, used, None)
+}
+
+/// Like [`free_subnet`], but the prefix length `size` replaces those of the pools.
+pub(super) fn free_subnet_of_size(
+    pools: &[AddressPool],
+    used: &[Ipv4Net],
+    size: Option<u8>,
+) -> Option<Ipv4Net> {
     let builtin = POOLS.into_iter().filter(|_| pools.is_empty());
     let builtin = builtin.filter_map(|(first, prefix, size)| {
         let base = Ipv4Net::containing(first, prefix)?;
         Some(AddressPool { base, size })
     });
     pools.iter().copied().chain(builtin).find_map(|pool| {
+        let size = Some(size.unwrap_or(pool.size)).filter(|size| *size >= pool.base.prefix())?;
         let mut offset = 0;
         loop {
-            let subnet = Ipv4Net::containing(pool.base.nth(offset)?, pool.size)?;
+            let subnet = Ipv4Net::containing(pool.base.nth(offset)?, size)?;
             let Some(other) = used.iter().find(|other| other.overlaps(subnet)) else {
                 return Some(subnet);
             };

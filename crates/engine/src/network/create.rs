@@ -110,7 +110,7 @@ impl Networks {
         let is_bridge = wanted.driver == LocalDriver::Bridge;
         let routes: &[Ipv4Net] = if is_bridge { of_host } else { &[] };
         let mut decide = |ipam: &Ipam| {
-            let subnet = if let Some(subnet) = ipam.subnet {
+            let subnet = if let Some(subnet) = ipam.subnet.filter(|net| !net.is_size_only()) {
                 check_free(subnet, &used, routes)?;
                 subnet
             } else {
@@ -118,7 +118,12 @@ impl Networks {
                 let of_swarm = inner.swarm.iter().flatten().map(|network| network.subnet);
                 let mut all: Vec<Ipv4Net> = own.map(|pool| pool.subnet).chain(of_swarm).collect();
                 all.extend(used.iter().chain(of_host));
-                addresses::free_subnet(&self.defaults.pools, &all).ok_or(NetworkError::NoSubnet)?
+                addresses::free_subnet_of_size(
+                    &self.defaults.pools,
+                    &all,
+                    ipam.subnet.map(Ipv4Net::prefix),
+                )
+                .ok_or(NetworkError::NoSubnet)?
             };
             if !is_bridge && subnet.prefix() < 8 {
                 let message = format!("subnet {subnet} is too large: use a /8 or smaller");

@@ -6,7 +6,7 @@ use rand::{RngExt, rng};
 use shoal_raft_store::{Applied, Change, ProposeError, Rejection, State};
 use shoal_types::{
     NetworkId,
-    object::{Kind, Meta, Network, Node},
+    object::{Cluster, Kind, Meta, Network, Node},
     spec::{Ipv4Net, NetworkSpec},
 };
 
@@ -37,7 +37,7 @@ impl Control {
             let chosen = spec
                 .ipam
                 .subnet
-                .is_none()
+                .is_none_or(Ipv4Net::is_size_only)
                 .then(|| network.subnet.to_string());
             let changes = vec![Change::CreateNetwork(Box::new(network))];
             match self.send(changes).await {
@@ -134,11 +134,16 @@ pub(crate) fn new_network(
     id: NetworkId,
     mut spec: NetworkSpec,
 ) -> Result<Network, ControlError> {
+    let size = spec.ipam.subnet.take_if(|net| net.is_size_only());
     let subnet = if let Some(subnet) = spec.ipam.subnet {
         subnet
     } else {
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
-        allocate::free_subnet(state, cluster, claims).map_err(ControlError::precondition)?
+        let cluster = Cluster {
+            subnet_prefix: size.map_or(cluster.subnet_prefix, Ipv4Net::prefix),
+            ..Cluster::clone(cluster)
+        };
+        allocate::free_subnet(state, &cluster, claims).map_err(ControlError::precondition)?
     };
     if let Some(subnet6) = spec.extensions.subnet6
         && subnet6.nth(u128::from(subnet.len() - 1)).is_none()

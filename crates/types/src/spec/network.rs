@@ -98,6 +98,11 @@ impl Ipv4Net {
         self.0.prefix_len()
     }
 
+    /// Whether this stands for any free subnet of its size, as `0.0.0.0/26` does in a request.
+    pub fn is_size_only(self) -> bool {
+        self.addr().is_unspecified() && self.prefix() > 8
+    }
+
     /// Returns the number of addresses, including the network and broadcast addresses.
     pub fn len(self) -> u64 {
         1 << (32 - u32::from(self.prefix()))

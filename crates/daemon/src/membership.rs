@@ -319,6 +319,7 @@ impl SwarmMembership {
             cluster.trust.certificate_life = request.certificate_life;
             cluster.heartbeat_period = request.heartbeat_period;
             cluster.snapshots = request.snapshots;
+            cluster.extensions.raft_ticks = request.raft_ticks;
             cluster.unlock_key = request.autolock.then(new_unlock_key);
             cluster.labels = request.labels;
             let default = exposure::encrypts_by_default(&options.description);

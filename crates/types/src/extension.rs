@@ -114,6 +114,8 @@ extensions! {
         201 => log_limit: u64, level CHANGES;
         /// The latest retirements of nodes, oldest first.
         230 => retirements: Vec<crate::object::Retirement>, level CHANGES;
+        /// Docker's `ElectionTick` and `HeartbeatTick`, or 0 for the default. They are only shown.
+        250 => raft_ticks: [u32; 2], level EXTENSIONS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

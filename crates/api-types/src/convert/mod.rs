@@ -35,7 +35,8 @@ pub use self::{
         task_spec_out, ulimit, update_status,
     },
     swarm::{
-        CERTIFICATE_LIFE, parse_unlock_key, snapshots, swarm, swarm_spec, tls_info, unlock_key,
+        CERTIFICATE_LIFE, parse_unlock_key, raft_ticks, snapshots, swarm, swarm_spec, tls_info,
+        unlock_key,
     },
     validate::{check_container, for_container},
 };

@@ -32,6 +32,12 @@ pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
     if cluster.snapshots.for_slow_followers != 0 {
         spec.raft.log_entries_for_slow_followers = cluster.snapshots.for_slow_followers;
     }
+    let ticks = [&mut spec.raft.election_tick, &mut spec.raft.heartbeat_tick];
+    for (shown, stored) in ticks.into_iter().zip(cluster.extensions.raft_ticks) {
+        if stored != 0 {
+            *shown = stored.into();
+        }
+    }
     spec.encryption_config.auto_lock_managers = cluster.unlock_key.is_some();
     spec.task_defaults.log_limit = Some(cluster.extensions.log_limit).filter(|limit| *limit > 0);
     spec.encryption_config.encrypt_traffic = cluster.extensions.encrypt_traffic.then_some(true);
@@ -53,6 +59,16 @@ pub fn snapshots(raft: &wire::Raft) -> SnapshotSettings {
             .filter(|entries| *entries != SLOW_FOLLOWERS)
             .unwrap_or_default(),
     }
+}
+
+/// Returns the election and heartbeat ticks, with 0 for a default, unless one is out of range.
+pub fn raft_ticks(raft: &wire::Raft) -> Option<[u32; 2]> {
+    let default = default_swarm_spec().raft;
+    let stored = |ticks: i64, default| u32::try_from(if ticks == default { 0 } else { ticks }).ok();
+    Some([
+        stored(raft.election_tick, default.election_tick)?,
+        stored(raft.heartbeat_tick, default.heartbeat_tick)?,
+    ])
 }
 
 /// The prefix of an unlock key, as in SwarmKit (`manager/encryption`).

@@ -99,6 +99,7 @@ pub struct InitRequest {
     /// The heartbeat period, which determines how soon a silent node is marked down. Docker's default is five seconds.
     pub heartbeat_period: Duration,
     pub snapshots: SnapshotSettings,
+    pub raft_ticks: [u32; 2],
     /// Managers need the unlock key after a restart.
     pub autolock: bool,
     /// With `None`, traffic is encrypted if the node has a public address and WireGuard.

@@ -33,6 +33,7 @@ pub struct ClusterSettings {
     /// See [`Cluster::HEARTBEAT_PERIOD`].
     pub heartbeat_period: Duration,
     pub snapshots: SnapshotSettings,
+    pub raft_ticks: [u32; 2],
     /// Managers ask for a key after a restart.
     pub autolock: bool,
     /// The volume policy of services that set none.
@@ -78,6 +79,7 @@ impl Control {
             ..(**cluster).clone()
         };
         cluster.extensions.volume_policy = settings.volume_policy;
+        cluster.extensions.raft_ticks = settings.raft_ticks;
         if let Some(limit) = settings.log_limit {
             cluster.extensions.log_limit = limit;
         }

@@ -97,6 +97,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
         certificate_life: settings.certificate_life,
         heartbeat_period: settings.heartbeat_period,
         snapshots: settings.snapshots,
+        raft_ticks: settings.raft_ticks,
         autolock: settings.autolock || request.auto_lock_managers,
         encrypt_traffic: settings.encrypt_traffic,
         labels: settings.labels,
@@ -239,8 +240,8 @@ fn availability(text: &str) -> ApiResult<Availability> {
     }
 }
 
-/// Returns the settings that can be changed. Docker's Raft ticks are accepted and ignored, and other unsupported settings are
-/// refused. As in Docker, an omitted setting gets its default.
+/// Returns the settings that can be changed, and refuses unsupported ones.
+/// As in Docker, an omitted setting gets its default.
 pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
     if !matches!(spec.name.as_str(), "" | "default") {
         return Err(invalid_field(
@@ -271,6 +272,8 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
         certificate_life: certificate_life(ca.node_cert_expiry)?,
         heartbeat_period: heartbeat_period(spec.dispatcher.heartbeat_period)?,
         snapshots: convert::snapshots(&spec.raft),
+        raft_ticks: convert::raft_ticks(&spec.raft)
+            .ok_or_else(|| invalid_field("Raft", "ticks must be from 0 to 4294967295"))?,
         autolock: spec.encryption_config.auto_lock_managers,
         root: root_settings(ca)?,
     })

@@ -255,6 +255,13 @@ fn availability(given: Option<&str>) -> Result<String> {
 }
 
 fn init_request(args: &InitArgs) -> Result<InitRequest> {
+    // The API cannot tell `false` from an omitted flag, which keeps the lock.
+    if args.force_new_cluster && args.settings.autolock == Some(false) {
+        return Err(CliError::message(
+            "--force-new-cluster cannot turn --autolock off: use swarm update afterwards",
+        ));
+    }
+
     let mut spec = SwarmSpec::default();
     apply(&mut spec, &args.settings, None);
     Ok(InitRequest {

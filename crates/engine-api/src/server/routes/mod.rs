@@ -36,6 +36,7 @@ mod secrets;
 mod services;
 mod stacks;
 mod swarm;
+mod swarm_force;
 mod swarm_input;
 mod swarm_router;
 mod swarm_volumes;

@@ -36,12 +36,14 @@ pub(crate) async fn init(
     backend: Backend,
     Json(request): Json<wire::InitRequest>,
 ) -> ApiResult<Json<String>> {
-    if !request.force_new_cluster {
+    let node = if !request.force_new_cluster {
         require_no_swarm(&backend)?;
+        backend.membership.init(init_request(request)?).await?
     } else if matches!(backend.membership.swarm(), SwarmState::Locked) {
         return Err(ApiError::locked());
-    }
-    let node = backend.membership.init(init_request(request)?).await?;
+    } else {
+        super::swarm_force::force_new_cluster(&backend, &request).await?
+    };
     backend.journal.catch_up().await;
     Ok(Json(node.to_string()))
 }

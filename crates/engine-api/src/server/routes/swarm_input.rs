@@ -22,7 +22,7 @@ use crate::{
 const DATA_PATH_PORT: u32 = 4789;
 /// The default port on which managers listen.
 const CLUSTER_PORT: u16 = 2377;
-const SUBNET_PREFIX: u32 = 24;
+pub(super) const SUBNET_PREFIX: u32 = 24;
 const TASK_HISTORY: i64 = 5;
 /// SwarmKit's minimum (`ca/certificates.go`).
 const SHORTEST_CERTIFICATE: Duration = Duration::from_hours(1);
@@ -33,7 +33,7 @@ const HEARTBEAT_PERIODS: RangeInclusive<Duration> =
 
 const LOG_LIMITS: RangeInclusive<u64> = 1_000_000..=1_000_000_000_000;
 
-fn invalid_field(field: &str, why: impl std::fmt::Display) -> ApiError {
+pub(super) fn invalid_field(field: &str, why: impl std::fmt::Display) -> ApiError {
     ApiError::bad_request(format!("{why} ({field})")).with_field(field)
 }
 

@@ -23,6 +23,18 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
+    /// Advertises a specific listen address by default, because no other one accepts connections.
+    pub(crate) fn advertise_listener(&mut self) {
+        let Some(listen) = self.listen.filter(|addr| !addr.ip().is_unspecified()) else {
+            return;
+        };
+        if self.advertise.is_empty() {
+            self.advertise = listen.ip().to_string();
+        } else if let Some(Ok(port)) = self.advertise.strip_prefix(':').map(str::parse) {
+            self.advertise = SocketAddr::new(listen.ip(), port).to_string();
+        }
+    }
+
     /// Returns the advertised address and the data path address. Their defaults are chosen from the routes to the hosts in
     /// `toward`.
     pub(crate) fn resolve<'a>(
@@ -163,6 +175,24 @@ mod tests {
             "::1",
         ] {
             assert!(!is(private), "{private}");
+        }
+    }
+
+    #[test]
+    fn a_specific_listen_address_is_advertised_by_default() {
+        for (listen, given, expected) in [
+            ("10.0.0.1:2377", "", "10.0.0.1"),
+            ("10.0.0.1:2377", ":99", "10.0.0.1:99"),
+            ("10.0.0.1:2377", "eth0", "eth0"),
+            ("0.0.0.0:2377", "", ""),
+        ] {
+            let mut addresses = Addresses {
+                listen: listen.parse().ok(),
+                advertise: given.to_owned(),
+                ..Addresses::default()
+            };
+            addresses.advertise_listener();
+            assert_eq!(addresses.advertise, expected);
         }
     }
 }

@@ -273,7 +273,7 @@ impl SwarmMembership {
     }
 
     async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
-        let addresses = if rootless::is_active() {
+        let mut addresses = if rootless::is_active() {
             // No other node could reach this one, so the swarm is in local mode.
             Addresses::default()
         } else {
@@ -283,6 +283,7 @@ impl SwarmMembership {
                 data_path: request.data_path,
             }
         };
+        addresses.advertise_listener();
         if request.force_new_cluster {
             let node = self.node.clone();
             let force = async move { node.force_new_cluster(addresses).await };
@@ -353,7 +354,7 @@ impl SwarmMembership {
         }
 
         let token = request.token.parse::<JoinToken>();
-        let params = JoinParams {
+        let mut params = JoinParams {
             addresses: Addresses {
                 listen: Some(listening(request.listen.as_deref())?),
                 advertise: request.advertise,
@@ -363,6 +364,11 @@ impl SwarmMembership {
             token: token.map_err(invalid)?,
             availability: request.availability,
         };
+        // A worker that listens on loopback still needs a reachable address for its containers.
+        let listen = params.addresses.listen;
+        if self.node.member().is_none() && listen.is_some_and(|addr| !addr.ip().is_loopback()) {
+            params.addresses.advertise_listener();
+        }
         let node = self.node.clone();
         let joined = detached("join the swarm", async move { node.join(params).await }).await?;
         joined.map_err(|error| match error {

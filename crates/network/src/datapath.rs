@@ -296,6 +296,11 @@ impl Datapath {
         self.run(State::taken_subnets).await.unwrap_or_default()
     }
 
+    /// Returns the MTU of a local network that sets none.
+    pub async fn default_mtu(&self) -> u32 {
+        self.run(|state| state.mtu.out).await.unwrap_or_default()
+    }
+
     /// Returns the largest of the [taken subnets](Self::taken_subnets) in the ranges of RFC 1918.
     pub async fn private_subnets(&self) -> Vec<Ipv4Net> {
         let mut subnets = self.taken_subnets().await;

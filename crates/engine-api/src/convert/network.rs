@@ -292,7 +292,7 @@ pub(crate) fn local_network(network: &LocalNetwork) -> wire::NetworkInspect {
         ipam: ipam(pools, network.ipam_options.clone()),
         internal: network.internal,
         attachable: network.attachable,
-        options: Some(network.options.clone()),
+        options: Some(network.shown_options()),
         labels: Some(network.labels.clone()),
         config_only: network.driver == LocalDriver::ConfigOnly,
         config_from: wire::ConfigReference {

@@ -208,6 +208,11 @@ impl Networks {
             .collect()
     }
 
+    /// Returns the MTU of a local network that sets none.
+    pub async fn default_mtu(&self) -> u32 {
+        self.datapath.default_mtu().await
+    }
+
     /// Returns the default network, and creates it on first use.
     pub async fn bridge(&self) -> Result<Arc<LocalNetwork>, NetworkError> {
         let find = || self.find(BRIDGE);

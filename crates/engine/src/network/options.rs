@@ -7,9 +7,10 @@ use shoal_types::spec::NetworkSpec;
 
 use super::{
     error::NetworkError,
-    model::{LocalNetwork, NewNetwork},
+    model::{BRIDGE, LocalNetwork, NewNetwork},
 };
 
+const DEFAULT_BRIDGE: &str = "com.docker.network.bridge.default_bridge";
 const ICC: &str = "com.docker.network.bridge.enable_icc";
 const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const NAME: &str = "com.docker.network.bridge.name";
@@ -48,6 +49,19 @@ pub(super) fn name_taken(name: &str) -> NetworkError {
 }
 
 impl LocalNetwork {
+    /// Returns the options. As in Docker, the default network also shows the unchanged ones.
+    pub fn shown_options(&self) -> BTreeMap<String, String> {
+        let defaults = [
+            (DEFAULT_BRIDGE, "true"),
+            (ICC, "true"),
+            (MASQUERADE, "true"),
+            (HOST_BINDING, "0.0.0.0"),
+        ];
+        let defaults = defaults.into_iter().filter(|_| self.name == BRIDGE);
+        let defaults = defaults.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        defaults.chain(self.options.clone()).collect()
+    }
+
     /// Returns the containers' MTU, if it is set.
     pub(super) fn mtu(&self) -> Option<u16> {
         let told: u16 = self.options.get(NetworkSpec::MTU)?.parse().ok()?;

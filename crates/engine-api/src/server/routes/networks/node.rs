@@ -16,7 +16,7 @@ use shoal_engine::network::{BRIDGE, LocalDriver, LocalNetwork, NetworkError};
 use shoal_types::{
     format::FeatureLevel,
     object::Network,
-    spec::{LanDriver, STACK_LABEL},
+    spec::{LanDriver, NetworkSpec, STACK_LABEL},
 };
 
 use super::{
@@ -88,6 +88,13 @@ pub(crate) async fn inspect(
         && let Some(network) = find(&backend, &reference).await
     {
         let mut shown = add_members(view(&backend, &network)).await?;
+        if network.name == BRIDGE {
+            let mtu = backend.engine.networks().default_mtu().await;
+            let options = shown.options.get_or_insert_default();
+            options
+                .entry(NetworkSpec::MTU.to_owned())
+                .or_insert_with(|| mtu.to_string());
+        }
         super::usage::add_status(&mut shown, version);
         return Ok(Json(shown).into_response());
     }

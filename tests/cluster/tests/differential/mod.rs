@@ -13,6 +13,7 @@ mod mounts;
 mod normalize;
 mod probe;
 mod projects;
+mod requests;
 mod runner;
 
 use std::{
@@ -214,5 +215,6 @@ fn the_manual_and_the_tests_list_the_same_intended_differences_from_dockerd() {
         assert!(!reason.trim().is_empty(), "{heading:?} gives no reason");
         explained.push(heading);
     }
-    assert_eq!(explained, Intended::read("intended.txt").headings);
+    let listed = ["intended.txt", requests::INTENDED].map(|file| Intended::read(file).headings);
+    assert_eq!(explained, listed.concat());
 }

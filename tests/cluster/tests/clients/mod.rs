@@ -10,4 +10,5 @@ mod older_docker;
 mod openapi;
 pub(crate) mod python_sdk;
 mod round_trips;
+mod tolerance;
 mod tools;

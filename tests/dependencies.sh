@@ -161,3 +161,11 @@ debian_docker() {
 
 # dockerd 26 and the newest that Debian has, for tests/cluster/tests/project/migrate_slow/versions.rs.
 newer_docker_daemons() { debian_docker trixie && debian_docker sid; }
+
+# For tests/cluster/tests/clients/ansible_slow.rs.
+ansible_program() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/ansible
+    [ ! -x "$directory/bin/ansible-community" ] || return 0
+    /usr/bin/python3 -m venv "$directory" &&
+        "$directory/bin/pip" install --quiet --disable-pip-version-check --no-compile ansible==12.3.0 docker==7.2.0
+}

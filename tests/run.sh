@@ -66,6 +66,7 @@ case ${1:-} in
     phase "Node.js image of the slow tier" tests/images.sh node || status=1
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "Traefik for the slow tier" traefik_program || status=1
+    phase "Ansible for the slow tier" ansible_program || status=1
     phase "Docker daemons of the slow tier" newer_docker_daemons || status=1
     phase "oauth2-proxy for the slow tier" oauth2_proxy || status=1
     phase "Docker clients of the slow tier" newest_clients || status=1

@@ -1,5 +1,6 @@
 //! The Engine API as Docker's clients and other tools use it.
 
+mod ansible_slow;
 mod api_versions;
 mod cli_parity;
 mod docker_api;

@@ -83,7 +83,7 @@ pub(crate) struct UpdateArgs {
     /// How long a connection without requests stays open (default 75s)
     #[arg(long, value_name = "duration")]
     idle_timeout: Option<GoDuration>,
-    /// Run the router only on the nodes that match a constraint; "" selects all nodes
+    /// Run the router only on the nodes that match a constraint; "" selects all that are not behind NAT
     #[arg(long, value_name = "list")]
     nodes: Vec<String>,
     /// How long a client may pause while it sends or receives a body (default 60s)

@@ -81,6 +81,8 @@ pub struct Sources {
     pub compose_file: Vec<String>,
     pub env_file: Vec<String>,
     pub profile: Vec<String>,
+    /// The base of relative paths, instead of the first file's directory.
+    pub project_directory: Option<String>,
     /// Selects the rules of `shoal deploy`.
     is_project: bool,
     /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
@@ -126,6 +128,13 @@ impl Sources {
         files.any(|file| file == "-" || (file != "/dev/null" && is_special(file)))
     }
 
+    fn directory(&self, here: &Path, first: &str) -> PathBuf {
+        match &self.project_directory {
+            Some(directory) => absolute(here, directory),
+            None => absolute(here, first).parent().unwrap_or(here).to_owned(),
+        }
+    }
+
     pub fn files(compose_file: Vec<String>) -> Self {
         Self {
             compose_file,
@@ -145,7 +154,7 @@ pub struct Loaded {
     /// The name that the first file gives the project.
     pub name: String,
     pub report: Report,
-    /// The directory of the first file.
+    /// The base of relative paths.
     pub directory: PathBuf,
     environment: Environment,
 }
@@ -253,13 +262,14 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         )));
     }
     let here = std::env::current_dir().map_err(LoadError::file("working directory"))?;
-    let directory = match first.as_str() {
-        "-" => here,
-        path => absolute(&here, path)
-            .parent()
-            .map(Path::to_owned)
-            .unwrap_or(here),
-    };
+    let directory = sources.directory(&here, first);
+    if sources.project_directory.is_some() && !directory.is_dir() {
+        return Err(LoadError::message(format!(
+            "--project-directory: {} is not a directory",
+            directory.display()
+        )));
+    }
+
     let mut report = Report::default();
     let mut environment = match &sources.chosen {
         Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),

@@ -120,8 +120,7 @@ impl Outline {
         }
 
         let here = std::env::current_dir().map_err(LoadError::file("working directory"))?;
-        let mut directory = absolute(&here, &found.compose_file[0]);
-        directory.pop();
+        let directory = found.directory(&here, &found.compose_file[0]);
         // A pipe can be read only once, and the deployment needs it.
         let is_file = |file: &String| file != "-" && Path::new(file).is_file();
         found.env_file.retain(is_file);
@@ -398,6 +397,7 @@ impl Outline {
                 is_project: true,
                 ignores_shell: true,
                 profile: vec!["*".to_owned()],
+                project_directory: self.sources.project_directory.clone(),
                 ..Sources::files(self.sources.compose_file.clone())
             };
             (

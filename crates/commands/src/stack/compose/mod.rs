@@ -26,6 +26,9 @@ struct Flags {
     /// Also include the services of this profile (default $COMPOSE_PROFILES)
     #[arg(long, value_name = "list")]
     profile: Vec<String>,
+    /// Directory of .env and of relative paths (default: that of the first Compose file)
+    #[arg(long, value_name = "path")]
+    project_directory: Option<String>,
 }
 
 /// The [`Sources`] that a command line selects.
@@ -55,6 +58,7 @@ impl FromArgMatches for SourceArgs {
         let flags = Flags::from_arg_matches(matches)?;
         let mut sources = Sources::files(flags.compose_file);
         (sources.env_file, sources.profile) = (flags.env_file, flags.profile);
+        sources.project_directory = flags.project_directory;
         Ok(Self(sources))
     }
 

@@ -38,7 +38,7 @@ use self::{
     host::Host,
     phase::{Phase, State},
     plan::{Plan, Project},
-    protocol::{Request, Survey},
+    protocol::{Entry, Request, Survey},
     target::Target,
 };
 use crate::{
@@ -290,6 +290,15 @@ async fn perform(
             output::note("Copying the last changes, and verifying all data");
             nodes::check_stopped(host, plan).await?;
             copy::pass(target, host, transfers, true).await?;
+            for entry in decode::<Vec<Entry>>(host.ask(&Request::Fingerprint(names)).await?)? {
+                if let Some(own) = plan
+                    .projects
+                    .iter_mut()
+                    .find(|own| own.entry.project == entry.project)
+                {
+                    own.entry = entry;
+                }
+            }
             nodes::check_stopped(host, plan).await?;
         }
         Phase::Commit => {

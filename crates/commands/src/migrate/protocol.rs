@@ -29,6 +29,8 @@ pub(super) enum Request {
     CheckStopped(Vec<Entry>),
     /// Returns the names of the containers that Docker had to kill.
     Stop(Vec<Entry>),
+    /// Records the files of these stopped projects in their mounts. Returns the journal's entries.
+    Fingerprint(Vec<String>),
     Commit(Vec<String>),
     Finish(Vec<String>),
     /// Restarts these projects, and those that are not committed. Returns their names.

@@ -26,11 +26,28 @@ pub(crate) const HELD_LABEL: &str = "shoal-stack.migration";
 pub(crate) const FROM_LABEL: &str = "shoal.migrated.from";
 /// Marks such a mount if the rules for a project's relative paths handle it.
 pub(crate) const OWN_LABEL: &str = "shoal.migrated.own";
+/// The [`Fingerprint::text`] of the copied path, if the project may ship it.
+pub(crate) const CONTENT_LABEL: &str = "shoal.migrated.content";
 /// Marks a service from Swarm that has copied data. The value is its added constraint, if any.
 pub(crate) const PLACEMENT_LABEL: &str = "shoal-stack.migrated-placement";
 
 /// The constraints, separated by commas, that select the successors of a Swarm's workers.
 pub(crate) const WORKERS_LABEL: &str = "shoal-stack.migrated-workers";
+
+/// Describes the files at a path, without their owners and times, which differ between checkouts.
+pub(crate) struct Fingerprint {
+    /// The number of files, a colon, and a digest.
+    pub(crate) text: String,
+    /// The time of the last change, in seconds and nanoseconds.
+    pub(crate) changed: (i64, i64),
+}
+
+fn file_count(fingerprint: &str) -> usize {
+    fingerprint
+        .split_once(':')
+        .and_then(|(count, _)| count.parse().ok())
+        .unwrap_or_default()
+}
 
 pub(crate) fn selects_workers(constraint: &str) -> bool {
     let plain = constraint.replace(' ', "").to_lowercase();
@@ -55,7 +72,6 @@ fn find<'a>(
     deployed: &[&'a ServiceSpec],
     service: &str,
     (source, target): (&str, &str),
-    (is_relative, can_ship): (bool, bool),
 ) -> Option<&'a Mount> {
     let all = deployed
         .iter()
@@ -68,11 +84,7 @@ fn find<'a>(
         let is_same_use = spec.name == service
             && Path::new(&mount.target) == Path::new(target)
             && old.file_name() == new.file_name();
-        // Files that only the server had, such as certificates, stay in their volume.
-        let is_handled = is_relative
-            && labels.contains_key(OWN_LABEL)
-            && (can_ship || labels.contains_key(PATH_LABEL));
-        (!is_handled && (old == new || is_same_use)).then_some((old == new, mount))
+        (old == new || is_same_use).then_some((old == new, mount))
     });
     let (_, mount) = ranked.max_by_key(|(is_exact, _)| *is_exact)?;
     Some(mount)
@@ -170,12 +182,7 @@ pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
             .iter_mut()
             .filter(|mount| mount.kind == "bind")
         {
-            if let Some(old) = find(
-                &deployed,
-                &name,
-                (&mount.source, &mount.target),
-                (false, false),
-            ) {
+            if let Some(old) = find(&deployed, &name, (&mount.source, &mount.target)) {
                 output::note(notice(&name, &mount.source, old));
                 *mount = Mount {
                     target: mount.target.clone(),
@@ -193,6 +200,7 @@ pub(crate) fn keep_in_project(
     stack: &str,
     deployed: &[ServiceSpec],
     has_content: fn(&Path) -> bool,
+    fingerprint: fn(&Path) -> Option<Fingerprint>,
 ) {
     let (project, report) = (&mut loaded.project, &mut loaded.report);
     let deployed: Vec<_> = deployed.iter().collect();
@@ -206,21 +214,45 @@ pub(crate) fn keep_in_project(
             let is_relative = report.relative_sources.contains(&mount.source)
                 || report.pwd_sources.contains_key(&mount.source);
             let path = Path::new(&mount.source);
-            let is_named = |other: &String| path_clean::clean(loaded.directory.join(other)) == path;
-            let can_ship =
-                is_relative && (project.mounts.keys().any(is_named) || has_content(path));
             let Some(old) = find(
                 &deployed,
                 &format!("{stack}_{key}"),
                 (&mount.source, &mount.target),
-                (is_relative, can_ship),
             ) else {
                 continue;
             };
 
-            report
-                .notices
-                .push(notice(&format!("{stack}_{key}"), &mount.source, old));
+            let kept = old.volume_options.clone().unwrap_or_default();
+            let copied = kept.labels.get(CONTENT_LABEL);
+            let is_own = is_relative && (kept.labels.contains_key(OWN_LABEL) || copied.is_some());
+            let is_named = |other: &String| path_clean::clean(loaded.directory.join(other)) == path;
+            if is_own
+                && (kept.labels.contains_key(PATH_LABEL) || project.mounts.keys().any(is_named))
+            {
+                continue;
+            }
+
+            // Files that only the server had, such as certificates, stay in their volume.
+            let local = (is_own && has_content(path))
+                .then(|| fingerprint(path))
+                .flatten();
+            match local {
+                None => report
+                    .notices
+                    .push(notice(&format!("{stack}_{key}"), &mount.source, old)),
+                Some(local) if copied == Some(&local.text) => {}
+                Some(local) => {
+                    let (now, before) = (
+                        file_count(&local.text),
+                        copied.map_or(0, |text| file_count(text)),
+                    );
+                    if now < before {
+                        report.mount_problem(key, &mount.target, format!("would replace {before} migrated files with the {now} that this machine has. Copy the missing ones from the Docker host, or confirm with the top-level key x-shoal-mounts: {{PATH: files}}"));
+                    }
+                    continue;
+                }
+            }
+
             *mount = compose::Mount {
                 kind: old.kind.clone(),
                 source: old.source.clone(),
@@ -228,10 +260,7 @@ pub(crate) fn keep_in_project(
                 read_only: mount.read_only,
                 ..compose::Mount::default()
             };
-            let (options, kept) = (
-                mount.volume.get_or_insert_default(),
-                old.volume_options.clone().unwrap_or_default(),
-            );
+            let options = mount.volume.get_or_insert_default();
             (options.no_copy, options.subpath, options.labels) = (true, kept.subpath, kept.labels);
             project
                 .volumes

@@ -18,7 +18,7 @@ use rustix::{
 use shoal_image::archive::TarReader;
 use shoal_types::{
     ContainerId, anonymous,
-    project_files::{Update, image_in},
+    project_files::{MIGRATED_LABEL, Update, image_in},
 };
 
 use super::{
@@ -127,7 +127,13 @@ impl ProjectMount {
             .part()
             .map(|part| (part, REPLICA_FILES))
             .unwrap_or_default();
-        Shipped::open(&volumes.mountpoint(&self.volume.name), home, files)
+        let mut shipped = Shipped::open(&volumes.mountpoint(&self.volume.name), home, files)?;
+        shipped.migrated_at = self
+            .volume
+            .labels
+            .get(MIGRATED_LABEL)
+            .and_then(|time| time.parse().ok());
+        Ok(shipped)
     }
 
     fn update(&self, volumes: &Arc<Volumes>) -> io::Result<()> {

@@ -18,6 +18,7 @@ use crate::{
     error::{CliError, Result},
     output::human,
     platform,
+    stack::migrated::Fingerprint,
 };
 
 /// Files that exist only so that version control keeps their directory.
@@ -65,6 +66,46 @@ pub(super) fn survey(path: &Path) -> Local {
         }
     }
     Local::Directory(files)
+}
+
+/// Returns `None` if `path` is unreadable, or too large to ship without a setting.
+pub(crate) fn fingerprint(path: &Path) -> Option<Fingerprint> {
+    let options = Options {
+        is_data: false,
+        is_sent_once: false,
+        max_bytes: super::DEFAULT_MAX_BYTES,
+        excluded: &[],
+        owner: (0, 0),
+    };
+    let content = Content::read(path, &options).ok()?;
+
+    let (mut out, mut changed) = (HashingWriter::new(io::sink()), (0, 0));
+    for Entry { source, name, .. } in &content.entries {
+        let found = fs::symlink_metadata(source).ok()?;
+        let info = platform::file_info(&found);
+        changed = changed.max(info.changed);
+        if found.is_symlink() {
+            write!(
+                out,
+                "{}\0{}\0",
+                name.display(),
+                fs::read_link(source).ok()?.display()
+            )
+            .ok()?;
+        } else if found.is_file() {
+            write!(
+                out,
+                "{}\0{} {}\0",
+                name.display(),
+                info.mode & 0o100,
+                found.len()
+            )
+            .ok()?;
+            io::copy(&mut platform::open_regular_file(source).ok()?, &mut out).ok()?;
+        }
+    }
+    let text = format!("{}:{}", content.files, out.finish().1.hex());
+    Some(Fingerprint { text, changed })
 }
 
 /// Returns whether Git ignores `path`, or a sample of the files in it.

@@ -35,6 +35,8 @@ pub(super) struct Source {
     pub(super) local: Local,
     /// This machine's files are a developer's own data, and not a part of the release.
     pub(super) is_local_state: bool,
+    /// Whether the files differ from those that `shoal migrate` has copied, if that is known.
+    pub(super) is_edited: Option<bool>,
     pub(super) setting: Option<Setting>,
     pub(super) uses: Vec<Use>,
 }

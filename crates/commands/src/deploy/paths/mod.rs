@@ -21,8 +21,11 @@ use shoal_api_types::client::Client;
 use shoal_image_name::digest::Digest;
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
 
-pub(crate) use self::decide::{data_volume, is_data_file};
 pub(super) use self::updates::keep_read_only;
+pub(crate) use self::{
+    content::fingerprint,
+    decide::{data_volume, is_data_file},
+};
 use self::{
     content::{Content, ReadError},
     decide::{Kind, NodePath, Setting, Source},
@@ -91,8 +94,16 @@ fn has_content(path: &Path) -> bool {
     content::survey(path).has_content()
 }
 
+/// Returns whether `absolute`, the project's writable `path`, holds code or configuration.
+#[cfg(target_os = "linux")]
+pub(crate) fn holds_files(absolute: &Path, path: &str, target: &str) -> bool {
+    let local = content::survey(absolute);
+    !guess::is_database(path, &local)
+        && guess::guess(path, &[target], &local) == Some(guess::Guess::Files)
+}
+
 fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
-    migrated::keep_in_project(loaded, stack.0, &earlier.services, has_content);
+    migrated::keep_in_project(loaded, stack.0, &earlier.services, has_content, fingerprint);
     let (sources, host_paths) = sources::collect(loaded, stack, earlier);
     rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
     let kinds = decide::decide(stack, &sources, &host_paths, earlier);
@@ -331,7 +342,7 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
         ),
         _ => format!("{KEY} to confirm or change that"),
     };
-    (source.setting.is_none() && source.local.has_content())
+    (source.setting.is_none() && source.local.has_content() && source.is_edited != Some(false))
         .then(|| format!("keeps using {place}, so changes to {path} are not sent; set {fix}"))
 }
 

@@ -5,7 +5,9 @@ use std::{
     path::Path,
 };
 
-use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, SINGLE_FILE, UPDATE_LABEL};
+use shoal_types::project_files::{
+    IMAGE_LABEL, MIGRATED_LABEL, PATH_LABEL, SINGLE_FILE, UPDATE_LABEL,
+};
 
 use super::{
     decide::{Kind, Setting, Source, Use, below},
@@ -16,6 +18,7 @@ use super::{
 use crate::stack::{
     compose::{Loaded, Mount, Project},
     convert::Stack,
+    migrated::CONTENT_LABEL,
 };
 
 /// A source inside another one whose data is stored separately.
@@ -106,9 +109,11 @@ fn volume_mount(
     } = kind
     {
         label(PATH_LABEL, root);
-        // Dropping the label would replace the tasks.
-        if let Some(id) = earlier.label_of(volume, IMAGE_LABEL) {
-            label(IMAGE_LABEL, id);
+        // Dropping a label would replace the tasks.
+        for key in [IMAGE_LABEL, CONTENT_LABEL, MIGRATED_LABEL] {
+            if let Some(value) = earlier.label_of(volume, key) {
+                label(key, value);
+            }
         }
         mount.source.clone_from(volume);
         options.subpath.clone_from(subpath);

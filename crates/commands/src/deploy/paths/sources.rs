@@ -7,12 +7,12 @@ use std::{
 
 use super::{
     KEY, content,
-    decide::{Setting, Source, Use},
+    decide::{Setting, Source, Use, data_volume},
     earlier::Earlier,
     guess::{Guess, Local, is_database},
     identity,
 };
-use crate::stack::{compose::Loaded, convert::Stack};
+use crate::stack::{compose::Loaded, convert::Stack, migrated::CONTENT_LABEL};
 
 /// Returns the project's own paths, outer ones first, and the sources of the other bind mounts.
 pub(super) fn collect(
@@ -43,6 +43,7 @@ pub(super) fn collect(
                 id: String::new(),
                 absolute: own.clone(),
                 is_local_state: false,
+                is_edited: None,
                 local: content::survey(path),
                 setting: None,
                 uses: Vec::new(),
@@ -111,6 +112,7 @@ pub(super) fn collect(
 
     for index in 0..sources.len() {
         sources[index].is_local_state = is_local_state(&sources[index], &sources);
+        sources[index].is_edited = is_edited(&sources[index], stack, earlier);
     }
 
     // The data of `./data/db` must stay visible if the files now mount only `./data`.
@@ -131,6 +133,7 @@ pub(super) fn collect(
                 absolute: absolute.to_string_lossy().into_owned(),
                 local: Local::Missing,
                 is_local_state: false,
+                is_edited: None,
                 setting: Some(Setting::Data),
                 uses: Vec::new(),
             });
@@ -138,6 +141,11 @@ pub(super) fn collect(
     }
     sources.sort_by(|a, b| Path::new(&a.absolute).cmp(Path::new(&b.absolute)));
     (sources, host_paths)
+}
+
+fn is_edited(source: &Source, stack: &Stack<'_>, earlier: &Earlier) -> Option<bool> {
+    let copied = earlier.label_of(&data_volume(stack.0, &source.id, false), CONTENT_LABEL)?;
+    Some(content::fingerprint(Path::new(&source.absolute))?.text != *copied)
 }
 
 fn is_local_state(source: &Source, all: &[Source]) -> bool {

@@ -39,7 +39,11 @@ pub(super) fn rule(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Up
                     .is_some_and(Update::is_data);
             match chosen {
                 // The node would protect the data, but each deployment would restart its service.
-                None if source.is_local_state || earlier.was_filled_once(volume) => None,
+                None if source.is_local_state
+                    || (earlier.was_filled_once(volume) && source.is_edited != Some(true)) =>
+                {
+                    None
+                }
                 None if is_data => Some(Update::Data),
                 Some(Update::Keep) if is_data => Some(Update::KeepData),
                 _ => chosen.or(Some(Update::Stop)),

@@ -4,6 +4,7 @@
 //! has stopped, unless they are committed.
 
 mod cutover;
+mod fingerprints;
 mod firewall;
 mod images;
 mod journal;
@@ -100,6 +101,10 @@ async fn answer(docker: &Client, journal: &mut Journal, request: Request) -> Res
         Request::CheckStopped(entries) => cutover::check_stopped(docker, &entries).await?,
         Request::ReadSecret(source) => return Ok(json!(secrets::read(docker, &source).await?)),
         Request::Stop(entries) => return Ok(json!(cutover::stop(docker, journal, entries).await?)),
+        Request::Fingerprint(projects) => {
+            journal.replace(fingerprints::add(&journal.entries, &projects))?;
+            return Ok(json!(journal.entries));
+        }
         Request::Commit(projects) => cutover::commit(docker, journal, &projects).await?,
         Request::AwaitTasks(services) => cutover::await_tasks(docker, &services).await?,
         Request::Finish(projects) => journal.set(&projects, State::Done)?,

@@ -10,6 +10,7 @@ mod single_file;
 mod tests;
 
 use std::{
+    borrow::Cow,
     collections::BTreeSet,
     fs::File,
     io::{self, BufReader, Read as _, Write as _},
@@ -115,6 +116,8 @@ pub(crate) struct Shipped {
     home: Root,
     files: Root,
     manifest: Manifest,
+    /// A file up to this Unix time came from a migration, and is not the service's own.
+    pub(super) migrated_at: Option<i64>,
 }
 
 /// An extracted version, and the changes that it would make.
@@ -158,6 +161,7 @@ impl Shipped {
             home,
             files,
             manifest,
+            migrated_at: None,
         })
     }
 
@@ -247,8 +251,22 @@ impl Shipped {
             found.extend(read(&self.files, &path, may_match)?.map(|entry| (path, entry)));
         }
 
+        // Only an edited file counts as shipped, so no checkout deletes those that it lacks.
+        let mut base = Cow::Borrowed(base);
+        for (path, old) in &found {
+            if Some(old.modified.0) <= self.migrated_at
+                && !base.contains_key(path)
+                && !plan::may_be_database(path, old)
+                && entries
+                    .get(path)
+                    .is_some_and(|new| new.size > 0 && !is_same(Some(new), Some(old)))
+            {
+                base.to_mut().insert(path.clone(), old.clone());
+            }
+        }
+
         let plan = Versions {
-            base,
+            base: &base,
             new: &entries,
             found: &found,
             update,

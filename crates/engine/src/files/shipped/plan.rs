@@ -51,7 +51,7 @@ pub(super) fn is_media(path: &str) -> bool {
         .any(|known| known.eq_ignore_ascii_case(extension))
 }
 
-fn may_be_database(path: &str, entry: &Entry) -> bool {
+pub(super) fn may_be_database(path: &str, entry: &Entry) -> bool {
     entry.format == Format::Sqlite || (entry.format == Format::Binary && !is_media(path))
 }
 

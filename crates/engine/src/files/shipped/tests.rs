@@ -245,3 +245,22 @@ fn the_old_tasks_database_is_kept_beside_the_new_tasks() {
         ".shoal-file=@new .shoal-replaced=@old .shoal-unmerged=@old"
     );
 }
+
+#[test]
+fn migrated_files_are_updated_unless_a_task_has_written_them() {
+    let site = Site::new("", "code=1 db=@1 private=1 written=own");
+    for name in ["code", "db", "private"] {
+        File::open(site.path(name))
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+    }
+    let (staging, mut shipped) = (tempdir().unwrap(), site.open());
+    write(staging.path(), "code=22 db=@2 written=2");
+
+    shipped.migrated_at = Some(1);
+    let incoming = shipped.compare(staging.path(), Update::Stop).unwrap();
+    shipped.apply(&incoming, "2", &[]).unwrap();
+    assert_eq!(incoming.conflicts(), ["db", "written"]);
+    assert_eq!(site.files(), "code=22 db=@1 private=1 written=own");
+}

@@ -128,6 +128,12 @@ impl Sources {
         files.any(|file| file == "-" || (file != "/dev/null" && is_special(file)))
     }
 
+    /// Returns whether variables were imported from this env file, so that it may be missing.
+    fn is_stored(&self, file: &str) -> bool {
+        let mut imported = self.stored.iter().map(|variable| &variable.spec.file);
+        imported.any(|name| !name.is_empty() && Path::new(file).ends_with(name))
+    }
+
     fn directory(&self, here: &Path, first: &str) -> PathBuf {
         match &self.project_directory {
             Some(directory) => absolute(here, directory),
@@ -273,7 +279,16 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     let mut report = Report::default();
     let mut environment = match &sources.chosen {
         Some(chosen) => chosen.variables(sources, stack, &directory, &mut report),
-        None => Environment::read(&sources.env_file, &directory, &mut report),
+        None if sources.env_file.is_empty() => Environment::read(&[], &directory, &mut report),
+        None => {
+            let mut environment = Environment::default();
+            for file in &sources.env_file {
+                if !sources.is_stored(file) || Path::new(file).exists() {
+                    environment.add(file, &mut report);
+                }
+            }
+            environment
+        }
     };
     environment.stored.clone_from(&sources.stored);
     report.variables.dropped.clone_from(&sources.dropped);

@@ -15,6 +15,7 @@ use crate::{
         compose::{FileUse, Loaded, Service},
         convert::Stack,
         desired::{Desired, DesiredService},
+        migrated::record::file_path,
         plan::{Existing, is_compose},
     },
 };
@@ -93,11 +94,7 @@ fn mounted(spec: &ServiceSpec, kind: DataKind) -> impl Iterator<Item = &File> {
 
 /// Returns the file's path in the container.
 fn path(kind: DataKind, file: &File) -> String {
-    match kind {
-        _ if file.name.starts_with('/') => file.name.clone(),
-        DataKind::Secret => format!("/run/secrets/{}", file.name),
-        DataKind::Config => format!("/{}", file.name),
-    }
+    file_path(kind, &file.name)
 }
 
 fn is_private(mode: u32) -> bool {

@@ -5,6 +5,7 @@
 mod adapt;
 mod addresses;
 pub(crate) mod adopt;
+pub(crate) mod after_migration;
 mod anonymous;
 mod carry;
 mod certificate_wait;

@@ -7,7 +7,7 @@ use shoal_api_types::wire::DataEntry;
 use shoal_compose::restore_points::PointScope;
 
 use super::{
-    Answer, DeployArgs, apply, completed, confirm, defaults, differences,
+    Answer, DeployArgs, after_migration, apply, completed, confirm, defaults, differences,
     hazards::{Hazard, View, lookup},
     history::History,
     images,
@@ -262,6 +262,7 @@ async fn deploy(
     }
     let restrictions = architectures.check(desired, &existing)?;
     existing.completed = completed;
+    migrated::record::keep(desired, &existing);
     let completions = completed::keep(desired, &existing);
 
     let (mut plan, names) = plan(desired, &existing, &history, options);
@@ -290,6 +291,7 @@ async fn deploy(
         });
     }
 
+    after_migration::check(args, desired, &existing, &mut hazards)?;
     if !notes.cluster.supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
         output::note(
             "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service",

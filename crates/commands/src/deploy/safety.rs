@@ -13,7 +13,7 @@ use crate::{
     error::{CliError, Result},
     opts::BadValue,
     output,
-    remote::ssh::quote,
+    remote::ssh::quote_if_needed,
 };
 
 #[derive(Debug, Clone, Default, Args)]
@@ -39,18 +39,7 @@ pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
 
 /// Returns the flag that accepts `hazard`, ready for a shell.
 pub(super) fn flag(hazard: &Hazard) -> String {
-    let is_plain = hazard
-        .id
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_.:/=@".contains(c));
-    format!(
-        "--accept {}",
-        if is_plain {
-            hazard.id.clone()
-        } else {
-            quote(&hazard.id)
-        }
-    )
+    format!("--accept {}", quote_if_needed(&hazard.id))
 }
 
 /// Returns the line that shows `hazard` in a plan.

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, mem::take};
 use shoal_api_types::wire::DataEntry;
 
 use super::{
-    adapt, addresses, carry,
+    adapt, addresses, after_migration, carry,
     defaults::{self, Cluster},
     file_modes, images, isolation, labels,
     notes::Notes,
@@ -89,6 +89,7 @@ pub(super) fn translate(
     route_keys::apply(loaded, cluster);
     pull_policy::check(loaded);
     adapt::services(loaded);
+    after_migration::reuse(loaded, stack, existing, options.images);
     isolation::apply(loaded, &facts.isolation);
     facts.architectures.constrain(loaded);
     let uploads = facts

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use shoal_api_types::wire::Mount;
 
 use super::{
+    definition::Written,
     images::choice,
     losses,
     plan::Project,
@@ -20,7 +21,7 @@ use super::{
 };
 use crate::json::text;
 
-const SERVICE_LABEL: &str = "com.docker.compose.service";
+pub(super) const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 struct Writer<'a, 'b> {
     project: &'b mut Project,
@@ -105,7 +106,18 @@ fn depths<'a>(services: &BTreeMap<&'a str, Vec<&'a Value>>) -> BTreeMap<&'a str,
     depths
 }
 
-impl Writer<'_, '_> {
+impl<'a> Writer<'a, '_> {
+    fn written(&self, container: &Value) -> Option<&'a Written> {
+        let definition = self
+            .storage
+            .survey
+            .definitions
+            .get(&self.project.entry.project)?;
+        definition
+            .services
+            .get(&label(container, SERVICE_LABEL).replace('.', "-"))
+    }
+
     fn omit(&mut self, service: &str, what: &str) {
         self.storage.omitted.insert(format!("{service}: {what}"));
     }
@@ -117,7 +129,16 @@ impl Writer<'_, '_> {
             self.project.entry.project.clone(),
         );
         let name = format!("{stack}_{}", key.replace('.', "-"));
-        let (mut service, omitted) = settings::convert(first, survey.image_of(first), &survey.info);
+        let unknown = Written::default();
+        let written = self.written(first).unwrap_or(&unknown);
+        let (mut service, omitted) = settings::convert(
+            first,
+            &written.inherited(survey.image_of(first)),
+            &survey.info,
+        );
+        if written.never_restarts && service.get("restart").is_none() {
+            service["restart"] = json!("no");
+        }
         if !omitted.is_empty() {
             self.omit(&name, &omitted.join(", "));
         }
@@ -223,12 +244,14 @@ impl Writer<'_, '_> {
                 .get(path)
                 .filter(|file| file.is_file && (1..MAX_SECRET_BYTES).contains(&file.bytes));
 
+            let is_object = target.starts_with("/run/secrets/")
+                || self.written(container).is_some_and(|written| {
+                    written.secrets.contains_key(target) || written.configs.contains_key(target)
+                });
+
             let is_copied = match (text(found, "/Type"), small_file) {
-                ("bind", Some(file)) if mount.read_only && target.starts_with("/run/secrets/") => {
-                    secrets.insert(
-                        target,
-                        self.secret(target, SecretSource::File(path.to_owned()), file),
-                    );
+                ("bind", Some(file)) if mount.read_only && is_object => {
+                    secrets.insert(target, (SecretSource::File(path.to_owned()), file));
                     continue;
                 }
                 ("bind", _) => self.storage.bind(&stack, &mut mount),
@@ -274,10 +297,13 @@ impl Writer<'_, '_> {
                     id: id.to_owned(),
                     path: path.clone(),
                 };
-                secrets.insert(path.as_str(), self.secret(path, source, file));
+                secrets.insert(path.as_str(), (source, file));
             }
             service["volumes"] = volumes.into_values().collect();
-            service["secrets"] = secrets.into_values().collect();
+            for (target, (source, file)) in secrets {
+                let (section, used) = self.object(container, target, source, file);
+                service[section] = [items(&service[section]), &[used]].concat().into();
+            }
         }
     }
 
@@ -335,31 +361,51 @@ impl Writer<'_, '_> {
         entry
     }
 
-    /// Defines a secret, whose content is read after the confirmation, and returns its use.
-    fn secret(&mut self, target: &str, source: SecretSource, file: &PathFacts) -> Value {
+    /// Defines a secret or config, whose content is read after the confirmation. Returns its section
+    /// and its use.
+    fn object(
+        &mut self,
+        container: &Value,
+        target: &str,
+        source: SecretSource,
+        file: &PathFacts,
+    ) -> (&'static str, Value) {
+        let written = self.written(container);
         let stack = &self.project.entry.project;
+        let (section, sources, known) =
+            match written.and_then(|written| written.configs.get(target)) {
+                Some(name) => ("configs", &mut self.project.config_sources, Some(name)),
+                None => (
+                    "secrets",
+                    &mut self.project.secrets,
+                    written.and_then(|written| written.secrets.get(target)),
+                ),
+            };
+
         let base = target.rsplit('/').next().unwrap_or(target).replace(
             |c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c),
             "-",
         );
         // Two services may have different secrets at the same path.
-        let (mut key, mut number) = (base.clone(), 1);
-        while self
-            .project
-            .secrets
-            .get(&format!("{stack}_{key}"))
-            .is_some_and(|other| *other != source)
-        {
+        let (mut key, mut number) = (
+            known.cloned().unwrap_or_else(|| format!("{stack}_{base}")),
+            1,
+        );
+        let is_other = |other: &SecretSource| {
+            *other != source && (known.is_none() || matches!(other, SecretSource::File(_)))
+        };
+        while sources.get(&key).is_some_and(is_other) {
             number += 1;
-            key = format!("{base}-{number}");
+            key = format!("{stack}_{base}-{number}");
         }
 
-        self.project
-            .secrets
-            .insert(format!("{stack}_{key}"), source);
-        self.file["secrets"][&key] = json!({"environment": "COMPOSE_PROJECT_NAME"});
+        sources.insert(key.clone(), source);
+        self.file[section][&key] = json!({"name": key, "environment": "COMPOSE_PROJECT_NAME"});
         let (uid, gid) = (file.owner.0.to_string(), file.owner.1.to_string());
         let mode = format!("0{:o}", file.mode);
-        json!({"source": key, "target": target, "uid": uid, "gid": gid, "mode": mode})
+        (
+            section,
+            json!({"source": key, "target": target, "uid": uid, "gid": gid, "mode": mode}),
+        )
     }
 }

@@ -6,6 +6,7 @@
 mod checks;
 mod compose;
 mod copy;
+mod definition;
 mod exposure;
 mod fit;
 mod host;
@@ -150,7 +151,10 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
                 args.source
             )));
         } else {
-            output::line(format!("{name} has already been migrated"))?;
+            output::write(format!(
+                "{name} has already been migrated\n{}",
+                definition::advice(&entry)
+            ))?;
         }
     }
 
@@ -204,7 +208,6 @@ async fn execute(
         args.source
     );
 
-    let first = names.split(' ').next().unwrap_or_default();
     let mut transfers = Vec::new();
     for &phase in phase::remaining(state) {
         let Err(error) = perform(target, host, &mut plan, &mut transfers, phase)
@@ -233,8 +236,13 @@ async fn execute(
         };
         return Err(CliError::message(format!("{error}\n{outcome}")));
     }
+    let advice: String = plan
+        .projects
+        .iter()
+        .map(|project| definition::advice(&project.entry))
+        .collect();
     output::line(format!(
-        "\nMigrated {names}. Point your DNS records and clients to the cluster.\nDeploy changes under the same name, to keep the data: shoal deploy -p {first}\n{undo}"
+        "\nMigrated {names}. Point your DNS records and clients to the cluster.\n{advice}{undo}"
     ))
 }
 

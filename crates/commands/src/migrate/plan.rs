@@ -6,12 +6,12 @@ use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
     convert::{container_options::port_addresses, options},
-    wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec},
+    wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec, VariableChange},
 };
 
 use super::{
     checks::{check_volumes, docker_mounts, objections, surroundings},
-    compose, exposure, fit,
+    compose, definition, exposure, fit,
     images::choice,
     losses,
     protocol::{Entry, SecretSource, Start, Survey, is_running, is_task, label, project_of},
@@ -40,6 +40,9 @@ pub(super) struct Project {
     pub(super) secret_specs: Vec<SecretSpec>,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) configs: Vec<SecretSpec>,
+    /// Those of Compose get their content from here.
+    pub(super) config_sources: BTreeMap<String, SecretSource>,
+    pub(super) variables: Vec<VariableChange>,
     /// Docker's description of each service's image, or null if the host lacks it.
     pub(super) images: BTreeMap<String, Value>,
     /// The services that mount copied data.
@@ -169,6 +172,7 @@ pub(super) async fn make(
             losses::of_spec(&mut storage, &start.spec);
         }
         choice::set_platforms(&mut project, &target.node.description.platform.architecture);
+        definition::apply(&mut project, &mut storage);
         projects.push(project);
     }
 
@@ -234,6 +238,7 @@ async fn adapt(target: &Target<'_>, project: &mut Project, file: &Value) -> Resu
     }
 
     (project.networks, project.secret_specs) = (desired.networks, desired.secrets);
+    project.configs = desired.configs;
     for network in &mut project.networks {
         if project.foreign_networks.contains(&network.name) {
             network.labels.remove(NAMESPACE);
@@ -341,6 +346,17 @@ impl Plan {
                     .iter()
                     .map(|config| format!("  config {}", config.name)),
             );
+            let names: BTreeSet<_> = project
+                .variables
+                .iter()
+                .map(|variable| variable.spec.name.as_str())
+                .collect();
+            if !names.is_empty() {
+                lines.push(format!(
+                    "  stored variables {} (change them with shoal project env set)",
+                    Vec::from_iter(names).join(", ")
+                ));
+            }
         }
 
         for node in &target.nodes {

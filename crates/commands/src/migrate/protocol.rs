@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
 
-use super::{exposure::Firewall, phase::State};
+use super::{definition::Definition, exposure::Firewall, phase::State};
 use crate::{json::text, names::NAMESPACE};
 
 pub(super) const MAX_SECRET_BYTES: u64 = 500 << 10;
@@ -76,6 +76,9 @@ pub(super) struct Entry {
     pub(super) paths: Vec<String>,
     /// The cluster's services, in the order of their start.
     pub(super) starts: Vec<Start>,
+    /// Says how to deploy the project from now on.
+    #[serde(default)]
+    pub(super) advice: String,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -121,6 +124,8 @@ pub(super) struct Survey {
     /// By container and path, the secrets and configs that Compose has written into containers.
     pub(super) injected: BTreeMap<String, BTreeMap<String, PathFacts>>,
     pub(super) journal: Vec<Entry>,
+    /// By the name of the Compose project.
+    pub(super) definitions: BTreeMap<String, Definition>,
     /// The other nodes of the Swarm, which the client surveys if it migrates a stack.
     pub(super) others: Vec<Survey>,
 }

@@ -8,7 +8,10 @@ use std::{
 use shoal_api_types::{
     client::{DataKind, Filters},
     convert::options,
-    wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec},
+    wire::{
+        Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec,
+        VariableUpdate,
+    },
 };
 use shoal_image_name::digest::Digest;
 
@@ -146,6 +149,13 @@ impl<'a> Target<'a> {
             }
         }
 
+        self.store_variables(project).await?;
+        for spec in &mut project.configs {
+            if let Some(source) = project.config_sources.get(&spec.name) {
+                spec.data = decode(host.ask(&Request::ReadSecret(source.clone())).await?)?;
+            }
+        }
+
         let mut ids = Vec::new();
         for spec in &project.secret_specs {
             let source = &project.secrets[&spec.name];
@@ -198,6 +208,32 @@ impl<'a> Target<'a> {
         for obsolete in earlier {
             api.remove_service(&obsolete.id).await?;
         }
+        Ok(())
+    }
+
+    async fn store_variables(&self, project: &Project) -> Result {
+        let (api, stack) = (&self.session.api, &project.entry.project);
+        if project.variables.is_empty() {
+            return Ok(());
+        }
+
+        let update = VariableUpdate {
+            changes: project.variables.clone(),
+        };
+        let (before, after) = (
+            api.variables(stack).await?,
+            api.check_variables(stack, &update).await?,
+        );
+        if let Some(old) = before
+            .iter()
+            .find(|old| after.iter().all(|new| new.id != old.id))
+        {
+            return Err(CliError::message(format!(
+                "the cluster already has a different variable {} for {stack}, which is never overwritten. Remove it with shoal project env unset",
+                old.spec.name
+            )));
+        }
+        api.update_variables(stack, &update).await?;
         Ok(())
     }
 

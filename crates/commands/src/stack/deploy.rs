@@ -130,6 +130,8 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let notes = submitter
         .pin_all(&mut deployment.desired, &existing)
         .await?;
+    migrated::record::keep(&mut deployment.desired, &existing);
+    migrated::record::check_stack(&deployment.desired, &existing)?;
     let (desired, detach) = (&deployment.desired, args.detach.unwrap_or(true));
     let plan = plan::plan(desired, &existing, Mode::Stack { detach }, args.prune);
     if args.preview.plan {

@@ -1,6 +1,8 @@
 //! Lets a deployment find the data that `shoal migrate` has copied from a host path into a volume.
 //! Mounting the path itself would start the service with no data, or with Docker's outdated copy.
 
+pub(crate) mod record;
+
 use std::path::Path;
 
 use shoal_api_types::{

@@ -468,10 +468,9 @@ impl Chosen {
 
         let mut files = Vec::new();
         for file in &sources.env_file {
-            let mut imported = sources.stored.iter().map(|variable| &variable.spec.file);
-            let is_stored =
-                imported.any(|name| !name.is_empty() && Path::new(file).ends_with(name));
-            if !(sources.env_file_is_optional || is_stored) || Path::new(file).is_file() {
+            if !(sources.env_file_is_optional || sources.is_stored(file))
+                || Path::new(file).is_file()
+            {
                 environment.add(file, report);
             }
             files.extend(std::path::absolute(file));

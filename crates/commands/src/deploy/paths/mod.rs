@@ -21,6 +21,8 @@ use shoal_api_types::client::Client;
 use shoal_image_name::digest::Digest;
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
 
+#[cfg(target_os = "linux")]
+pub(crate) use self::sources::relative;
 pub(super) use self::updates::keep_read_only;
 pub(crate) use self::{
     content::fingerprint,

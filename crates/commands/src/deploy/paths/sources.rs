@@ -160,7 +160,7 @@ fn is_local_state(source: &Source, all: &[Source]) -> bool {
 }
 
 /// Returns the value of [`Source::path`].
-fn relative(path: &Path, directory: &Path) -> String {
+pub(crate) fn relative(path: &Path, directory: &Path) -> String {
     let common = path
         .iter()
         .zip(directory)

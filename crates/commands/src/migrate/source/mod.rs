@@ -4,12 +4,14 @@
 //! has stopped, unless they are committed.
 
 mod cutover;
+mod files;
 mod fingerprints;
 mod firewall;
 mod images;
 mod journal;
 mod secrets;
 mod survey;
+mod variables;
 
 use std::{io, path::Path, sync::mpsc, thread, time::Duration};
 
@@ -93,6 +95,7 @@ async fn answer(docker: &Client, journal: &mut Journal, request: Request) -> Res
         Request::Survey(projects) => {
             let mut survey = survey::read(docker, &projects, Vec::new()).await?;
             survey.journal.clone_from(&journal.entries);
+            survey.definitions = files::read_all(&survey, &projects);
             return Ok(json!(survey));
         }
         Request::SurveyNode { stacks, services } => {

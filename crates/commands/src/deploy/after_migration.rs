@@ -1,0 +1,208 @@
+//! Keeps what `shoal migrate` has brought from Docker: built images, secrets, data and variables.
+
+use std::path::Path;
+
+use shoal_api_types::client::DataKind;
+use shoal_image_name::digest::Digest;
+
+use super::{
+    DeployArgs,
+    hazards::{Hazard, Kind},
+    images,
+    paths::fingerprint,
+    safety,
+};
+use crate::{
+    error::{CliError, Result},
+    stack::{
+        changes::mounts,
+        compose::{Build, Loaded},
+        convert::{IMAGE, Stack},
+        desired::Desired,
+        migrated::{
+            Fingerprint,
+            record::{self, Record},
+        },
+        plan::Existing,
+        variables::find,
+    },
+};
+
+/// Describes the inputs of a build, if they are all known.
+pub(crate) fn build_inputs(loaded: &Loaded, build: &Build) -> Option<Fingerprint> {
+    let directory = loaded.directory.join(&build.context);
+    if *build == Build::default()
+        || !directory.is_dir()
+        || !build.additional_contexts.is_empty()
+        || build.no_cache
+        || build.pull
+    {
+        return None;
+    }
+
+    let context = fingerprint(&directory)?;
+    let name = if build.dockerfile.is_empty() {
+        "Dockerfile"
+    } else {
+        &build.dockerfile
+    };
+    let file = fingerprint(&directory.join(name))?;
+    let arguments: Vec<_> = build
+        .args
+        .0
+        .iter()
+        .map(|(name, value)| (name, value.clone().or_else(|| loaded.variable(name))))
+        .collect();
+    let all = serde_json::json!([
+        context.text,
+        file.text,
+        arguments,
+        build.target,
+        build.labels,
+        build.dockerfile_inline
+    ]);
+    Some(Fingerprint {
+        text: Digest::of(all.to_string().as_bytes()).hex().to_owned(),
+        changed: context.changed.max(file.changed),
+    })
+}
+
+/// Skips the builds whose image Docker has made from the same inputs, and keeps the secrets and
+/// configs that only the Docker host had.
+pub(super) fn reuse(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    existing: &Existing,
+    options: images::Options,
+) {
+    let mut kept = Vec::new();
+    for old in existing.services.iter().map(|old| &old.spec) {
+        let key = old.name.strip_prefix(&stack.scope("")).unwrap_or_default();
+        let (Some(record), Some(service)) = (Record::of(old), loaded.project.services.0.get(key))
+        else {
+            continue;
+        };
+
+        let mut service = service.clone();
+        if record.build.is_some()
+            && !options.pull
+            && !options.no_cache
+            && old.labels.get(IMAGE) == Some(&service.image)
+            && record.build == build_inputs(loaded, &service.build.0).map(|inputs| inputs.text)
+        {
+            service.build.0 = Build::default();
+        }
+
+        for (kind, uses, objects) in [
+            (
+                DataKind::Secret,
+                &mut service.secrets.0,
+                &loaded.project.secrets,
+            ),
+            (
+                DataKind::Config,
+                &mut service.configs.0,
+                &loaded.project.configs,
+            ),
+        ] {
+            for used in uses {
+                let target = if used.target.is_empty() {
+                    &used.source
+                } else {
+                    &used.target
+                };
+                let (Some(object), Some(file)) = (
+                    objects.get(&used.source),
+                    record::file_at(old, kind, target),
+                ) else {
+                    continue;
+                };
+                let name = if object.name.is_empty() {
+                    stack.scope(&used.source)
+                } else {
+                    object.name.clone()
+                };
+                let is_missing = match object.environment.as_str() {
+                    "" => !object.file.is_empty() && !Path::new(&object.file).exists(),
+                    variable => {
+                        loaded.variable(variable).is_none()
+                            && find(loaded.stored(), key, variable).is_none()
+                    }
+                };
+                if is_missing && existing.data(kind, &name).is_some() {
+                    if used.mode.is_none() && used.uid.is_empty() && used.gid.is_empty() {
+                        (used.uid, used.gid, used.mode) =
+                            (file.uid.clone(), file.gid.clone(), Some(file.mode));
+                    }
+                    kept.push((kind, used.source.clone(), name));
+                }
+            }
+        }
+        loaded.project.services.0.insert(key.to_owned(), service);
+    }
+
+    for (kind, key, name) in kept {
+        let objects = match kind {
+            DataKind::Secret => &mut loaded.project.secrets,
+            DataKind::Config => &mut loaded.project.configs,
+        };
+        if !std::mem::replace(&mut objects.entry(key).or_default().external.external, true) {
+            loaded.report.notices.push(format!(
+                "The {} {name} keeps its content, because this machine lacks its source",
+                kind.singular()
+            ));
+        }
+    }
+}
+
+/// Completes `hazards`, and fails if migrated data or variables would be lost. `--yes` does not
+/// accept that, because the usual cause is a Compose file that the command lacks.
+pub(super) fn check(
+    args: &DeployArgs,
+    desired: &Desired,
+    existing: &Existing,
+    hazards: &mut Vec<Hazard>,
+) -> Result {
+    let mut guarded = Vec::new();
+    hazards.retain(|hazard| {
+        let Some((entry, old)) = hazard
+            .detached
+            .as_ref()
+            .and_then(|entry| Some((entry, &existing.service(&entry.service)?.spec)))
+        else {
+            return true;
+        };
+        if Record::of(old).is_some_and(|record| record.volumes.contains(&entry.target)) {
+            guarded.push(hazard.id.clone());
+        }
+        let new = desired.specs().find(|new| new.name == old.name);
+        !record::at(mounts(old), &entry.target)
+            .zip(new)
+            .is_some_and(|(mount, new)| record::is_superseded(mount, new))
+    });
+    for (service, mount) in record::dropped_mounts(desired, existing) {
+        let text = format!(
+            "{service} would no longer mount volume {} at {}",
+            mount.source, mount.target
+        );
+        let hazard = Hazard::new(Kind::Detach, &mount.source, service, &text);
+        guarded.push(hazard.id.clone());
+        if hazards.iter().all(|other| other.id != hazard.id) {
+            hazards.push(hazard);
+        }
+    }
+
+    let is_unattended = !args.consent.confirmation.is_interactive() && !args.consent.preview.plan;
+    let refused = hazards.iter().filter(|hazard| {
+        is_unattended && guarded.contains(&hazard.id) && !args.safety.accepts(hazard)
+    });
+    let refused = refused.filter(|hazard| !args.carry_data || hazard.carry.is_none());
+    let mut errors: Vec<_> = refused.map(|hazard| CliError::message(format!("{}. That data was migrated from Docker: deploy with the same files. If the change is intended, pass {}", hazard.text, safety::flag(hazard)))).collect();
+    errors.extend(
+        record::check_variables(desired, existing, &args.unset, |_, key| {
+            format!("pass --unset {key}")
+        })
+        .err(),
+    );
+    CliError::all(errors)
+}

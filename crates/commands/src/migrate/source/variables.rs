@@ -1,0 +1,380 @@
+//! Finds the values with which Compose has filled a project's files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use serde_json::Value;
+use shoal_api_types::wire::{VariableChange, VariableSpec};
+use shoal_types::{
+    object::Sensitive,
+    variable::{MAX_VALUE, is_name},
+};
+
+use crate::{
+    json::text,
+    migrate::protocol::{below, fields, items},
+    stack::{
+        compose::{
+            self, Loaded, input_files,
+            node::{Data, Node},
+            stored::{INDIRECT, TESTED, is_local},
+            syntax::shell_words::ShellWords,
+        },
+        variables::{DEFAULT_FILE, Uses, uses::key_of},
+    },
+};
+
+/// One container of each service, by the service's short name.
+pub(super) type Containers<'a> = BTreeMap<String, &'a Value>;
+
+/// A text with variables in a Compose file.
+struct Template {
+    text: String,
+    /// The settings of the container, one of which it has become.
+    results: Vec<String>,
+    /// Docker keeps the text unchanged, so a difference proves that an env file was overridden.
+    is_exact: bool,
+}
+
+fn entry<'a>(container: &'a Value, key: &str) -> Option<&'a str> {
+    items(&container["Config"]["Env"])
+        .iter()
+        .find_map(|entry| text(entry, "").strip_prefix(key)?.strip_prefix('='))
+}
+
+/// Returns the variables whose values in the containers differ from those of the env files.
+pub(super) fn from_shell(
+    files: &[String],
+    loaded: &Loaded,
+    containers: &Containers<'_>,
+) -> BTreeMap<String, String> {
+    let mut templates = templates(files, loaded, containers);
+    templates.sort_by_key(|template| (!template.is_exact, template.text.matches('$').count()));
+
+    let mut found = BTreeMap::<String, String>::new();
+    for Template {
+        text,
+        results,
+        is_exact,
+    } in templates
+    {
+        let known = |name: &str| {
+            found
+                .get(name)
+                .cloned()
+                .or_else(|| loaded.local_variable(name))
+        };
+        if compose::expand(&text, &known).is_some_and(|result| results.contains(&result)) {
+            continue;
+        }
+
+        let attempt = |lookup: &dyn Fn(&str) -> Option<String>| {
+            let pattern = compose::expand(&text, &|name| {
+                lookup(name).or_else(|| Some(format!("\0{name}\0")))
+            })?;
+            results.iter().find_map(|result| solve(&pattern, result))
+        };
+        let values = attempt(&known)
+            .or_else(|| attempt(&|name| found.get(name).cloned()).filter(|_| is_exact));
+        found.extend(values.into_iter().flatten());
+    }
+    found.retain(|name, value| loaded.local_variable(name).as_ref() != Some(&*value));
+    found
+}
+
+/// Returns values that turn `pattern` into `result`. Zero bytes enclose the variables' names.
+fn solve(pattern: &str, result: &str) -> Option<Vec<(String, String)>> {
+    let mut parts = pattern.split('\0').peekable();
+    let (mut rest, mut values) = (result.strip_prefix(parts.next()?)?, Vec::new());
+    while let (Some(name), Some(after)) = (parts.next(), parts.next()) {
+        let (value, remaining) = match parts.peek() {
+            None => (rest.strip_suffix(after)?, ""),
+            Some(_) if after.is_empty() => return None,
+            Some(_) => rest.split_once(after)?,
+        };
+        values.push((name.to_owned(), value.to_owned()));
+        rest = remaining;
+    }
+    rest.is_empty().then_some(values)
+}
+
+fn templates(files: &[String], loaded: &Loaded, containers: &Containers<'_>) -> Vec<Template> {
+    // A later file overrides an entry with the same key.
+    let mut all = BTreeMap::new();
+    for root in files
+        .iter()
+        .filter_map(|file| Node::parse(&input_files::read(file).ok()?).ok())
+    {
+        for service in root.get("services").map(Node::entries).unwrap_or_default() {
+            let Some(container) = containers.get(&service.key.replace('.', "-")) else {
+                continue;
+            };
+            for setting in service.value.entries() {
+                let key = setting.key.as_str();
+                let results = results(key, container, loaded);
+                let is_exact = matches!(key, "environment" | "labels" | "image" | "ports");
+                for text in texts(key, &setting.value) {
+                    let part = match key {
+                        "environment" | "labels" => key_of(&text),
+                        "volumes" => text.rsplit(":/").next().unwrap_or_default(),
+                        "ports" => &text,
+                        _ => "",
+                    };
+                    let place = [service.key.as_str(), key, part].map(str::to_owned);
+                    all.insert(
+                        place,
+                        Template {
+                            text,
+                            results: results.clone(),
+                            is_exact,
+                        },
+                    );
+                }
+            }
+        }
+    }
+    all.into_values()
+        .filter(|template| template.text.contains('$'))
+        .collect()
+}
+
+/// Returns a setting of a Compose file in the form of its [`results`].
+fn texts(key: &str, node: &Node) -> Vec<String> {
+    let all: Vec<String> = match &node.data {
+        Data::Map(entries) => entries
+            .iter()
+            .map(|entry| match entry.value.data {
+                Data::Null => entry.key.clone(),
+                _ => format!(
+                    "{}={}",
+                    entry.key,
+                    entry.value.printed().unwrap_or_default()
+                ),
+            })
+            .collect(),
+        Data::List(list) => list
+            .iter()
+            .filter_map(
+                |item| match item.get("published").or_else(|| item.get("source")) {
+                    Some(outer) => Some(format!(
+                        "{}:{}",
+                        outer.printed()?,
+                        item.get("target")?.printed()?
+                    )),
+                    None => item.printed(),
+                },
+            )
+            .collect(),
+        _ => node.printed().into_iter().collect(),
+    };
+
+    match key {
+        "environment" => all
+            .into_iter()
+            .map(|text| {
+                if is_name(&text) {
+                    format!("{text}=${{{text}}}")
+                } else {
+                    text
+                }
+            })
+            .collect(),
+        "command" | "entrypoint" => {
+            let words = node
+                .as_text()
+                .and_then(|line| line.parse::<ShellWords>().ok());
+            vec![words.map_or(all, |words| words.0).join(" ")]
+        }
+        _ => all,
+    }
+}
+
+/// Returns the ways in which a Compose file may have written a setting of the container.
+fn results(key: &str, container: &Value, loaded: &Loaded) -> Vec<String> {
+    let config = &container["Config"];
+    let list = |field: &str| {
+        items(&config[field])
+            .iter()
+            .map(|item| text(item, "").to_owned())
+            .collect::<Vec<_>>()
+    };
+    let one = |path: &str| vec![text(container, path).to_owned()];
+    match key {
+        "environment" => list("Env"),
+        "command" => vec![list("Cmd").join(" ")],
+        "entrypoint" => vec![list("Entrypoint").join(" ")],
+        "image" => one("/Config/Image"),
+        "user" => one("/Config/User"),
+        "hostname" => one("/Config/Hostname"),
+        "working_dir" => one("/Config/WorkingDir"),
+        "restart" => one("/HostConfig/RestartPolicy/Name"),
+        "container_name" => vec![text(container, "/Name").replace('/', "")],
+        "labels" => fields(&config["Labels"])
+            .map(|(key, value)| format!("{key}={}", text(value, "")))
+            .collect(),
+        "ports" => {
+            let mut all = Vec::new();
+            for (target, bindings) in fields(&container["HostConfig"]["PortBindings"]) {
+                for binding in items(bindings) {
+                    let whole = format!(
+                        "{}:{}:{target}",
+                        text(binding, "/HostIp"),
+                        text(binding, "/HostPort")
+                    );
+                    let whole = whole.trim_start_matches(':');
+                    all.extend([whole.trim_end_matches("/tcp"), whole].map(str::to_owned));
+                }
+            }
+            all
+        }
+        "volumes" => {
+            let (mut all, prefix) = (Vec::new(), format!("{}_", loaded.name));
+            for mount in items(&container["Mounts"]) {
+                let (path, target) = (text(mount, "/Source"), text(mount, "/Destination"));
+                let own = below(path, &loaded.directory.to_string_lossy())
+                    .map(|rest| format!("./{rest}"));
+                let plain = mount["Name"]
+                    .as_str()
+                    .map_or(path, |name| name.strip_prefix(&prefix).unwrap_or(name));
+                for source in own.as_deref().into_iter().chain([plain]) {
+                    all.extend([
+                        format!("{source}:{target}"),
+                        format!("{source}:{target}:{}", text(mount, "/Mode")),
+                    ]);
+                }
+            }
+            all
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the variables that let any checkout reproduce the containers. `loaded` has those of the
+/// shell as stored ones, and `env_files` are the values of `--env-file`.
+pub(super) fn to_store(
+    loaded: &Loaded,
+    env_files: &[String],
+    containers: &Containers<'_>,
+) -> Vec<VariableChange> {
+    let (uses, default) = (&loaded.report.variables.uses, [DEFAULT_FILE.to_owned()]);
+    let env_files = if env_files.is_empty() {
+        &default[..]
+    } else {
+        env_files
+    };
+    let mut committed: BTreeSet<&String> = uses
+        .values()
+        .flat_map(|uses| &uses.env_files)
+        .chain(env_files)
+        .collect();
+    committed.retain(|file| is_committed(&loaded.directory.join(file)));
+    let mut defined = BTreeMap::new();
+    for file in env_files {
+        let content = input_files::read_file(&loaded.directory.join(file)).unwrap_or_default();
+        defined.extend(content.lines().map(|line| {
+            (
+                key_of(line).trim().trim_start_matches("export ").to_owned(),
+                file,
+            )
+        }));
+    }
+
+    let mut all = BTreeMap::<_, (VariableSpec, String)>::new();
+    let referenced: BTreeSet<String> = uses.values().flat_map(Uses::references).collect();
+    for name in referenced
+        .iter()
+        .filter(|name| !is_local(name) && *name != "HOME")
+    {
+        let (file, value) = (defined.get(name).copied(), loaded.variable(name));
+        if file.is_some_and(|file| committed.contains(file)) && value == loaded.local_variable(name)
+        {
+            continue;
+        }
+        let mut keys = uses
+            .values()
+            .filter_map(|uses| uses.fixed.get(name))
+            .flatten();
+        let spec = VariableSpec {
+            name: name.clone(),
+            file: file.cloned().unwrap_or_default(),
+            is_plain: keys.any(|key| key != TESTED && key != INDIRECT),
+            ..VariableSpec::default()
+        };
+        all.extend(value.map(|value| ((name.clone(), String::new()), (spec, value))));
+    }
+
+    for (service, container) in containers {
+        let (Some(own), Some(written)) =
+            (uses.get(service), loaded.project.services.0.get(service))
+        else {
+            continue;
+        };
+        for (key, given) in &written.environment.0 {
+            let Some(value) = entry(container, key) else {
+                continue;
+            };
+            let file = own.listed.get(key).filter(|file| !committed.contains(file));
+            let is_unexplained = given.as_deref() != Some(value)
+                && (own.computed.contains_key(key) || own.passed.contains(key));
+            if file.is_none() && !is_unexplained {
+                continue;
+            }
+
+            // One variable serves all services that read the same line.
+            let mut spec = VariableSpec {
+                name: key.clone(),
+                file: file.cloned().unwrap_or_default(),
+                overrides: file.is_none(),
+                ..VariableSpec::default()
+            };
+            let is_shared = file.is_some()
+                && match all.get(&(key.clone(), String::new())) {
+                    Some((other, known)) => other.file == spec.file && known == value,
+                    None => !referenced.contains(key),
+                };
+            if !is_shared {
+                spec.service.clone_from(service);
+            }
+            all.entry((key.clone(), spec.service.clone()))
+                .or_insert_with(|| (spec, value.to_owned()));
+        }
+    }
+
+    let valid = all.into_values().filter(|(spec, value)| {
+        is_name(&spec.name) && !is_local(&spec.name) && value.len() <= MAX_VALUE
+    });
+    valid
+        .map(|(spec, value)| VariableChange {
+            spec,
+            value: Some(Sensitive(value)),
+            restore: String::new(),
+        })
+        .collect()
+}
+
+/// Returns whether Git tracks the file as it is, so that every checkout has it. The index is read
+/// directly, because `git` would run the repository's programs as root.
+pub(super) fn is_committed(path: &Path) -> bool {
+    let found = path.ancestors().find_map(|root| {
+        let index = input_files::read_bytes(&root.join(".git/index")).ok()?;
+        let (name, file) = (
+            path.strip_prefix(root).ok()?.to_str()?,
+            fs::metadata(path).ok()?,
+        );
+        let (time, size) = (
+            u32::try_from(file.mtime()).ok()?,
+            u32::try_from(file.len()).ok()?,
+        );
+        // An entry has the file's time at byte 8, its size at 36, and its name at 62.
+        Some(index.windows(63 + name.len()).any(|entry| {
+            entry[8..12] == time.to_be_bytes()
+                && entry[36..40] == size.to_be_bytes()
+                && entry[62..].strip_suffix(&[0]) == Some(name.as_bytes())
+        }))
+    });
+    found == Some(true)
+}

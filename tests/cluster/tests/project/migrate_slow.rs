@@ -1,8 +1,10 @@
 //! `shoal migrate` from Debian's dockerd, with PostgreSQL under write load.
 
 mod compare;
+mod next;
 mod ports;
 mod refusals;
+mod swarm;
 mod versions;
 
 use std::{
@@ -182,7 +184,7 @@ fn killing_a_migration_in_each_phase_loses_no_row() {
     for line in [
         "secret books_password",
         "container alone",
-        "node.hostname==node1",
+        "shoal.replaces.node.hostname=node1",
     ] {
         assert!(plan.contains(line), "{plan}");
     }

@@ -1,0 +1,3 @@
+FROM pg:15
+VOLUME /declared
+CMD ["sleep", "1000000"]

@@ -1,0 +1,76 @@
+//! The deployment that follows a migration, with the command that the migration prints.
+
+use cluster_tests::Servers;
+
+use super::{Docker, FILES, MIGRATE, compare::Contents, inserts, sh};
+
+/// Starts the project with files and variables that no checkout has.
+const START: &str = r"cd /srv/api
+    printf 'DB_PASSWORD=hunter2\nDOMAIN=example.com\nAPP_KEY=outdated\n' >prod.env
+    printf 'COLOUR=red\nEMPTY=\n' >.env; echo TOKEN=t0ken >web.env; echo r00t >root.txt; chmod 600 root.txt
+    APP_KEY='k3y $x' PG_VERSION=15 DB_PORT=5432 NAP=999999 DOCKER_BUILDKIT=0 docker-compose --project-directory . \
+        -f ops/compose.yaml -f prod.yaml --env-file prod.env --profile cache up --detach
+    docker exec api-web-1 sh -c 'echo 1 >/anonymous/a; echo 2 >/declared/a'
+    docker exec memory sh -c 'echo 3 >/cache/a'";
+
+#[test]
+fn the_printed_command_keeps_data_variables_and_tasks() {
+    let servers = &Servers::new(1);
+    let (_docker, server) = (Docker::start(servers), servers.server(0));
+    server.sh(START);
+    sh(
+        servers,
+        &format!("shoal node add root@node1; cp -r {FILES}/shop .; cp -r {FILES}/api checkout"),
+    );
+    let before =
+        ["api-db-1", "api-web-1", "memory"].map(|name| Contents::in_docker(server, name).variables);
+    let load = inserts(servers, 5432);
+
+    let output = sh(servers, MIGRATE);
+    eprintln!("{output}");
+    let printed = output
+        .lines()
+        .find_map(|line| line.split_once("to keep the data: "))
+        .unwrap()
+        .1;
+    let deploy = &format!("{printed} --yes --verbose 2>&1");
+    let names = ["api_db", "api_web", "api_cache"];
+    let tasks = || names.map(|name| sh(servers, &format!("shoal service ps --quiet {name}")));
+    let first = tasks();
+
+    let partial = &format!(
+        "cd checkout; {} --yes",
+        printed.replace(" -f prod.yaml", "")
+    );
+    let is_refused = || {
+        let refusal = servers.try_sh(partial).refusal(partial);
+        for remedy in ["--accept detach:api_cache", "--unset MODE"] {
+            assert!(refusal.contains(remedy), "{refusal}");
+        }
+    };
+    is_refused();
+    eprintln!("{}", sh(servers, &format!("cd checkout; {deploy}")));
+    eprintln!("{}", server.sh(&format!("cd /srv/api; {deploy}")));
+    assert_eq!(tasks(), first);
+    is_refused();
+
+    let web = |script: &str| sh(servers, &format!("shoal exec api_web.1 sh -ec '{script}'"));
+    web("echo 4 >/src/upload");
+    let edit =
+        "echo new | tee src/index.php conf/site.conf; echo 'RUN echo new >/built' >>web/Dockerfile";
+    eprintln!(
+        "{}",
+        sh(servers, &format!("cd checkout; {edit}; {deploy} --safe"))
+    );
+    assert_eq!(
+        web("cat /src/* /etc/site/* /built /anonymous/a /declared/a /inline"),
+        "new\n4\nnew\nnew\n1\n2\ntext"
+    );
+    assert_eq!(
+        names.map(|name| Contents::in_cluster(servers, &format!("{name}.1")).variables),
+        before
+    );
+    let last = tasks();
+    assert_eq!((&last[0], &last[2]), (&first[0], &first[2]));
+    load.wait_for_progress("the deployments");
+}

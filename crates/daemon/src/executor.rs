@@ -6,12 +6,16 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Well below the silence after which a node is down.
 const WAKE_INTERVAL: Duration = Duration::from_secs(2);
+/// Idle blocking threads take turns, so with Tokio's ten seconds a little steady work would keep all threads of a burst
+/// alive. Each holds about 300 KiB in its stack and the allocator's cache.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(200);
 
 pub(crate) fn start() -> io::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     if !thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1) {
         builder.worker_threads(2);
     }
+    builder.thread_keep_alive(THREAD_KEEP_ALIVE);
     let runtime = builder.enable_all().build()?;
 
     // Only one idle thread polls sockets and timers. If it takes a task and blocks, the others
@@ -30,11 +34,39 @@ pub(crate) fn start() -> io::Result<Runtime> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::{
+        cell::Cell,
+        sync::{Arc, Barrier, mpsc},
+    };
 
     use tokio::time::sleep;
 
     use super::*;
+
+    #[test]
+    fn the_threads_of_a_burst_end_despite_steady_work() {
+        const BURST: usize = 32;
+        thread_local! {
+            static HELD: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) };
+        }
+
+        let (runtime, barrier) = (start().unwrap(), Arc::new(Barrier::new(BURST + 1)));
+        for _ in 0..BURST {
+            let barrier = barrier.clone();
+            runtime.spawn_blocking(move || {
+                barrier.wait();
+                HELD.set(Some(barrier));
+            });
+        }
+        barrier.wait();
+
+        let has_shrunk = (0..400).any(|_| {
+            runtime.block_on(runtime.spawn_blocking(|| ())).unwrap();
+            thread::sleep(Duration::from_millis(50));
+            Arc::strong_count(&barrier) < BURST / 2
+        });
+        assert!(has_shrunk);
+    }
 
     #[test]
     fn timers_fire_while_a_task_blocks_its_thread() {

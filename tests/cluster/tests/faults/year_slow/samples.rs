@@ -207,7 +207,9 @@ fn measure_processes(host: &Host, values: &mut Values) {
         let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let role = line.split('\0').nth(1).unwrap_or_default();
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         for (series, value) in [
+            ("threads", threads as u64),
             ("memory_kib", anonymous_kib(pid)),
             ("descriptors", descriptors as u64),
         ] {

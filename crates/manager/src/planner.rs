@@ -198,7 +198,10 @@ impl Planner {
             },
             ObjectChange::Network { before, after } => match (before, after) {
                 (_, Some(network)) => self.index.set_network(network),
-                (Some(network), None) => self.index.remove_network(network.id),
+                (Some(network), None) => {
+                    self.index.remove_network(network.id);
+                    self.allocator.forget_network(network.id);
+                }
                 (None, None) => {}
             },
             ObjectChange::Cluster { after, .. } => {

@@ -66,6 +66,10 @@ impl Allocator {
         }
     }
 
+    pub(crate) fn forget_network(&mut self, network: NetworkId) {
+        self.cursors.remove(&network);
+    }
+
     fn note(&mut self, network: NetworkId, addr: Ipv4Addr, at: Timestamp) {
         let cursor = self.cursors.entry(network).or_insert((at, addr));
         if cursor.0 < at {

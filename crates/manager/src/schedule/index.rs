@@ -297,10 +297,15 @@ impl NodeIndex {
     }
 
     fn note_failure(&mut self, task: &Task, node: NodeId) {
-        let failures = self
-            .failures
-            .entry((task.service, task.spec_version))
-            .or_default();
+        let key = (task.service, task.spec_version);
+        // Each update of a service has its own key, so expired keys are dropped before the map grows.
+        if !self.failures.contains_key(&key) {
+            let is_recent = |failure: &Failure| task.status.at.since(failure.at) < FAILURE_WINDOW;
+            self.failures
+                .retain(|_, failures| failures.iter().any(is_recent));
+        }
+
+        let failures = self.failures.entry(key).or_default();
         if !failures.iter().any(|failure| failure.task == task.id) {
             let newest = task.status.at;
             failures.retain(|failure| newest.since(failure.at) < FAILURE_WINDOW);

@@ -560,7 +560,7 @@ fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng
     let mut task = Box::new(Task {
         service_name: service.spec.name.clone(),
         slot,
-        service_labels: shoal_types::spec::pages::without(&service.spec.labels),
+        service_labels: shoal_types::spec::pages::without(&service.spec.labels).into(),
         spec_version: service.spec_version,
         status: TaskStatus {
             at: draft.now,

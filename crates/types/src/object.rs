@@ -421,7 +421,7 @@ pub struct Task {
     /// Shared with the service and its other tasks.
     pub spec: Shared<TaskSpec>,
     /// The service's labels, for templates.
-    pub service_labels: BTreeMap<String, String>,
+    pub service_labels: Shared<BTreeMap<String, String>>,
     pub spec_version: Version,
     /// `None` until the task is scheduled.
     pub node: Option<NodeId>,
@@ -456,7 +456,7 @@ impl Task {
             service_name: String::new(),
             slot: TaskSlot::Slot(Slot(1)),
             spec: spec.into(),
-            service_labels: BTreeMap::new(),
+            service_labels: Shared::default(),
             spec_version: Version(1),
             node: None,
             desired: Desired::Running,

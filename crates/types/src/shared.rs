@@ -19,6 +19,12 @@ impl<T> From<T> for Shared<T> {
     }
 }
 
+impl<A, T: FromIterator<A>> FromIterator<A> for Shared<T> {
+    fn from_iter<I: IntoIterator<Item = A>>(items: I) -> Self {
+        T::from_iter(items).into()
+    }
+}
+
 impl<T> Deref for Shared<T> {
     type Target = T;
 

@@ -37,7 +37,9 @@ pub fn run(input: &[u8]) {
 fn task(id: u8, slot: u8) -> Task {
     Task {
         service_name: "web".to_owned(),
-        service_labels: [("a".to_owned(), " {{.Task.ID}} ".to_owned())].into(),
+        service_labels: [("a".to_owned(), " {{.Task.ID}} ".to_owned())]
+            .into_iter()
+            .collect(),
         slot: TaskSlot::Slot(Slot(slot.into())),
         node: Some(NodeId::from_random([id; 17])),
         ..Task::new(

@@ -249,7 +249,7 @@ impl MemoryCluster {
         self.apply(vec![Change::CreateTask(Box::new(Task {
             service_name: service.spec.name.clone(),
             slot: place,
-            service_labels: service.spec.labels.clone(),
+            service_labels: service.spec.labels.clone().into(),
             spec_version: service.spec_version,
             node: Some(self.node),
             status: TaskStatus {

@@ -31,7 +31,9 @@ fn task(number: u8, stack: &str, service: &str) -> Arc<Task> {
     let spec = TaskSpec::new(ContainerSpec::new("busybox"));
     Arc::new(Task {
         service_name: format!("{stack}_{service}"),
-        service_labels: [(STACK_LABEL.to_owned(), stack.to_owned())].into(),
+        service_labels: [(STACK_LABEL.to_owned(), stack.to_owned())]
+            .into_iter()
+            .collect(),
         ..Task::new(
             TaskId::from_random([number; 17]),
             ServiceId::from_random([1; 17]),

@@ -151,7 +151,7 @@ pub(crate) fn next_task(service: &Service, slot: Slot) -> Task {
     let mut task = Task {
         service_name: service.spec.name.clone(),
         slot: TaskSlot::Slot(slot),
-        service_labels: service.spec.labels.clone(),
+        service_labels: service.spec.labels.clone().into(),
         spec_version: service.spec_version,
         endpoint: EndpointAtBirth {
             mode: service.spec.endpoint.mode,

@@ -150,7 +150,9 @@ mod tests {
     fn task() -> Task {
         Task {
             service_name: "my_shop_web".to_owned(),
-            service_labels: [(STACK_LABEL.to_owned(), "my_shop".to_owned())].into(),
+            service_labels: [(STACK_LABEL.to_owned(), "my_shop".to_owned())]
+                .into_iter()
+                .collect(),
             ..crate::task::tests::task()
         }
     }

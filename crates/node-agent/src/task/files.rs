@@ -233,7 +233,9 @@ mod tests {
             ((0, 1), "ALL", 0),
         ] {
             let mut task = with_files();
-            task.service_labels = [(MODES_LABEL.to_owned(), r#"["/etc/key"]"#.to_owned())].into();
+            task.service_labels = [(MODES_LABEL.to_owned(), r#"["/etc/key"]"#.to_owned())]
+                .into_iter()
+                .collect();
             task.spec.container.cap_drop = vec![dropped.to_owned()];
 
             let mut files = files(&task, &set(), &node()).unwrap();

@@ -39,7 +39,9 @@ pub(crate) mod tests {
         Task {
             service_name: "web".to_owned(),
             slot: TaskSlot::Slot(Slot(3)),
-            service_labels: [("tier".to_owned(), "front".to_owned())].into(),
+            service_labels: [("tier".to_owned(), "front".to_owned())]
+                .into_iter()
+                .collect(),
             node: Some(NodeId::from_random([9; 17])),
             ..Task::new(
                 TaskId::from_random([7; 17]),

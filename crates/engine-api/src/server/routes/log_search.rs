@@ -233,7 +233,9 @@ mod tests {
     fn a_replica_exists_only_in_its_own_service() {
         let task = Task {
             service_name: "shop_web".to_owned(),
-            service_labels: [(STACK_LABEL.to_owned(), "shop".to_owned())].into(),
+            service_labels: [(STACK_LABEL.to_owned(), "shop".to_owned())]
+                .into_iter()
+                .collect(),
             ..Task::new(
                 TaskId::from_random([1; 17]),
                 ServiceId::from_random([1; 17]),

@@ -84,6 +84,7 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
             "--ssh node3=root@node3:23",
             "node3 may have data, and cannot be reached",
         ),
+        ("", "--accept expose:farm_ledger:5435"),
         ("--leave node3", "has data on other Swarm nodes (node3)"),
         ("--node node4", "farm_data has separate data on several"),
     ] {
@@ -92,17 +93,20 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
     }
     assert_eq!(sh(servers, "shoal service ls --quiet"), "");
 
+    servers.server(5).sh("nft 'add table inet own; add chain inet own early { type filter hook prerouting priority -150; }
+             add rule inet own early tcp dport 5435 drop'");
+    let command = &format!("{MIGRATE} --accept expose:farm_ledger:5435");
     for phase in ["Copying the data", LAST_PASS] {
-        interrupt(servers, MIGRATE, phase, Signal::SIGKILL)
+        interrupt(servers, command, phase, Signal::SIGKILL)
             .wait()
             .unwrap();
         progress(phase);
         assert_eq!(placement(servers), placed);
     }
-    interrupt(servers, MIGRATE, "Starting", Signal::SIGKILL)
+    interrupt(servers, command, "Starting", Signal::SIGKILL)
         .wait()
         .unwrap();
-    eprintln!("{}", sh(servers, MIGRATE));
+    eprintln!("{}", sh(servers, command));
     progress("the migration");
 
     assert_eq!(

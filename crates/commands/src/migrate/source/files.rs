@@ -275,6 +275,7 @@ mod tests {
     env_file: web.env
     environment: {URL: 'pg://${DB_USER}:${DB_PASS}@db', MODE: '${APP_MODE}', LEVEL: '${APP_LEVEL:-1}'}
   tool: {image: app, profiles: [all]}
+  seed: {image: 'app:${APP_TAG}', environment: [DB_USER]}
 ";
 
     #[test]
@@ -292,7 +293,7 @@ mod tests {
         ] {
             fs::write(directory.path().join(name), text).unwrap();
         }
-        let survey = json!({"containers": [{
+        let mut survey = json!({"containers": [{
             "State": {"Running": true},
             "HostConfig": {"PortBindings": {"80/tcp": [{"HostPort": "81"}]}},
             "Config": {
@@ -308,6 +309,13 @@ mod tests {
                 },
             },
         }]});
+
+        let mut outdated = survey["containers"][0].clone();
+        outdated["State"] = json!({});
+        outdated["Config"]["Image"] = json!("app:v1");
+        outdated["Config"]["Env"] = json!(["DB_USER=bob"]);
+        outdated["Config"]["Labels"][SERVICE_LABEL] = json!("seed");
+        survey["containers"].as_array_mut().unwrap().push(outdated);
 
         let found = read(&serde_json::from_value(survey).unwrap(), "shop").unwrap();
         assert_eq!(

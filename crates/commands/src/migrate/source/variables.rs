@@ -1,6 +1,7 @@
 //! Finds the values with which Compose has filled a project's files.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::fs::MetadataExt as _,
@@ -16,7 +17,7 @@ use shoal_types::{
 
 use crate::{
     json::text,
-    migrate::protocol::{below, fields, items},
+    migrate::protocol::{below, fields, is_running, items},
     stack::{
         compose::{
             self, Loaded, input_files,
@@ -38,6 +39,21 @@ struct Template {
     results: Vec<String>,
     /// Docker keeps the text unchanged, so a difference proves that an env file was overridden.
     is_exact: bool,
+    /// A stopped or older container may have outdated values.
+    is_stopped: bool,
+    created: String,
+}
+
+impl Template {
+    fn holds(&self, shell: &BTreeMap<String, String>, loaded: &Loaded) -> bool {
+        let known = |name: &str| {
+            shell
+                .get(name)
+                .cloned()
+                .or_else(|| loaded.local_variable(name))
+        };
+        compose::expand(&self.text, &known).is_some_and(|result| self.results.contains(&result))
+    }
 }
 
 fn entry<'a>(container: &'a Value, key: &str) -> Option<&'a str> {
@@ -53,34 +69,48 @@ pub(super) fn from_shell(
     containers: &Containers<'_>,
 ) -> BTreeMap<String, String> {
     let mut templates = templates(files, loaded, containers);
-    templates.sort_by_key(|template| (!template.is_exact, template.text.matches('$').count()));
+    templates.sort_by_cached_key(|template| {
+        (
+            template.is_stopped,
+            !template.is_exact,
+            template.text.matches('$').count(),
+            Reverse(template.created.clone()),
+        )
+    });
 
-    let mut found = BTreeMap::<String, String>::new();
-    for Template {
-        text,
-        results,
-        is_exact,
-    } in templates
-    {
-        let known = |name: &str| {
-            found
-                .get(name)
-                .cloned()
-                .or_else(|| loaded.local_variable(name))
-        };
-        if compose::expand(&text, &known).is_some_and(|result| results.contains(&result)) {
-            continue;
+    let (mut found, mut explained) = (BTreeMap::new(), Vec::<&Template>::new());
+    for template in &templates {
+        if !template.holds(&found, loaded) {
+            let attempt = |trusts_files: bool| {
+                let lookup = |name: &str| {
+                    let of_files = loaded.local_variable(name).filter(|_| trusts_files);
+                    found
+                        .get(name)
+                        .cloned()
+                        .or(of_files)
+                        .or_else(|| Some(format!("\0{name}\0")))
+                };
+                let pattern = compose::expand(&template.text, &lookup)?;
+                let mut more = found.clone();
+                more.extend(
+                    template
+                        .results
+                        .iter()
+                        .find_map(|result| solve(&pattern, result))?,
+                );
+                explained
+                    .iter()
+                    .all(|other| other.holds(&more, loaded))
+                    .then_some(more)
+            };
+            let Some(more) =
+                attempt(true).or_else(|| attempt(!template.is_exact || template.is_stopped))
+            else {
+                continue;
+            };
+            found = more;
         }
-
-        let attempt = |lookup: &dyn Fn(&str) -> Option<String>| {
-            let pattern = compose::expand(&text, &|name| {
-                lookup(name).or_else(|| Some(format!("\0{name}\0")))
-            })?;
-            results.iter().find_map(|result| solve(&pattern, result))
-        };
-        let values = attempt(&known)
-            .or_else(|| attempt(&|name| found.get(name).cloned()).filter(|_| is_exact));
-        found.extend(values.into_iter().flatten());
+        explained.push(template);
     }
     found.retain(|name, value| loaded.local_variable(name).as_ref() != Some(&*value));
     found
@@ -113,6 +143,7 @@ fn templates(files: &[String], loaded: &Loaded, containers: &Containers<'_>) -> 
             let Some(container) = containers.get(&service.key.replace('.', "-")) else {
                 continue;
             };
+            let created = text(container, "/Created");
             for setting in service.value.entries() {
                 let key = setting.key.as_str();
                 let results = results(key, container, loaded);
@@ -131,6 +162,8 @@ fn templates(files: &[String], loaded: &Loaded, containers: &Containers<'_>) -> 
                             text,
                             results: results.clone(),
                             is_exact,
+                            is_stopped: !is_running(container),
+                            created: created.to_owned(),
                         },
                     );
                 }
@@ -314,7 +347,12 @@ pub(super) fn to_store(
             continue;
         };
         for (key, given) in &written.environment.0 {
-            let Some(value) = entry(container, key) else {
+            let value = if is_running(container) {
+                entry(container, key)
+            } else {
+                given.as_deref()
+            };
+            let Some(value) = value else {
                 continue;
             };
             let file = own.listed.get(key).filter(|file| !committed.contains(file));

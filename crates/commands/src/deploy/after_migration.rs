@@ -16,7 +16,10 @@ use crate::{
     error::{CliError, Result},
     stack::{
         changes::mounts,
-        compose::{Build, Loaded},
+        compose::{
+            Build, Loaded,
+            stored::{file_name, is_local},
+        },
         convert::{IMAGE, Stack},
         desired::Desired,
         migrated::{
@@ -24,7 +27,7 @@ use crate::{
             record::{self, Record},
         },
         plan::Existing,
-        variables::find,
+        variables::{find, uses::environment},
     },
 };
 
@@ -91,6 +94,25 @@ pub(super) fn reuse(
             && record.build == build_inputs(loaded, &service.build.0).map(|inputs| inputs.text)
         {
             service.build.0 = Build::default();
+        }
+
+        // A line such as `COMPOSE_PROJECT_NAME` in an env file cannot be stored.
+        let missing = &loaded.report.variables.missing;
+        if service
+            .env_file
+            .iter()
+            .any(|file| missing.contains_key(&file_name(&file.path)))
+        {
+            let entries = environment(old)
+                .iter()
+                .filter_map(|entry| entry.split_once('='));
+            for (name, value) in entries.filter(|(name, _)| is_local(name)) {
+                service
+                    .environment
+                    .0
+                    .entry(name.to_owned())
+                    .or_insert_with(|| Some(value.to_owned()));
+            }
         }
 
         for (kind, uses, objects) in [

@@ -387,10 +387,10 @@ impl<'a> Writer<'a, '_> {
             "-",
         );
         // Two services may have different secrets at the same path.
-        let (mut key, mut number) = (
-            known.cloned().unwrap_or_else(|| format!("{stack}_{base}")),
-            1,
-        );
+        let (mut key, target) = known
+            .cloned()
+            .unwrap_or_else(|| (format!("{stack}_{base}"), target.to_owned()));
+        let mut number = 1;
         let is_other = |other: &SecretSource| {
             *other != source && (known.is_none() || matches!(other, SecretSource::File(_)))
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use shoal_api_types::wire::VariableChange;
+use shoal_api_types::wire::{DriverConfig, VariableChange};
 
 use super::{
     plan::Project,
@@ -44,9 +44,10 @@ pub(super) struct Written {
     pub(super) unset: Vec<String>,
     /// Docker shows `restart: "no"` like a missing key.
     pub(super) never_restarts: bool,
-    /// The names of the secrets and configs, by their paths in the container.
-    pub(super) secrets: BTreeMap<String, String>,
-    pub(super) configs: BTreeMap<String, String>,
+    pub(super) logging: Option<DriverConfig>,
+    /// The names and targets of the secrets and configs, by their paths in the container.
+    pub(super) secrets: BTreeMap<String, (String, String)>,
+    pub(super) configs: BTreeMap<String, (String, String)>,
     /// The value for [`Record::build`].
     pub(super) build: Option<String>,
 }
@@ -105,6 +106,9 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
             .flat_map(|image| fields(&image["Config"]["Volumes"]));
         let record = Record {
             is_original: true,
+            logging: written
+                .map_or(&spec.task_template.log_driver, |written| &written.logging)
+                .clone(),
             volumes: volumes.map(|mount| mount.target.clone()).collect(),
             declared: declared.map(|(target, _)| target.clone()).collect(),
             build: written.and_then(|written| written.build.clone()),

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 use shoal_api_types::{
     client::DataKind,
-    wire::{Variable, VariableSpec},
+    wire::{DriverConfig, Variable, VariableSpec},
 };
 
 use super::variables::{self, Containers};
@@ -220,7 +220,7 @@ fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
             .unwrap_or_default();
         files
             .into_iter()
-            .map(|file| (file_path(kind, &file.target), file.source))
+            .map(|file| (file_path(kind, &file.target), (file.source, file.target)))
             .collect::<BTreeMap<_, _>>()
     };
     let built = text(image, "/Created")
@@ -245,6 +245,10 @@ fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
             .map(|(key, _)| key.clone())
             .collect(),
         never_restarts: service.restart == "no",
+        logging: service.logging.0.clone().map(|logging| DriverConfig {
+            name: logging.driver,
+            options: logging.options,
+        }),
         secrets: names(
             DataKind::Secret,
             &service.secrets.0,

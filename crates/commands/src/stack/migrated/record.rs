@@ -1,14 +1,14 @@
 //! Compares a service from a Compose file with the one that `shoal migrate` has derived from its
 //! container. Another spelling of the same settings must not replace its tasks.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use serde::{Deserialize, Serialize};
 use shoal_api_types::{
     client::DataKind,
     wire::{self, Mount, ServiceSpec},
 };
-use shoal_types::project_files::PATH_LABEL;
+use shoal_types::project_files::{MODES_LABEL, PATH_LABEL};
 
 use super::{CONTENT_LABEL, OWN_LABEL};
 use crate::{
@@ -31,6 +31,8 @@ const LABEL: &str = "shoal-stack.migrated";
 pub(crate) struct Record {
     /// No deployment has changed its tasks yet.
     pub(crate) is_original: bool,
+    /// The log settings of its Compose files. Docker has added those of its `daemon.json`.
+    pub(crate) logging: Option<wire::DriverConfig>,
     /// The targets of the volumes that it had in Docker.
     pub(crate) volumes: Vec<String>,
     /// The volumes that its image declares, which a Compose file need not list.
@@ -70,6 +72,11 @@ pub(crate) fn keep(desired: &mut Desired, existing: &Existing) {
             &mut new.spec,
             &changes::with_network_names(old.clone(), &existing.networks),
         );
+
+        let logging = &mut new.spec.task_template.log_driver;
+        if std::mem::replace(&mut record.logging, logging.clone()) == *logging {
+            logging.clone_from(&old.task_template.log_driver);
+        }
 
         let mut updated = old.clone();
         updated.task_template = existing
@@ -151,6 +158,17 @@ pub(crate) fn file_at<'a>(
 }
 
 fn keep_files(new: &mut DesiredService, old: &ServiceSpec) {
+    // A machine that lacks a secret's file must not take the secret from the container's user.
+    let lists = [old, &new.spec]
+        .into_iter()
+        .filter_map(|spec| serde_json::from_str::<Vec<String>>(spec.labels.get(MODES_LABEL)?).ok());
+    let paths: BTreeSet<String> = lists.flatten().collect();
+    if !paths.is_empty() {
+        new.spec
+            .labels
+            .insert(MODES_LABEL.to_owned(), serde_json::json!(paths).to_string());
+    }
+
     for (kind, files) in [
         (DataKind::Secret, &mut new.secrets),
         (DataKind::Config, &mut new.configs),
@@ -174,15 +192,20 @@ fn keep_files(new: &mut DesiredService, old: &ServiceSpec) {
 }
 
 fn keep_aliases(new: &mut ServiceSpec, old: &ServiceSpec) {
+    // Compose 1 gave this name to the container.
+    let automatic = format!("{}_1", old.name);
+    let names = |aliases: &[String]| {
+        aliases
+            .iter()
+            .chain([&automatic])
+            .cloned()
+            .collect::<BTreeSet<_>>()
+    };
     for network in &mut new.task_template.networks {
-        let same =
-            old.task_template.networks.iter().find(|other| {
-                other.target == network.target
-                    && other.aliases.iter().chain(&network.aliases).all(|alias| {
-                        other.aliases.contains(alias) && network.aliases.contains(alias)
-                    })
-            });
-        if let Some(same) = same {
+        let mut all = old.task_template.networks.iter();
+        if let Some(same) = all.find(|other| {
+            other.target == network.target && names(&other.aliases) == names(&network.aliases)
+        }) {
             network.aliases.clone_from(&same.aliases);
         }
     }
@@ -292,7 +315,7 @@ mod tests {
             is_original: true,
             volumes: vec!["/data".to_owned()],
             declared: vec!["/cache".to_owned()],
-            build: None,
+            ..Record::default()
         };
         record.store(&mut old);
 

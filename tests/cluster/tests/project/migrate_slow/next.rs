@@ -5,9 +5,9 @@ use cluster_tests::Servers;
 use super::{Docker, FILES, MIGRATE, compare::Contents, inserts, sh};
 
 /// Starts the project with files and variables that no checkout has.
-const START: &str = r"cd /srv/api
+const START: &str = r"cd /srv/api; export PIN=1234
     printf 'DB_PASSWORD=hunter2\nDOMAIN=example.com\nAPP_KEY=outdated\n' >prod.env
-    printf 'COLOUR=red\nEMPTY=\n' >.env; echo TOKEN=t0ken >web.env; echo r00t >root.txt; chmod 600 root.txt
+    printf 'COLOUR=red\nEMPTY=\nCOMPOSE_PROJECT_NAME=api\n' >.env; echo TOKEN=t0ken >web.env; echo r00t >root.txt; chmod 600 root.txt
     APP_KEY='k3y $x' PG_VERSION=15 DB_PORT=5432 NAP=999999 DOCKER_BUILDKIT=0 docker-compose --project-directory . \
         -f ops/compose.yaml -f prod.yaml --env-file prod.env --profile cache up --detach
     docker exec api-web-1 sh -c 'echo 1 >/anonymous/a; echo 2 >/declared/a'
@@ -16,7 +16,9 @@ const START: &str = r"cd /srv/api
 #[test]
 fn the_printed_command_keeps_data_variables_and_tasks() {
     let servers = &Servers::new(1);
-    let (_docker, server) = (Docker::start(servers), servers.server(0));
+    let (docker, server) = (Docker::start(servers), servers.server(0));
+    server.sh(r#"mkdir -p /etc/docker; echo '{"log-opts": {"max-size": "10m"}}' >/etc/docker/daemon.json"#);
+    docker.restart();
     server.sh(START);
     sh(
         servers,

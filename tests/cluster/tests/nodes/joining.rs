@@ -116,12 +116,11 @@ fn the_cli_manages_the_whole_lifecycle_of_a_swarm_node() {
     }
 
     // Every manager lists the same nodes and accepts writes.
-    let listed = cluster.nodes(0);
     for via in [1, 2] {
         wait_for(
             "the same list",
-            || cluster.nodes(via),
-            |seen| *seen == listed,
+            || (cluster.nodes(via), cluster.nodes(0)),
+            |(seen, listed)| seen == listed,
         );
         let name = format!("from-{via}");
         let create = [

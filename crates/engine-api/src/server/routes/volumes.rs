@@ -272,9 +272,11 @@ pub(crate) async fn prune(
         ..wire::VolumesPruned::default()
     };
     for volume in backend.engine.list_volumes().await? {
-        // A volume that a service has used is removed only by name. So is a plugin's, which other nodes may use.
-        let is_protected =
-            backend.engine.volumes().belongs_to_service(&volume) || volume.plugin.is_some();
+        // A volume that a service has used is removed only by name. So is a plugin's, which other nodes may use,
+        // and, as in Docker, one with driver options.
+        let is_protected = backend.engine.volumes().belongs_to_service(&volume)
+            || volume.plugin.is_some()
+            || !volume.options.is_empty();
         if is_protected || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }

@@ -7,7 +7,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -154,11 +154,11 @@ impl<'a> Exposure<'a> {
             if !(bound.contains(&ANY4) && bound.contains(&ANY6))
                 && port_addresses(spec, port).is_empty()
             {
-                let published = u16::try_from(port.published_port).unwrap_or_default();
-                let sockets = bound
-                    .into_iter()
-                    .map(|address| SocketAddr::new(address, published));
-                entries.extend(sockets.map(|socket| format!("{socket}:{}", container_port(port))));
+                entries.extend(
+                    bound
+                        .into_iter()
+                        .map(|address| migrated_ports::entry(address, port)),
+                );
             }
         }
         migrated_ports::limit(spec, &entries.join(","));

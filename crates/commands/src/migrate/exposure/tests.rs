@@ -228,5 +228,13 @@ fn a_port_keeps_dockers_addresses_in_later_deployments() {
 
         migrated_ports::keep(&mut next, &migrated);
         assert_eq!(next, migrated);
+
+        let mut edited = spec();
+        edited.endpoint_spec.as_mut().unwrap().ports[0].published_port = 0;
+        migrated_ports::keep(&mut edited, &migrated);
+        assert_eq!(
+            port_addresses(&edited, &edited.ports()[0]),
+            expected.as_slice()
+        );
     }
 }

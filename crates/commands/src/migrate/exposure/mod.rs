@@ -150,7 +150,10 @@ impl<'a> Exposure<'a> {
     fn keep_addresses(&self, spec: &mut ServiceSpec) {
         let mut entries = Vec::new();
         for port in spec.ports() {
-            let bound = self.bound(spec, port).unwrap_or_default();
+            let mut bound = self.bound(spec, port).unwrap_or_default();
+            if bound.contains(&ANY4) && self.is_closed_to_ipv6(spec, port) {
+                bound.remove(&ANY6);
+            }
             if !(bound.contains(&ANY4) && bound.contains(&ANY6))
                 && port_addresses(spec, port).is_empty()
             {
@@ -162,6 +165,14 @@ impl<'a> Exposure<'a> {
             }
         }
         migrated_ports::limit(spec, &entries.join(","));
+    }
+
+    /// Docker bypasses a firewall's default policy for IPv4, but usually not for IPv6.
+    fn is_closed_to_ipv6(&self, spec: &ServiceSpec, port: &PortConfig) -> bool {
+        let published = (port.published_port, port.protocol_and_mode().0);
+        let mut chains = self.tables.iter().flat_map(|table| table.chains.values());
+        let filter = self.filter(spec, published, &[ANY6], Some(port.target_port));
+        filter.is_some() && chains.any(|chain| chain.drops.as_deref() == filter)
     }
 
     /// Returns one hazard for all ports of the service that would lose a restriction.
@@ -222,7 +233,7 @@ impl<'a> Exposure<'a> {
     fn restriction(
         &self,
         spec: &ServiceSpec,
-        (port, protocol): (u32, &str),
+        port: (u32, &str),
         addresses: &[IpAddr],
         target: Option<u32>,
     ) -> Option<String> {
@@ -236,6 +247,35 @@ impl<'a> Exposure<'a> {
         }
 
         let (survey, host) = (self.survey, text(&self.survey.info, "/Name"));
+        if let Some(rule) = self.filter(spec, port, addresses, target) {
+            return Some(format!(
+                "the migration does not carry the filter of {host} ({rule})"
+            ));
+        }
+        if let Some(error) = &survey.firewall.error {
+            return Some(format!(
+                "the firewall rules of {host} cannot be read ({error})"
+            ));
+        }
+        let node = self
+            .public_node
+            .filter(|_| addresses.iter().any(IpAddr::is_unspecified))?;
+        Some(format!(
+            "{host} is in a private network, but node {} has the address {}",
+            node.name(),
+            node.status.addr
+        ))
+    }
+
+    /// Describes a rule that restricts the port on one of the `addresses`, and that would be lost.
+    fn filter(
+        &self,
+        spec: &ServiceSpec,
+        (port, protocol): (u32, &str),
+        addresses: &[IpAddr],
+        target: Option<u32>,
+    ) -> Option<&str> {
+        let survey = self.survey;
         let pools = survey
             .networks
             .iter()
@@ -262,25 +302,10 @@ impl<'a> Exposure<'a> {
                 subnets: &subnets,
             };
             if let Some(rule) = self.lost_rule(packet, target) {
-                return Some(format!(
-                    "the migration does not carry the filter of {host} ({rule})"
-                ));
+                return Some(rule);
             }
         }
-
-        if let Some(error) = &survey.firewall.error {
-            return Some(format!(
-                "the firewall rules of {host} cannot be read ({error})"
-            ));
-        }
-        let node = self
-            .public_node
-            .filter(|_| addresses.iter().any(IpAddr::is_unspecified))?;
-        Some(format!(
-            "{host} is in a private network, but node {} has the address {}",
-            node.name(),
-            node.status.addr
-        ))
+        None
     }
 
     fn lost_rule(&self, arriving: Packet<'_>, target: Option<u32>) -> Option<&str> {

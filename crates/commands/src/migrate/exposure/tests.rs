@@ -122,12 +122,13 @@ fn the_input_chain_filters_the_ports_that_docker_proxies() {
         .firewall
         .addresses
         .push(("eth0".to_owned(), "2001:db8::1".parse().unwrap()));
-    assert!(
-        hazard(&survey)
-            .unwrap()
-            .text
-            .contains("ip6tables -P INPUT DROP")
-    );
+    let mut spec = spec();
+    Exposure::new(&survey, &[]).keep_addresses(&mut spec);
+    assert_eq!(port_addresses(&spec, &spec.ports()[0]), [ANY4]);
+    assert!(hazard(&survey).is_none());
+
+    survey.firewall.iptables[1].1 += "-A INPUT ! -s 2001:db8::/64 -j DROP";
+    assert!(hazard(&survey).unwrap().text.contains("ip6tables -A INPUT"));
 }
 
 #[test]

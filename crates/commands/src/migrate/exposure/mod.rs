@@ -46,6 +46,8 @@ pub(super) struct Firewall {
     pub(super) iptables: Vec<(bool, String)>,
     /// The listings of the other tables.
     pub(super) nftables: Vec<Value>,
+    /// Whether a Shoal daemon runs on the host.
+    pub(super) has_shoal: bool,
     /// Why some rules are missing.
     pub(super) error: Option<String>,
     /// By container ID, the listening sockets in the host's network.
@@ -89,7 +91,9 @@ pub(super) fn review(project: &mut Project, storage: &mut Storage<'_>, nodes: &[
 
     for Start { spec, .. } in &mut project.entry.starts {
         let runner = hosts.iter().find(|host| !host.containers(spec).is_empty());
-        runner.unwrap_or_else(|| &hosts[0]).keep_addresses(spec);
+        let runner = runner.unwrap_or_else(|| &hosts[0]);
+        runner.keep_addresses(spec);
+        storage.hazards.extend(runner.stranded(spec));
         storage
             .hazards
             .extend(hosts.iter().filter_map(|host| host.hazard(spec)));
@@ -103,6 +107,7 @@ pub(super) fn review(project: &mut Project, storage: &mut Storage<'_>, nodes: &[
 struct Exposure<'a> {
     survey: &'a Survey,
     tables: Vec<Table>,
+    is_node: bool,
     /// The host is the cluster's only node, so the rules that do not depend on Docker still apply.
     is_only_node: bool,
     /// A node with a public address, if the host has no public IPv4 address.
@@ -130,17 +135,23 @@ impl<'a> Exposure<'a> {
                 .filter(|ip| !ip.is_loopback())
         };
         let has_name = |node: &Node| survey.info["Name"] == node.description.hostname;
+        // Host names such as `ubuntu` are common, and a node behind NAT advertises another address.
+        let is_here = |node: &Node| {
+            (has_name(node) && firewall.has_shoal)
+                || address(node).is_some_and(|ip| own.contains(&ip))
+        };
         let is_hidden = own.iter().all(|ip| ip.is_ipv6() || is_private(*ip));
         Self {
             survey,
             tables: saved
                 .chain(firewall.nftables.iter().map(parse::nftables))
                 .collect(),
+            is_node: nodes.iter().any(is_here),
             is_only_node: nodes
                 .iter()
                 .all(|node| has_name(node) && address(node).is_none_or(|ip| own.contains(&ip))),
             public_node: nodes.iter().find(|node| {
-                is_hidden && !has_name(node) && address(node).is_some_and(|ip| !is_private(ip))
+                is_hidden && !is_here(node) && address(node).is_some_and(|ip| !is_private(ip))
             }),
         }
     }
@@ -173,6 +184,28 @@ impl<'a> Exposure<'a> {
         let mut chains = self.tables.iter().flat_map(|table| table.chains.values());
         let filter = self.filter(spec, published, &[ANY6], Some(port.target_port));
         filter.is_some() && chains.any(|chain| chain.drops.as_deref() == filter)
+    }
+
+    /// Finds a port on an address that stays with the Docker host.
+    fn stranded(&self, spec: &ServiceSpec) -> Option<Hazard> {
+        let mut addresses = spec
+            .ports()
+            .iter()
+            .flat_map(|port| port_addresses(spec, port));
+        let address =
+            addresses.find(|ip| !self.is_node && !ip.is_loopback() && !ip.is_unspecified())?;
+
+        let name = &spec.name;
+        let text = format!(
+            "the ports of {name} on {address} stay closed unless a node has that address. \
+             Deploy the project with a node's address afterwards"
+        );
+        Some(Hazard::new(
+            Kind::Setting,
+            &format!("{name}:{address}"),
+            name,
+            &text,
+        ))
     }
 
     /// Returns one hazard for all ports of the service that would lose a restriction.

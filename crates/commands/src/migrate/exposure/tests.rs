@@ -239,3 +239,14 @@ fn a_port_keeps_dockers_addresses_in_later_deployments() {
         );
     }
 }
+
+#[test]
+fn a_port_on_the_old_servers_address_is_a_hazard_elsewhere() {
+    let survey = survey(&["10.0.0.1"], NAT);
+    for (address, is_hazard) in [("10.0.0.1", false), ("10.0.0.2", true)] {
+        let (nodes, mut spec) = ([node("old", address)], spec());
+        let exposure = Exposure::new(&survey, &nodes);
+        exposure.keep_addresses(&mut spec);
+        assert_eq!(exposure.stranded(&spec).is_some(), is_hazard);
+    }
+}

@@ -19,6 +19,7 @@ use crate::{
 pub(super) fn read(survey: &Survey) -> Firewall {
     let mut firewall = Firewall {
         addresses: addresses(survey),
+        has_shoal: fs::exists("/run/shoal/shoal.sock").unwrap_or(false),
         listeners: listeners(survey),
         ..Firewall::default()
     };

@@ -30,6 +30,7 @@ use crate::{
     stack::migrated_ports,
 };
 
+const FIRST_EPHEMERAL: u32 = 32768;
 const ANY4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
@@ -247,7 +248,19 @@ impl<'a> Exposure<'a> {
         }
 
         let ((port, protocol), why) = opened.first_key_value()?;
+        // The sockets of UDP clients look like listeners, and would change the ID in each run.
+        let fixed: Vec<_> = opened
+            .keys()
+            .filter(|(port, protocol)| {
+                !spec.ports().is_empty() || *protocol != "udp" || *port < FIRST_EPHEMERAL
+            })
+            .collect();
         let (name, ports) = (&spec.name, ranges(opened.keys().map(|(port, _)| *port)));
+        let subject = if fixed.is_empty() {
+            "udp".to_owned()
+        } else {
+            ranges(fixed.into_iter().map(|(port, _)| *port))
+        };
         let text = format!(
             "port {ports} of {name} may open to more clients, because {why}. Bind it to 127.0.0.1 first, \
              or save this rule on every node, also for ip6tables: \
@@ -255,7 +268,7 @@ impl<'a> Exposure<'a> {
         );
         Some(Hazard::new(
             Kind::Expose,
-            &format!("{name}:{ports}"),
+            &format!("{name}:{subject}"),
             name,
             &text,
         ))

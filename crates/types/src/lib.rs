@@ -14,6 +14,7 @@ mod cause;
 pub mod check;
 pub mod coverage;
 pub mod extension;
+pub mod firewall;
 pub mod format;
 pub mod host_path;
 mod id;

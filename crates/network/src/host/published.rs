@@ -8,6 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use shoal_fs::Durability;
+use shoal_types::firewall::is_ban_list;
 
 use super::closed::{ClosedChain, End};
 use crate::{
@@ -197,9 +198,9 @@ fn reachable<'a>(start: &str, rules: &[&'a ForeignRule]) -> Vec<&'a ForeignRule>
     while let Some(chain) = pending.pop() {
         for &rule in rules.iter().filter(|rule| rule.chain.chain == chain) {
             found.push(rule);
-            // The bans of fail2ban do not make a port private, and Docker's chains are for its own.
+            // Docker's other chains are for its own ports.
             if let Verdict::Jump(target) = &rule.summary.verdict
-                && !target.starts_with("f2b-")
+                && !is_ban_list(target)
                 && (target == "DOCKER-USER" || !target.starts_with("DOCKER"))
                 && seen.insert(target)
             {

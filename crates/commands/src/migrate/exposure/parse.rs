@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
+use shoal_types::firewall::is_ban_list;
 
 use super::rules::{Condition, Hook, Rule, Table, Test, Verdict, subnet};
 use crate::{
@@ -102,6 +103,7 @@ fn iptables_test(option: &str, value: &str) -> Option<Test> {
         "--ctstate" | "--state" => Test::state(value),
         "--ctdir" => Test::Always(value == "ORIGINAL"),
         "--dst-type" => Test::Always(value == "LOCAL"),
+        "--match-set" => is_ban_list(value).then_some(Test::Always(false))?,
         // Fragments, routing headers and forged sources.
         "-f" | "--rt-type" | "--invert" => Test::Always(false),
         _ => return None,
@@ -169,7 +171,7 @@ fn nft_rules(place: &str, statements: &[Value]) -> Vec<Rule> {
         match (kind.as_str(), body["data"]["set"].as_array()) {
             ("counter" | "log", _) => {}
             ("match", _) => {
-                conditions.extend(nft_match(&body["left"], text(body, "/op"), &body["right"]))
+                conditions.extend(nft_match(&body["left"], text(body, "/op"), &body["right"]));
             }
             ("vmap", Some(elements)) => {
                 for element in elements {

@@ -10,9 +10,8 @@ use std::{
 };
 
 use ipnet::IpNet;
+use shoal_types::firewall::is_ban_list;
 
-/// Chains with temporary bans or checks for forged addresses, which do not make a port private.
-const IGNORED: [&str; 5] = ["f2b-", "crowdsec", "CROWDSEC", "sshguard", "ts-"];
 /// The chains in which Docker accepts its published ports.
 const PUBLISHING: [&str; 3] = ["DOCKER", "DOCKER-INGRESS", "DOCKER-FORWARD"];
 
@@ -198,8 +197,7 @@ impl Packet<'_> {
         name: &'t str,
         entered: &mut BTreeSet<&'t str>,
     ) -> Fate<'t> {
-        let is_ignored = IGNORED.iter().any(|prefix| name.starts_with(prefix))
-            || name.starts_with("DOCKER-ISOLATION");
+        let is_ignored = is_ban_list(name) || name.starts_with("DOCKER-ISOLATION");
         if is_ignored || !entered.insert(name) {
             return Fate::Undecided;
         }

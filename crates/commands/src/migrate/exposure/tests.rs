@@ -78,6 +78,7 @@ fn only_rules_that_filter_the_port_are_hazards() {
         (ufw_docker, true),
         (allowed.as_str(), false),
         ("-p tcp --dport 15432 -j DROP", false),
+        ("-m set --match-set crowdsec-bans src -j DROP", false),
         ("-p udp -j DROP", false),
         ("-m conntrack --ctstate INVALID -j DROP", false),
         ("-s 172.18.0.0/16 -j DROP", false),

@@ -56,8 +56,9 @@ impl LogView {
             .create(&containers)?;
 
         for entry in fs::read_dir(containers)? {
-            let id = entry?.file_name();
-            if !self.states.join(&id).exists() {
+            let entry = entry?;
+            let id = entry.file_name();
+            if !self.states.join(&id).exists() || !entry.file_type()?.is_dir() {
                 self.remove(&id)?;
             }
         }

@@ -167,6 +167,12 @@ impl Container {
             && let Some(inner) = self.engine.upgrade()
         {
             Box::pin(Engine { inner }.create_log_view()).await?;
+            if let Some(path) = self.tools.stand_ins.escape(blueprint) {
+                let path = path.display();
+                return Err(StepError::Permanent(format!(
+                    "cannot mount {path}: name a path without links or \"..\""
+                )));
+            }
         }
 
         let with_images = self.with_images(blueprint).await?;

@@ -1,7 +1,7 @@
 //! Substitutes for Docker's paths on a host without Docker. Reverse proxies, dashboards and monitors mount Docker's socket,
 //! volumes or logs, and get this node's equivalents instead. A path that exists on the host is never substituted.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use crate::blueprint::{Blueprint, MountSource};
 
@@ -31,8 +31,8 @@ impl StandIns {
             let MountSource::Bind(bind) = &mount.source else {
                 continue;
             };
-            // Docker in a container keeps its own data there.
-            if bind.source == Path::new(ROOT) && blueprint.host.privileged && !mount.read_only {
+            // A container that writes there keeps its own data in it.
+            if bind.source == Path::new(ROOT) && !mount.read_only {
                 continue;
             }
             let Some(source) = self.instead_of(&bind.source, is_on_host) else {
@@ -50,6 +50,23 @@ impl StandIns {
     pub(crate) fn has_logs(&self, blueprint: &Blueprint) -> bool {
         blueprint.mounts.iter().any(|mount| {
             matches!(&mount.source, MountSource::Bind(bind) if bind.source.starts_with(&self.logs))
+        })
+    }
+
+    /// Finds a mount that leads out of the logs, for example through another container's link.
+    pub(crate) fn escape<'a>(&self, blueprint: &'a Blueprint) -> Option<&'a Path> {
+        let mut sources = blueprint
+            .mounts
+            .iter()
+            .filter_map(|mount| match &mount.source {
+                MountSource::Bind(bind) => Some(bind.source.as_path()),
+                _ => None,
+            });
+        sources.find(|source| {
+            let mut inside = source
+                .ancestors()
+                .take_while(|path| path.starts_with(&self.logs));
+            inside.any(|path| path.is_symlink() || path.ends_with(Component::ParentDir))
         })
     }
 

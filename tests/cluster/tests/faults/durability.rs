@@ -341,6 +341,14 @@ fn a_mount_of_dockers_directory_shows_only_logs() {
         files.concat()
     );
 
+    exec(
+        "shipper",
+        &format!("busybox ln -s {later}-json.log /logs/{later}/link"),
+    );
+    let mount = format!("/var/lib/docker/containers/{later}/link:/link:ro");
+    let refused = host.try_shoal(&["run", "--rm", "-v", &mount, "app", "true"]);
+    contains_all(&refused.stderr, &["without links"]);
+
     shoal(&host, "rm -f later");
     assert!(!exec("shipper", "ls /logs").contains(&later));
 }

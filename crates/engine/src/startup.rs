@@ -122,6 +122,12 @@ impl Engine {
         if !whole.is_empty() {
             networks.keep_default_bridge();
         }
+        let view = tools.runtime.log_view();
+        if view.exists()
+            && let Err(error) = view.create()
+        {
+            warn!(%error, "failed to clean up {}", view.root().display());
+        }
         let kept_logs = tools.runtime.containers_dir().with_file_name("logs");
         let inner = Arc::new(Inner {
             tools: Arc::new(tools),

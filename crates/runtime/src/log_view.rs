@@ -67,6 +67,10 @@ impl LogView {
 
     /// Shows the container's `log`, next to its description `config`.
     pub fn add(&self, id: &str, log: &Path, config: &[u8]) -> io::Result<()> {
+        // A file lock would let a container that mounts the view block the daemon.
+        static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _turn = TURN.lock();
+
         let containers = self.containers()?;
         let made = mkdirat(&containers, id, Mode::from_raw_mode(DIRECTORY_MODE));
         ignore(AlreadyExists, made.map_err(io::Error::from))?;
@@ -83,6 +87,9 @@ impl LogView {
         )?)
         .write_all(config)?;
         renameat(&directory, NEW_CONFIG, &directory, CONFIG)?;
+
+        // The second pass repairs what a concurrent rotation has done to the first.
+        let _ = link(&directory, log);
         link(&directory, log)?;
 
         // The container may have been removed meanwhile.

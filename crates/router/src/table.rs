@@ -111,8 +111,9 @@ pub struct ForwardAuth {
     /// The headers of the answer that replace those of the request.
     pub headers: Vec<String>,
     /// The names of the cookies that the client receives from an approval. Empty for all.
+    /// With `None`, it receives none.
     #[serde(default)]
-    pub cookies: Vec<String>,
+    pub cookies: Option<Vec<String>>,
     /// The path and query to request after status 401. `{url}` stands for the client's URL.
     #[serde(default)]
     pub page: Option<String>,

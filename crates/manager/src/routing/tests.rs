@@ -539,3 +539,20 @@ fn running_tasks_are_probed_only_if_all_nodes_support_it() {
         assert_eq!(set.extensions.silent_tasks.is_some(), is_probed);
     }
 }
+
+#[test]
+fn login_cookies_pass_only_if_all_nodes_can_limit_them() {
+    for (level, passes) in [
+        (FeatureLevel::WORKFLOWS, false),
+        (FeatureLevel::CHANGES, true),
+    ] {
+        let mut cluster = Cluster::with_level(1, level);
+        cluster.write(1, spec("web", &["a.test:80"])).unwrap();
+
+        let set = assignments(&cluster.state, node_id(1));
+        assert_eq!(
+            set.extensions.router.as_ref().unwrap().passes_login_cookies,
+            passes
+        );
+    }
+}

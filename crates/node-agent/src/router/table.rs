@@ -135,7 +135,9 @@ impl Target {
             service,
             path: auth.path.clone(),
             headers: proxy.forward_auth_headers.clone(),
-            cookies: proxy.forward_auth_cookies.clone(),
+            cookies: router
+                .passes_login_cookies
+                .then(|| proxy.forward_auth_cookies.clone()),
             page: proxy.forward_auth_page.clone(),
         })
     }

@@ -53,7 +53,7 @@ pub(crate) struct Authenticator {
     pub(crate) service: Option<Group>,
     pub(crate) path: String,
     pub(crate) headers: Vec<HeaderName>,
-    pub(crate) cookies: Vec<String>,
+    pub(crate) cookies: Option<Vec<String>>,
     pub(crate) page: Option<String>,
 }
 
@@ -61,6 +61,8 @@ impl Authenticator {
     /// Returns whether the client receives this `Set-Cookie` header of an approval.
     pub(crate) fn passes(&self, cookie: &HeaderValue) -> bool {
         let name = cookie.as_bytes().split(|&byte| byte == b'=').next();
-        self.cookies.is_empty() || self.cookies.iter().any(|own| Some(own.as_bytes()) == name)
+        self.cookies.as_ref().is_some_and(|names| {
+            names.is_empty() || names.iter().any(|own| Some(own.as_bytes()) == name)
+        })
     }
 }

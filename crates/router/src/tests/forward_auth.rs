@@ -16,7 +16,7 @@ fn protected(backends: &[&Backend], login: Option<&[&Backend]>) -> Route {
             service,
             path: "/verify?a".into(),
             headers: vec!["remote-user".into(), "remote-groups".into()],
-            cookies: Vec::new(),
+            cookies: Some(Vec::new()),
             page: Some("/in?rd={url}".into()),
         }),
         ..route("/admin", backends)
@@ -163,14 +163,19 @@ async fn every_response_has_the_renewed_cookies_and_is_private() {
 
 #[tokio::test]
 async fn a_route_can_select_the_cookies_of_an_approval() {
-    let (login, asked) = Manual::new("login").await;
-    let mut route = protected(&[&echo("a").await], Some(&[&asked]));
-    route.forward_auth.as_mut().unwrap().cookies = vec!["s".into(), "s1".into()];
-    let proxy = Proxy::new(vec![route]);
+    for (names, expected) in [
+        (Some(vec!["s".to_owned(), "s1".to_owned()]), vec!["s1=new"]),
+        (None, vec![]),
+    ] {
+        let (login, asked) = Manual::new("login").await;
+        let mut route = protected(&[&echo("a").await], Some(&[&asked]));
+        route.forward_auth.as_mut().unwrap().cookies = names;
+        let proxy = Proxy::new(vec![route]);
 
-    let mut client = proxy.send(&get("/admin", "")).await;
-    login.request().await.send(RENEWAL).await;
-    assert_eq!(cookies(&client.head().await.head), ["s1=new"]);
+        let mut client = proxy.send(&get("/admin", "")).await;
+        login.request().await.send(RENEWAL).await;
+        assert_eq!(cookies(&client.head().await.head), expected);
+    }
 }
 
 #[tokio::test]

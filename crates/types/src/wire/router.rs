@@ -31,6 +31,9 @@ pub struct RouterAssignment {
     pub check_token: String,
     /// The key that signs sticky cookies.
     pub cookie_key: Sensitive,
+    /// Clients get the cookies of a login's approval. Set once all nodes can limit those cookies.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub passes_login_cookies: bool,
     /// The set was read from disk, so it lacks the certificates, the cookie key and the htpasswd files.
     pub is_redacted: bool,
 }

@@ -12,13 +12,14 @@ use shoal_api_types::{
     },
     wire::Map,
 };
+use shoal_types::spec::Route;
 
 use super::defaults::Cluster;
 use crate::stack::{
     compose::{Loaded, Service},
     convert::Stack,
     plan::Existing,
-    traefik::{completed, port_note},
+    traefik::completed,
 };
 
 pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
@@ -37,7 +38,16 @@ pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
             continue;
         }
         let member = members.get(name);
-        loaded.report.plan_notes.extend(member.and_then(port_note));
+        if let Some(member) = member {
+            loaded.report.plan_notes.extend_from_slice(&member.notes);
+            if let Some(fault) = &member.fault
+                && traefik::has_any(&service.deploy.labels)
+            {
+                loaded
+                    .report
+                    .problem(&["services", name.as_str(), "deploy", "labels"], fault);
+            }
+        }
         if let Some(reason) = copy_traefik_labels(service, member, cluster) {
             let note = format!("The Traefik labels of {name} create no route: {reason}");
             loaded.report.plan_notes.push(note);
@@ -100,9 +110,19 @@ fn error_that_removes_routes(
         return None;
     }
 
-    let completed = member.and_then(|member| traefik::routes(&member.labels).err());
-    let error = completed.or_else(|| traefik::routes(&service.labels).err())?;
-    Some(error.to_string())
+    routes_of(service, member).err()
+}
+
+/// Returns the routes of the service's Traefik labels, or the reason why the cluster cannot serve them.
+fn routes_of(service: &Service, member: Option<&Member>) -> Result<Vec<Route>, String> {
+    let routes = match member {
+        Some(Member {
+            fault: Some(fault), ..
+        }) => return Err(fault.clone()),
+        Some(member) => traefik::routes(&member.labels),
+        None => traefik::routes(&service.labels),
+    };
+    routes.map_err(|error| error.to_string())
 }
 
 /// Copies Shoal's options. A value under `deploy.labels` wins, and so does `x-routes`.
@@ -139,12 +159,12 @@ fn copy_traefik_labels(
         return None;
     }
 
-    match traefik::routes(&labels) {
+    match routes_of(service, member) {
         Ok(routes) if routes.is_empty() => None,
         _ if !cluster.reads_traefik_labels => Some(
             "use x-routes, or enable them with shoal router update --traefik-labels".to_owned(),
         ),
-        Err(error) => Some(error.to_string()),
+        Err(error) => Some(error),
         Ok(_) => {
             service.deploy.labels.append(&mut labels);
             None
@@ -168,8 +188,6 @@ fn is_traefik(service: &Service) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::spec::Route;
-
     use super::*;
     use crate::deploy::tests::{desired, load, spec};
 
@@ -312,6 +330,47 @@ mod tests {
             ("middlewares: sso@docker", "entrypoints: web"),
         ] {
             assert_eq!(route_of("app", &LOGIN.replace(from, to)), None, "{to}");
+        }
+    }
+
+    #[test]
+    fn a_public_login_url_never_resolves_to_an_application() {
+        let services = LOGIN.replace("http://login:9000", "https://app.test");
+        let notes = applied(&services, true).report.plan_notes.concat();
+        assert!(
+            notes.contains("resolves to http://login:9000/sso/auth"),
+            "{notes}"
+        );
+
+        for rival in [
+            "x-routes: ['app.test/sso/auth:80']",
+            "labels: {shoal.route: 'http://app.test/sso/auth:80'}",
+            "labels: {traefik.http.routers.r.rule: 'Host(`app.test`) && Path(`/sso/auth`)'}",
+        ] {
+            let services = format!("{services}  real: {{image: x, {rival}}}\n");
+            assert_eq!(route_of("app", &services), None, "{rival}");
+        }
+
+        let whole_host = LOGIN.replace("app.test`) && PathPrefix(`/sso/", "web.test");
+        for (url, has_route) in [
+            ("https://web.test/sso/auth", false),
+            ("https://web.test/", true),
+        ] {
+            let services = whole_host.replace("http://login:9000/sso/auth", url);
+            assert_eq!(route_of("app", &services).is_some(), has_route, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_login_page_cannot_come_from_another_service() {
+        for (owner, has_route) in [("login", true), ("web@docker", false)] {
+            let mut services = LOGIN.replace("sso@docker", "page,sso");
+            for field in ["status: '401'", "query: /in", &format!("service: {owner}")] {
+                services.extend(["      traefik.http.middlewares.page.errors.", field, "\n"]);
+            }
+            services.push_str(SITE);
+
+            assert_eq!(route_of("app", &services).is_some(), has_route, "{owner}");
         }
     }
 

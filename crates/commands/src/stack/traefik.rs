@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::Client,
-    convert::traefik::project::{self, Member},
+    convert::{
+        options,
+        traefik::project::{self, Member},
+    },
     wire::{DeploymentCheck, Map},
 };
 
@@ -34,6 +37,8 @@ fn member(name: &str, service: &Service, labels: &Map) -> Member {
         .0
         .iter()
         .filter(|port| !port.protocol.eq_ignore_ascii_case("udp"));
+    let route_labels =
+        options::route_labels(labels).chain(options::route_labels(&service.deploy.labels));
 
     Member {
         name: name.to_owned(),
@@ -48,22 +53,24 @@ fn member(name: &str, service: &Service, labels: &Map) -> Member {
             .filter_map(|port| u16::try_from(port.target).ok())
             .min(),
         labels: labels.clone(),
-        assumed_port: None,
+        own_routes: route_labels
+            .map(|(_, text)| text)
+            .chain(&service.routes.0)
+            .cloned()
+            .collect(),
+        notes: Vec::new(),
+        fault: None,
     }
-}
-
-pub(crate) fn port_note(member: &Member) -> Option<String> {
-    let (name, port) = (&member.name, member.assumed_port?);
-    Some(format!(
-        "The Traefik labels of {name} name no port, so its routes use port {port}. Select another with expose: [PORT]"
-    ))
 }
 
 /// Completes `deploy.labels`, unless they are meant for a real Traefik.
 pub(super) async fn complete_stack(api: &Client, loaded: &mut Loaded) {
     let mut changed = completed(loaded, |service| &service.deploy.labels);
     let services = &mut loaded.project.services.0;
-    changed.retain(|name, member| member.labels != services[name].deploy.labels);
+    changed.retain(|name, member| {
+        member.own_routes.is_empty()
+            && (member.fault.is_some() || member.labels != services[name].deploy.labels)
+    });
     if changed.is_empty() {
         return;
     }
@@ -76,7 +83,12 @@ pub(super) async fn complete_stack(api: &Client, loaded: &mut Loaded) {
 
     for (name, service) in services {
         if let Some(member) = changed.remove(name) {
-            port_note(&member).iter().for_each(output::note);
+            member.notes.iter().for_each(output::note);
+            if let Some(fault) = member.fault {
+                loaded
+                    .report
+                    .problem(&["services", name.as_str(), "deploy", "labels"], fault);
+            }
             service.deploy.labels = member.labels;
         }
     }

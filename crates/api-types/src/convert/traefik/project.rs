@@ -24,13 +24,23 @@ pub struct Member {
     /// The lowest TCP port in the container that is published.
     pub published: Option<u16>,
     pub labels: Labels,
-    /// Set by [`complete`] if it had to guess the port.
-    pub assumed_port: Option<u16>,
+    /// The texts of its routes that replace Traefik's labels.
+    pub own_routes: Vec<String>,
+    /// The choices that [`complete`] has made, for the user.
+    pub notes: Vec<String>,
+    /// Set by [`complete`] if the labels are valid, but would not work as they do in Traefik.
+    pub fault: Option<String>,
 }
 
 /// Adds the missing middlewares and ports, and lets each login address name a service.
 pub fn complete(members: &mut [Member]) {
-    for step in [borrow_middlewares, resolve_aliases, add_port, resolve_urls] {
+    for step in [
+        borrow_middlewares,
+        resolve_aliases,
+        add_port,
+        resolve_urls,
+        check_login_pages,
+    ] {
         let project = members.to_vec();
         for member in &mut *members {
             step(member, &project);
@@ -44,12 +54,7 @@ fn borrow_middlewares(member: &mut Member, project: &[Member]) {
         return;
     }
 
-    let used: BTreeSet<String> = of_kind(&member.labels, "routers")
-        .into_iter()
-        .filter(|(_, field, _)| field == "middlewares")
-        .flat_map(|(.., label)| label.items().map(local_name))
-        .collect();
-    for name in used {
+    for name in used_middlewares(member) {
         let found: BTreeSet<Labels> = project
             .iter()
             .filter_map(|other| definition(other, &name))
@@ -58,6 +63,14 @@ fn borrow_middlewares(member: &mut Member, project: &[Member]) {
             member.labels.extend(found.into_iter().flatten());
         }
     }
+}
+
+fn used_middlewares(member: &Member) -> BTreeSet<String> {
+    of_kind(&member.labels, "routers")
+        .into_iter()
+        .filter(|(_, field, _)| field == "middlewares")
+        .flat_map(|(.., label)| label.items().map(local_name))
+        .collect()
 }
 
 fn definition(member: &Member, middleware: &str) -> Option<Labels> {
@@ -84,6 +97,14 @@ fn parse_address(address: &str) -> Option<ForwardAuth> {
     options.forward_auth
 }
 
+fn set_address(member: &mut Member, key: String, address: String) {
+    member.notes.push(format!(
+        "The login address in the Traefik labels of {} resolves to {address}",
+        member.name
+    ));
+    member.labels.insert(key, address);
+}
+
 fn resolve_aliases(member: &mut Member, project: &[Member]) {
     for (key, address) in addresses(member) {
         let Some(ForwardAuth {
@@ -100,9 +121,7 @@ fn resolve_aliases(member: &mut Member, project: &[Member]) {
         if let (Some(login), None) = (named.next(), named.next())
             && login.name != service
         {
-            member
-                .labels
-                .insert(key, format!("http://{}:{port}{path}", login.name));
+            set_address(member, key, format!("http://{}:{port}{path}", login.name));
         }
     }
 }
@@ -149,7 +168,12 @@ fn add_port(member: &mut Member, project: &[Member]) {
             .labels
             .entry(PORT.to_owned())
             .or_insert_with(|| port.to_string());
-        member.assumed_port = (known.is_none() && routes.is_some()).then_some(port);
+        if routes.is_some() {
+            member.notes.push(format!(
+                "The Traefik labels of {} name no port, so its routes use port {port}. Select another with the label {PORT}",
+                member.name
+            ));
+        }
     }
 }
 
@@ -158,7 +182,7 @@ fn resolve_urls(member: &mut Member, project: &[Member]) {
         if parse_address(&url).is_none()
             && let Some(address) = address_behind(&url, project)
         {
-            member.labels.insert(key, address);
+            set_address(member, key, address);
         }
     }
 }
@@ -171,6 +195,10 @@ fn address_behind(url: &str, project: &[Member]) -> Option<String> {
         .or_else(|| url.strip_prefix("http://"))?;
     let (host, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let path = Path::new(target.split('?').next()?);
+
+    if project.iter().any(|member| has_unknown_route(member, host)) {
+        return None;
+    }
 
     let routes_of = |member: &Member| forecast(member, None).unwrap_or_default();
     let (login, route) = project
@@ -185,5 +213,61 @@ fn address_behind(url: &str, project: &[Member]) -> Option<String> {
 
     let is_login =
         addresses(login).values().any(|own| own == url) && !routes_of(login).iter().any(has_login);
-    (is_login && !route.strip).then(|| format!("http://{}:{}{target}", login.name, route.port))
+    // Below a route for a whole host, the path may belong to another project.
+    let has_path = !route.path.is_empty() || path.parent().is_none();
+    (is_login && has_path && !route.strip)
+        .then(|| format!("http://{}:{}{target}", login.name, route.port))
+}
+
+/// Returns whether the service names `host` in a route that [`forecast`] does not return.
+fn has_unknown_route(member: &Member, host: &str) -> bool {
+    if member.own_routes.is_empty() && forecast(member, None).is_some() {
+        return false;
+    }
+
+    // The rule itself may be invalid, so it is not parsed.
+    of_kind(&member.labels, "routers")
+        .into_iter()
+        .filter(|(_, field, _)| field == "rule")
+        .map(|(.., label)| label.value)
+        .chain(member.own_routes.iter().map(String::as_str))
+        .flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && !".-".contains(c)))
+        .any(|word| word.eq_ignore_ascii_case(host))
+}
+
+/// The router requests a login's page from the login service, so `errors` must not name another.
+fn check_login_pages(member: &mut Member, project: &[Member]) {
+    let logins: Vec<String> = routes(&member.labels)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|route| route.proxy.forward_auth_page.is_some())
+        .filter_map(|route| Some(route.proxy.forward_auth?.service))
+        .collect();
+    let is_login = |other: &Member| {
+        let scoped = format!("_{}", other.name);
+        logins
+            .iter()
+            .any(|login| *login == other.name || login.ends_with(&scoped))
+    };
+
+    let used = used_middlewares(member);
+    for (name, field, label) in of_kind(&member.labels, "middlewares") {
+        if field != "errors.service" || !used.contains(&name) || logins.is_empty() {
+            continue;
+        }
+
+        let service = local_name(label.value);
+        let mut owners = project
+            .iter()
+            .filter(|other| {
+                let defined = of_kind(&other.labels, "services");
+                other.name == service || defined.iter().any(|(name, ..)| *name == service)
+            })
+            .peekable();
+        if owners.peek().is_some() && !owners.any(is_login) {
+            let reason =
+                "it must name the service of forwardauth; use x-error-pages for other pages";
+            member.fault = Some(label.unsupported(reason).to_string());
+        }
+    }
 }

@@ -120,7 +120,7 @@ fn routes_of(service: &Service, member: Option<&Member>) -> Result<Vec<Route>, S
             fault: Some(fault), ..
         }) => return Err(fault.clone()),
         Some(member) => traefik::routes(&member.labels),
-        None => traefik::routes(&service.labels),
+        None => traefik::routes_before_changes(&service.labels),
     };
     routes.map_err(|error| error.to_string())
 }
@@ -371,6 +371,29 @@ mod tests {
             services.push_str(SITE);
 
             assert_eq!(route_of("app", &services).is_some(), has_route, "{owner}");
+        }
+    }
+
+    #[test]
+    fn an_older_cluster_gets_no_label_that_it_would_refuse() {
+        for (label, has_route) in [
+            ("enable: 'true'", true),
+            ("port: 80", false),
+            ("http.middlewares.m.headers.SSLHost: a.test", false),
+        ] {
+            let text = format!("services:{SITE}      traefik.{label}\n");
+            let (_root, mut loaded) = load(&[("compose.yaml", &text)]);
+            apply(
+                &mut loaded,
+                Cluster {
+                    reads_traefik_labels: true,
+                    ..Cluster::default()
+                },
+            );
+
+            let labels = &loaded.project.services.0["web"].deploy.labels;
+            assert_eq!(traefik::has_any(labels), has_route, "{label}");
+            assert!(loaded.report.check().is_ok());
         }
     }
 

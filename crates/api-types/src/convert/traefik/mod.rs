@@ -80,6 +80,33 @@ pub fn routes(labels: &Labels) -> Result<Vec<Route>> {
     }
 }
 
+/// Like [`routes`], but refuses the labels that nodes below the feature level `CHANGES` refuse.
+pub fn routes_before_changes(labels: &Labels) -> Result<Vec<Route>> {
+    const NEWER_FIELDS: [&str; 6] = [
+        "errors.status",
+        "forwardauth.addauthcookiestoresponse",
+        "forwardauth.maxbodysize",
+        "forwardauth.maxresponsebodysize",
+        "headers.sslhost",
+        "headers.sslredirect",
+    ];
+
+    let routes = routes(labels)?;
+    let mut newer = labels::of_kind(labels, "middlewares")
+        .into_iter()
+        .filter(|(_, field, _)| NEWER_FIELDS.contains(&field.as_str()))
+        .map(|(.., label)| label)
+        .chain(
+            labels::select(labels).filter(|label| label.key.eq_ignore_ascii_case(project::PORT)),
+        );
+    match newer.next() {
+        Some(label) if labels::is_enabled(labels)? => {
+            Err(label.unsupported("upgrade all nodes first, or remove it"))
+        }
+        _ => Ok(routes),
+    }
+}
+
 const MISSING_RULE: &str = "the label is missing: set it to a rule such as Host(`example.com`)";
 
 /// Returns the key of a service or middleware in [`Config`].

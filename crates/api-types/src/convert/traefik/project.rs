@@ -10,7 +10,7 @@ use shoal_types::spec::{ForwardAuth, ProxyOptions, Route};
 use super::{labels::of_kind, local_name, routes};
 use crate::convert::options::Labels;
 
-const PORT: &str = "traefik.port";
+pub(super) const PORT: &str = "traefik.port";
 
 /// A service of the project.
 #[derive(Debug, Clone)]

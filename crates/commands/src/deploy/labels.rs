@@ -14,7 +14,7 @@ use shoal_api_types::{
 };
 use shoal_types::spec::Route;
 
-use super::defaults::Cluster;
+use super::{defaults::Cluster, dormant};
 use crate::stack::{
     compose::{Loaded, Service},
     convert::Stack,
@@ -22,8 +22,9 @@ use crate::stack::{
     traefik::completed,
 };
 
-pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
-    let members = members(loaded, cluster);
+pub(super) fn apply(loaded: &mut Loaded, existing: &Existing, cluster: Cluster) {
+    let mut members = members(loaded, cluster);
+    dormant::withhold(&mut members, loaded, existing);
     let services = &mut loaded.project.services.0;
     let has_own_traefik = services.values().any(is_traefik);
 
@@ -151,7 +152,7 @@ fn copy_traefik_labels(
     cluster: Cluster,
 ) -> Option<String> {
     let mut labels = member
-        .map_or(written_labels(service), |member| &member.labels)
+        .map_or_else(|| written_labels(service), |member| &member.labels)
         .clone();
     labels.retain(|label, _| label.to_ascii_lowercase().starts_with("traefik."));
     if traefik::has_any(&service.deploy.labels) {
@@ -189,7 +190,10 @@ fn is_traefik(service: &Service) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::tests::{desired, load, spec};
+    use crate::deploy::{
+        hazards,
+        tests::{desired, load, spec},
+    };
 
     const SITE: &str = "
   web:
@@ -207,7 +211,7 @@ mod tests {
             reads_traefik_labels,
             ..Cluster::default()
         };
-        apply(&mut loaded, cluster);
+        apply(&mut loaded, &Existing::default(), cluster);
         loaded
     }
 
@@ -385,6 +389,7 @@ mod tests {
             let (_root, mut loaded) = load(&[("compose.yaml", &text)]);
             apply(
                 &mut loaded,
+                &Existing::default(),
                 Cluster {
                     reads_traefik_labels: true,
                     ..Cluster::default()
@@ -395,6 +400,50 @@ mod tests {
             assert_eq!(traefik::has_any(labels), has_route, "{label}");
             assert!(loaded.report.check().is_ok());
         }
+    }
+
+    /// Deploys `services` without routes, and again. Returns the routes and hazards of one service.
+    fn redeployed(services: &str, name: &str) -> (usize, Vec<String>) {
+        let old = spec(&desired(&mut applied(services, false)), name).clone();
+        let stored = serde_json::from_value(serde_json::json!({"Spec": old})).unwrap();
+        let existing = Existing {
+            services: vec![stored],
+            ..Existing::default()
+        };
+        let cluster = Cluster {
+            supports_changes: true,
+            reads_traefik_labels: true,
+            ..Cluster::default()
+        };
+
+        let (_root, mut loaded) = load(&[("compose.yaml", &format!("services:{services}"))]);
+        "s".clone_into(&mut loaded.name);
+        apply(&mut loaded, &existing, cluster);
+        let new = spec(&desired(&mut loaded), name).clone();
+
+        let found = hazards::find(&hazards::View::of_update(&old, &new));
+        (
+            hazards::routes(&new).len(),
+            found.into_iter().map(|hazard| hazard.id).collect(),
+        )
+    }
+
+    #[test]
+    fn an_upgrade_publishes_no_service_but_a_login() {
+        let port = "      traefik.http.services.web.loadbalancer.server.port: 80";
+        for other in ["    expose: [80, 90]", "      traefik.port: 80"] {
+            let services = SITE.replace(port, other);
+            assert_eq!(redeployed(&services, "s_web"), (0, vec![]), "{other}");
+
+            let notes = applied(&services, true).report.plan_notes.concat();
+            assert!(notes.contains("without a login"), "{notes}");
+        }
+        assert_eq!(redeployed(SITE, "s_web"), (1, vec![]));
+
+        assert_eq!(redeployed(LOGIN, "s_app"), (1, vec![]));
+        assert_eq!(redeployed(LOGIN, "s_login").1, ["expose:app.test/sso"]);
+        let missing = LOGIN.replace("//login", "//missing");
+        assert_eq!(redeployed(&missing, "s_app"), (0, vec![]));
     }
 
     #[test]

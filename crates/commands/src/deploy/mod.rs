@@ -13,6 +13,7 @@ mod completed;
 mod configs;
 mod defaults;
 pub(crate) mod differences;
+mod dormant;
 mod file_modes;
 mod groups;
 pub(crate) mod hazards;

@@ -85,7 +85,7 @@ pub(super) fn translate(
     let (name, cluster, existing) = (loaded.name.clone(), facts.cluster, &facts.existing);
     let stack = &Stack(&name);
 
-    labels::apply(loaded, cluster);
+    labels::apply(loaded, existing, cluster);
     route_keys::apply(loaded, cluster);
     pull_policy::check(loaded);
     adapt::services(loaded);

@@ -9,6 +9,7 @@ use shoal_api_types::{
 use shoal_types::spec::Route;
 
 use super::{Hazard, Kind, View};
+use crate::deploy::dormant;
 
 pub(in crate::deploy) fn routes(spec: &ServiceSpec) -> Vec<Route> {
     [options::routes(&spec.labels), traefik::routes(&spec.labels)]
@@ -103,6 +104,27 @@ pub(super) fn routes_opened(view: &View<'_>) -> Vec<Hazard> {
         }
     }
     hazards
+}
+
+/// Finds the public routes of a service whose Traefik labels had no effect so far.
+pub(super) fn labels_activated(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard> {
+    if !dormant::is_dormant(old) || !dormant::has_newer_labels(new) {
+        return Vec::new();
+    }
+
+    let routes = traefik::routes(&new.labels).unwrap_or_default();
+    let public = routes
+        .iter()
+        .filter(|route| route.proxy.forward_auth.is_none());
+    public
+        .map(|route| {
+            let (name, address) = (&new.name, address(route));
+            let text = format!(
+                "{name} has no route, and its Traefik labels would now publish it at {address}"
+            );
+            Hazard::new(Kind::Expose, &address, name, &text)
+        })
+        .collect()
 }
 
 /// Finds the new hosts and ports that lead around a service's protection.

@@ -309,6 +309,7 @@ pub(super) fn find(view: &View<'_>) -> Vec<Hazard> {
         if let Some(new) = new.filter(|new| *new != old) {
             hazards.extend(secrets::reverted(view, old, new));
             hazards.extend(access::service_opened(old, new));
+            hazards.extend(access::labels_activated(old, new));
         }
     }
 

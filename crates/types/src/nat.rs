@@ -90,6 +90,7 @@ impl Node {
 #[derive(Debug, Clone, Copy)]
 pub struct Site<'a> {
     pub name: &'a str,
+    /// Unspecified while it is not chosen yet.
     pub data_addr: IpAddr,
     /// The public address, if it is behind NAT.
     pub outside: Option<IpAddr>,
@@ -128,11 +129,10 @@ impl<'a> Site<'a> {
             return Err(LayoutError::Manager(self.name.to_owned()));
         }
 
-        // A NAT that leads to a private manager may also lead to other private addresses.
-        let is_public = !others
-            .iter()
-            .chain([self])
-            .any(|site| site.is_manager && is_private(site.data_addr));
+        // If all managers are private, the NAT leads into their network.
+        let is_public = others.iter().chain([self]).any(|site| {
+            site.is_manager && !is_private(site.data_addr) && !site.data_addr.is_unspecified()
+        });
         for (a, b) in others.iter().flat_map(|it| [(self, it), (it, self)]) {
             match (a.outside, b.outside) {
                 (Some(own), Some(other)) if own != other => {
@@ -181,7 +181,11 @@ mod tests {
         let private = site("10.0.0.2", "", false);
         assert_eq!(private.check(&[vps]), Ok(()));
         assert_eq!(home.check(&[site("10.0.0.1", "", true), private]), Ok(()));
-        for result in [private.check(&[vps, home]), home.check(&[vps, private])] {
+        for result in [
+            private.check(&[vps, home]),
+            home.check(&[vps, private]),
+            add("10.0.0.2", "", true),
+        ] {
             assert!(matches!(result, Err(LayoutError::Private(..))));
         }
     }

@@ -11,7 +11,7 @@ use shoal_types::{
     format::FeatureLevel,
     nat::{NatCheck, Translation},
 };
-use tokio::{net::UdpSocket, time::sleep};
+use tokio::{net::UdpSocket, sync::Semaphore, time::sleep};
 
 use super::{
     join::{REQUEST_TIMEOUT, role_of},
@@ -22,6 +22,9 @@ use super::{
 const ROUNDS: u32 = 20;
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// Limits the checks that send at the same time. Further ones wait.
+static SENDERS: Semaphore = Semaphore::const_new(64);
+
 pub(super) async fn serve(
     port: &Port,
     remote: SocketAddr,
@@ -29,8 +32,12 @@ pub(super) async fn serve(
 ) -> Result<(), CallError> {
     let respond = async |check: NatCheck| {
         let found = translation(&port.store.state(), &check, remote.ip().to_canonical())?;
+        let permit = SENDERS.acquire().await.ok()?;
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
-        tokio::spawn(send_datagrams(socket, check, found));
+        tokio::spawn(async move {
+            send_datagrams(socket, check, found).await;
+            drop(permit);
+        });
         Some(found)
     };
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
@@ -39,7 +46,11 @@ pub(super) async fn serve(
 fn translation(state: &State, check: &NatCheck, outside: IpAddr) -> Option<Translation> {
     let cluster = state.cluster()?;
     role_of(&cluster.trust, &check.secret)?;
-    if outside == check.local || !outside.is_ipv4() || !check.local.is_ipv4() {
+    let IpAddr::V4(local) = check.local else {
+        return None;
+    };
+    let is_special = matches!(local.octets()[0], 0 | 127 | 224..) || local.is_link_local();
+    if is_special || outside == check.local || !outside.is_ipv4() {
         return None;
     }
 

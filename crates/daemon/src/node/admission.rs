@@ -13,7 +13,7 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
-    nat::Reach,
+    nat::{Reach, is_private},
     object::NodeDescription,
     spec::Availability,
     text::error_chain,
@@ -140,7 +140,7 @@ impl JoinParams {
         let mut redirects = 0;
         let (mut leaderless, mut answered) = (false, false);
         while let Some(addr) = queue.pop() {
-            match ask_one(&addr, &self.token, request).await {
+            match ask_one(&addr, self, request).await {
                 Ok(JoinAnswer::Accepted(accepted)) => return Ok(*accepted),
                 Ok(JoinAnswer::Refused { reason }) => return Err(refused(reason)),
                 Ok(JoinAnswer::Elsewhere { leader }) => {
@@ -206,13 +206,16 @@ impl AskOneError {
 
 async fn ask_one(
     addr: &str,
-    token: &JoinToken,
+    params: &JoinParams,
     request: &JoinRequest,
 ) -> Result<JoinAnswer, AskOneError> {
-    let mut request = request.clone();
+    let (token, mut request) = (&params.token, request.clone());
     if let Some(local) = request.description.data_addr {
         let reach = Box::pin(super::nat::check(addr, token, local)).await?;
-        request.description.extensions.joins_behind_nat = matches!(reach, Reach::BehindNat(_));
+        // A private gateway may route as well. With the flag, the user states that it does.
+        let is_routed = |outside| is_private(outside) && !params.addresses.data_path.is_empty();
+        request.description.extensions.joins_behind_nat =
+            matches!(reach, Reach::BehindNat(outside) if !is_routed(outside));
     }
 
     let (stream, _root) = cluster::connect_to_join(addr, token.digest).await?;

@@ -111,7 +111,10 @@ enum JoinError {
         shoal_types::NO_WIREGUARD
     )]
     NoWireGuard,
-    #[error(transparent)]
+    #[error(
+        "{0}. If the nodes do have routes to each other, open their data path ports first \
+         (by default 4789-4790/udp), or pass --data-path-addr in a private network"
+    )]
     Layout(#[from] LayoutError),
     #[error(
         "node {node} ({hostname}) is already in this swarm with the address {addr}; give this node another address with \

@@ -80,6 +80,14 @@ impl Node {
         self.outside_addr().is_some()
     }
 
+    /// Whether the node connects from a public address, but has a private one for containers. It may
+    /// be behind a NAT that forwards ports, or that it joined through with an older release.
+    pub fn has_private_data_path(&self) -> bool {
+        let seen = self.status.addr.parse::<IpAddr>();
+        seen.is_ok_and(|seen| !is_private(seen.to_canonical()))
+            && self.description.data_addr.is_some_and(is_private)
+    }
+
     /// Returns the data path address of a node behind NAT.
     pub fn lan_addr(&self) -> Option<IpAddr> {
         self.description.data_addr.filter(|_| self.is_behind_nat())

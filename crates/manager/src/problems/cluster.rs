@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use shoal_types::{
     NodeCause, Timestamp,
-    nat::{NEEDS_ENCRYPTION, Site},
+    nat::{NEEDS_ENCRYPTION, Site, is_private},
     object::{Node, NodeState, kind},
     spec::{Availability, PublishMode},
     wire::RouterStatus,
@@ -205,6 +205,17 @@ fn explain_silence(node: &Node, observer: &Node, addr: IpAddr, port: u16) -> Str
         && let Err(error) = own.check(&[other])
     {
         return format!(": {error}");
+    }
+    if node.has_private_data_path()
+        && observer
+            .description
+            .data_addr
+            .is_some_and(|own| !is_private(own))
+    {
+        return format!(
+            " at its private address {addr}, UDP port {port}. If it is behind NAT, let it leave the swarm, and \
+             run \"shoal node add\" for it. Otherwise open that port between the nodes"
+        );
     }
 
     format!(

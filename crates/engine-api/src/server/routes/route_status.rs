@@ -122,6 +122,8 @@ fn check_routers(state: &State, service: Option<&Service>, reasons: &mut Vec<Str
         .collect();
 
     let (mut is_served, mut is_starting) = (false, false);
+    // Visitors probably use the public routers, so those behind NAT cannot make up for them.
+    let (mut public_works, mut public_fails) = (false, false);
     for node in state.router_nodes() {
         let name = &node.description.hostname;
         let addresses = &node.extensions.router_addresses;
@@ -137,14 +139,16 @@ fn check_routers(state: &State, service: Option<&Service>, reasons: &mut Vec<Str
                 network.spec.name
             ));
         } else if let Some(cause) = network.and_then(|own| broken_paths(state, own, node, &homes)) {
+            public_fails |= !node.has_private_data_path();
             reasons.push(format!(
                 "the router on node {name} reaches no task: {cause}"
             ));
         } else {
             is_served = true;
+            public_works |= !node.has_private_data_path();
         }
     }
-    is_served && !is_starting
+    is_served && !is_starting && (public_works || !public_fails)
 }
 
 /// Returns a cause if `router` reaches none of the nodes `homes` in `network`.

@@ -40,6 +40,8 @@ pub(super) struct Written {
     pub(super) fields: BTreeSet<String>,
     pub(super) variables: BTreeSet<String>,
     pub(super) labels: BTreeSet<String>,
+    /// The aliases in `links`.
+    pub(super) links: BTreeSet<String>,
     /// The variables that they list without a value.
     pub(super) unset: Vec<String>,
     /// Docker shows `restart: "no"` like a missing key.
@@ -82,7 +84,7 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
     project.variables.clone_from(&definition.variables);
     if project.entry.containers.is_empty() {
         project.entry.advice = format!(
-            "with the stack's files and variables, to keep the data: shoal stack deploy -c FILE {name}"
+            "with the stack's files and variables, to keep the data: shoal stack deploy --resolve-image changed -c FILE {name}"
         );
     } else if !definition.directory.is_empty() {
         project.entry.advice = format!(

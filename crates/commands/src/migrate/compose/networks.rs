@@ -79,6 +79,13 @@ impl Writer<'_, '_> {
                     self.omit(name, &format!("the link {alias}"));
                     continue;
                 };
+                // Compose adds the container's name to each link, with and without the project's.
+                if self
+                    .written(container)
+                    .is_some_and(|written| !written.links.contains(alias))
+                {
+                    continue;
+                }
                 let (mut all, link) = (
                     items(&service["links"]).to_vec(),
                     json!(format!("{other}:{alias}")),

@@ -244,6 +244,13 @@ fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
             .filter(|(_, value)| value.is_none())
             .map(|(key, _)| key.clone())
             .collect(),
+        links: service
+            .links
+            .0
+            .iter()
+            .filter_map(|link| link.rsplit(':').next())
+            .map(str::to_owned)
+            .collect(),
         never_restarts: service.restart == "no",
         logging: service.logging.0.clone().map(|logging| DriverConfig {
             name: logging.driver,

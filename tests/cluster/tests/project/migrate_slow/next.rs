@@ -13,6 +13,14 @@ const START: &str = r"cd /srv/api; export PIN=1234
     docker exec api-web-1 sh -c 'echo 1 >/anonymous/a; echo 2 >/declared/a'
     docker exec memory sh -c 'echo 3 >/cache/a'";
 
+pub(super) fn next_command(output: &str) -> &str {
+    output
+        .lines()
+        .find_map(|line| line.split_once("to keep the data: "))
+        .unwrap()
+        .1
+}
+
 #[test]
 fn the_printed_command_keeps_data_variables_and_tasks() {
     let servers = &Servers::new(1);
@@ -30,11 +38,7 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
 
     let output = sh(servers, MIGRATE);
     eprintln!("{output}");
-    let printed = output
-        .lines()
-        .find_map(|line| line.split_once("to keep the data: "))
-        .unwrap()
-        .1;
+    let printed = next_command(&output);
     let deploy = &format!("{printed} --yes --verbose 2>&1");
     let names = ["api_db", "api_web", "api_cache"];
     let tasks = || names.map(|name| sh(servers, &format!("shoal service ps --quiet {name}")));

@@ -6,7 +6,9 @@ use nix::sys::signal::Signal;
 use super::{
     Docker, FILES, ImageStore, LAST_PASS, MIGRATE, Version,
     compare::{Contents, open_ports},
-    inserts, interrupt, sh,
+    inserts, interrupt,
+    next::next_command,
+    sh,
 };
 
 const PORTS: [u16; 4] = [5433, 5434, 5435, 5436];
@@ -106,7 +108,7 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
     interrupt(servers, command, "Starting", Signal::SIGKILL)
         .wait()
         .unwrap();
-    eprintln!("{}", sh(servers, command));
+    let output = sh(servers, command);
     progress("the migration");
 
     assert_eq!(
@@ -131,19 +133,11 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
         );
     }
 
-    let (tasks, deploy) = (
-        sh(servers, TASKS),
-        format!("shoal stack deploy --detach=false --compose-file {FILES}/farm/stack.yaml farm"),
-    );
+    let tasks = sh(servers, TASKS);
+    let deploy = next_command(&output).replace("FILE", &format!("{FILES}/farm/stack.yaml"));
     let refusal = servers.try_sh(&deploy).refusal(&deploy);
     assert!(refusal.contains("would lose KEY"), "{refusal}");
-    eprintln!(
-        "{}",
-        sh(
-            servers,
-            &format!("export KEY=k3y; {deploy} --plan; {deploy}; shoal status || true")
-        )
-    );
+    sh(servers, &format!("KEY=k3y {deploy} --detach=false"));
     assert_eq!(sh(servers, TASKS), tasks);
     progress("the next deployment");
     drop(load);

@@ -27,8 +27,8 @@ pub const PATH_LABEL: &str = "shoal.path";
 pub const IMAGE_LABEL: &str = "shoal.files";
 /// The label of such a mount that has its [`Update`] rule. It needs the feature level `CHANGES`.
 pub const UPDATE_LABEL: &str = "shoal.files.update";
-/// The label of such a mount if `shoal migrate` has filled its volume: the Unix time of the last
-/// change on the Docker host. No task has written to a file that is not newer.
+/// The label of such a mount if `shoal migrate` has filled its volume: the Unix time at which
+/// Docker created the containers. No service has written to a file that is not newer.
 pub const MIGRATED_LABEL: &str = "shoal.migrated.time";
 /// The name of a single mounted file in its archive and its volume.
 pub const SINGLE_FILE: &str = ".shoal-file";

@@ -78,6 +78,7 @@ pub(super) fn describe(
                 restart_policy: container["HostConfig"]["RestartPolicy"].clone(),
                 depth: depths[key],
                 started_at: String::new(),
+                created_at: text(container, "/Created").to_owned(),
             }));
     }
     writer.file

@@ -90,6 +90,8 @@ pub(super) struct Container {
     pub(super) depth: usize,
     /// Its last start before the stop.
     pub(super) started_at: String,
+    #[serde(default)]
+    pub(super) created_at: String,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

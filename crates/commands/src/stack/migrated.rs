@@ -48,7 +48,7 @@ fn file_count(fingerprint: &str) -> usize {
     fingerprint
         .split_once(':')
         .and_then(|(count, _)| count.parse().ok())
-        .unwrap_or_default()
+        .unwrap_or(usize::MAX)
 }
 
 pub(crate) fn selects_workers(constraint: &str) -> bool {
@@ -244,12 +244,8 @@ pub(crate) fn keep_in_project(
                     .push(notice(&format!("{stack}_{key}"), &mount.source, old)),
                 Some(local) if copied == Some(&local.text) => {}
                 Some(local) => {
-                    let (now, before) = (
-                        file_count(&local.text),
-                        copied.map_or(0, |text| file_count(text)),
-                    );
-                    if now < before {
-                        report.mount_problem(key, &mount.target, format!("would replace {before} migrated files with the {now} that this machine has. Copy the missing ones from the Docker host, or confirm with the top-level key x-shoal-mounts: {{PATH: files}}"));
+                    if copied.is_some_and(|text| file_count(&local.text) < file_count(text)) {
+                        report.mount_problem(key, &mount.target, "would lose migrated files that this machine lacks. Copy them from the Docker host, or confirm with the top-level key x-shoal-mounts: {PATH: files}");
                     }
                     continue;
                 }

@@ -27,10 +27,23 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
     let own = all
         .iter_mut()
         .filter(|entry| projects.contains(&entry.project) && !entry.containers.is_empty());
-    for mount in own
-        .flat_map(|entry| &mut entry.starts)
-        .flat_map(|start| &mut start.spec.container_mut().mounts)
-    {
+    let mounts = own.flat_map(|entry| {
+        // A container may have written any file that is newer than itself.
+        let times = entry
+            .containers
+            .iter()
+            .filter_map(|container| container.created_at.parse().ok());
+        let time = times
+            .map(jiff::Timestamp::as_second)
+            .min()
+            .unwrap_or_default();
+        entry
+            .starts
+            .iter_mut()
+            .flat_map(|start| &mut start.spec.container_mut().mounts)
+            .map(move |mount| (mount, time))
+    });
+    for (mount, time) in mounts {
         let Some(options) = &mut mount.volume_options else {
             continue;
         };
@@ -46,17 +59,14 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
             continue;
         }
 
-        let (text, time) = match known
+        let found = known
             .entry(from.to_owned())
-            .or_insert_with(|| fingerprint(from))
-        {
-            Some(found) => (found.text.clone(), found.changed.0),
-            // A checkout may lack what makes it too large, such as uploads.
-            None if labels.contains_key(PATH_LABEL) => {
-                ("unknown".to_owned(), jiff::Timestamp::now().as_second())
-            }
-            None => continue,
-        };
+            .or_insert_with(|| fingerprint(from));
+        // A checkout may lack what makes the path too large, such as uploads.
+        let text = found
+            .as_ref()
+            .map_or("unknown", |found| &found.text)
+            .to_owned();
         labels.insert(CONTENT_LABEL.to_owned(), text);
         labels.insert(MIGRATED_LABEL.to_owned(), time.to_string());
     }

@@ -282,7 +282,7 @@ mod tests {
   web:
     image: app:${APP_TAG:-dev}
     profiles: [all, site]
-    ports: ['${APP_PORT:?}:80']
+    ports: [{host_ip: 127.0.0.1, published: '${APP_PORT:?}', target: 80}]
     env_file: web.env
     environment: {URL: 'pg://${DB_USER}:${DB_PASS}@db', MODE: '${APP_MODE}', LEVEL: '${APP_LEVEL:-1}'}
   tool: {image: app, profiles: [all]}
@@ -306,7 +306,7 @@ mod tests {
         }
         let mut survey = json!({"containers": [{
             "State": {"Running": true},
-            "HostConfig": {"PortBindings": {"80/tcp": [{"HostPort": "81"}]}},
+            "HostConfig": {"PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "81"}]}},
             "Config": {
                 "Image": "app:v2",
                 "Env": ["URL=pg://ann:p@s:s@db", "MODE=live", "LEVEL=1", "APP_KEY=k", "TOKEN=t"],

@@ -134,7 +134,7 @@ fn solve(pattern: &str, result: &str) -> Option<Vec<(String, String)>> {
 
 fn templates(files: &[String], loaded: &Loaded, containers: &Containers<'_>) -> Vec<Template> {
     // A later file overrides an entry with the same key.
-    let mut all = BTreeMap::new();
+    let mut all = BTreeMap::<[String; 3], Template>::new();
     for root in files
         .iter()
         .filter_map(|file| Node::parse(&input_files::read(file).ok()?).ok())
@@ -146,6 +146,10 @@ fn templates(files: &[String], loaded: &Loaded, containers: &Containers<'_>) -> 
             let created = text(container, "/Created");
             for setting in service.value.entries() {
                 let key = setting.key.as_str();
+                // `!override` and `!reset` discard the earlier entries.
+                if setting.value.tag.is_some() {
+                    all.retain(|[owner, other, _], _| *owner != service.key || other != key);
+                }
                 let results = results(key, container, loaded);
                 let is_exact = matches!(key, "environment" | "labels" | "image" | "ports");
                 for text in texts(key, &setting.value) {
@@ -189,19 +193,7 @@ fn texts(key: &str, node: &Node) -> Vec<String> {
                 ),
             })
             .collect(),
-        Data::List(list) => list
-            .iter()
-            .filter_map(
-                |item| match item.get("published").or_else(|| item.get("source")) {
-                    Some(outer) => Some(format!(
-                        "{}:{}",
-                        outer.printed()?,
-                        item.get("target")?.printed()?
-                    )),
-                    None => item.printed(),
-                },
-            )
-            .collect(),
+        Data::List(list) => list.iter().filter_map(short_syntax).collect(),
         _ => node.printed().into_iter().collect(),
     };
 
@@ -224,6 +216,20 @@ fn texts(key: &str, node: &Node) -> Vec<String> {
         }
         _ => all,
     }
+}
+
+/// Returns an item of a list as text, also if it is a port or a mount in the long syntax.
+fn short_syntax(item: &Node) -> Option<String> {
+    let part = |key: &str| item.get(key)?.printed();
+    let parts: Vec<_> = ["host_ip", "published", "source", "target"]
+        .into_iter()
+        .filter_map(part)
+        .collect();
+    let protocol = part("protocol")
+        .map(|name| format!("/{name}"))
+        .unwrap_or_default();
+    item.printed()
+        .or_else(|| (parts.len() > 1).then(|| parts.join(":") + &protocol))
 }
 
 /// Returns the ways in which a Compose file may have written a setting of the container.

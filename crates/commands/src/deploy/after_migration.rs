@@ -17,7 +17,7 @@ use crate::{
     stack::{
         changes::mounts,
         compose::{
-            Build, Loaded,
+            Build, FileObject, Loaded,
             stored::{file_name, is_local},
         },
         convert::{IMAGE, Stack},
@@ -70,6 +70,13 @@ pub(crate) fn build_inputs(loaded: &Loaded, build: &Build) -> Option<Fingerprint
     })
 }
 
+/// Returns the name of the file or variable with the content of a secret or config.
+pub(crate) fn source_name(object: &FileObject) -> Option<String> {
+    [&object.file, &object.environment]
+        .into_iter()
+        .find_map(|source| Path::new(source).file_name()?.to_str().map(str::to_owned))
+}
+
 /// Skips the builds whose image Docker has made from the same inputs, and keeps the secrets and
 /// configs that only the Docker host had.
 pub(super) fn reuse(
@@ -94,6 +101,7 @@ pub(super) fn reuse(
             && record.build == build_inputs(loaded, &service.build.0).map(|inputs| inputs.text)
         {
             service.build.0 = Build::default();
+            loaded.report.notices.push(format!("{key} keeps its migrated image, because its build is unchanged (--no-cache builds it)"));
         }
 
         // A line such as `COMPOSE_PROJECT_NAME` in an env file cannot be stored.
@@ -151,7 +159,9 @@ pub(super) fn reuse(
                             && find(loaded.stored(), key, variable).is_none()
                     }
                 };
-                if is_missing && existing.data(kind, &name).is_some() {
+                let is_migrated =
+                    source_name(object).is_some_and(|name| record.sources.contains(&name));
+                if is_missing && is_migrated && existing.data(kind, &name).is_some() {
                     if used.mode.is_none() && used.uid.is_empty() && used.gid.is_empty() {
                         (used.uid, used.gid, used.mode) =
                             (file.uid.clone(), file.gid.clone(), Some(file.mode));

@@ -50,6 +50,8 @@ pub(super) struct Written {
     /// The names and targets of the secrets and configs, by their paths in the container.
     pub(super) secrets: BTreeMap<String, (String, String)>,
     pub(super) configs: BTreeMap<String, (String, String)>,
+    /// The value for [`Record::sources`].
+    pub(super) sources: Vec<String>,
     /// The value for [`Record::build`].
     pub(super) build: Option<String>,
 }
@@ -108,6 +110,9 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
             .flat_map(|image| fields(&image["Config"]["Volumes"]));
         let record = Record {
             is_original: true,
+            sources: written
+                .map(|written| written.sources.clone())
+                .unwrap_or_default(),
             logging: written
                 .map_or(&spec.task_template.log_driver, |written| &written.logging)
                 .clone(),

@@ -3,7 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use serde_json::Value;
@@ -14,7 +14,10 @@ use shoal_api_types::{
 
 use super::variables::{self, Containers};
 use crate::{
-    deploy::{after_migration::build_inputs, paths::relative},
+    deploy::{
+        after_migration::{build_inputs, source_name},
+        paths::{fingerprint, relative},
+    },
     json::text,
     migrate::{
         compose::SERVICE_LABEL,
@@ -24,9 +27,9 @@ use crate::{
     },
     remote::ssh::quote_if_needed,
     stack::{
-        compose::{self, FileObject, FileUse, Loaded, Service, Sources},
+        compose::{self, Build, FileObject, FileUse, Loaded, Service, Sources},
         convert::Stack,
-        migrated::record::file_path,
+        migrated::{Fingerprint, record::file_path},
     },
 };
 
@@ -101,7 +104,7 @@ fn read(survey: &Survey, name: &str) -> Option<Definition> {
         if let Some(container) = containers.get(key) {
             definition.services.insert(
                 key.clone(),
-                written(&loaded, service, survey.image_of(container)),
+                written(&loaded, &sources, service, survey.image_of(container)),
             );
         }
     }
@@ -205,7 +208,7 @@ fn profiles<'a>(loaded: &'a Loaded, containers: &Containers<'_>) -> BTreeSet<&'a
         .collect()
 }
 
-fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
+fn written(loaded: &Loaded, sources: &Sources, service: &Service, image: &Value) -> Written {
     let fields = [
         ("Cmd", service.command.0.is_empty()),
         ("Entrypoint", service.entrypoint.0.is_empty()),
@@ -226,9 +229,23 @@ fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
     let built = text(image, "/Created")
         .parse::<jiff::Timestamp>()
         .unwrap_or_default();
-    let inputs = build_inputs(loaded, &service.build.0).filter(|inputs| {
-        inputs.changed <= (built.as_second(), i64::from(built.subsec_nanosecond()))
-    });
+    let is_older = |found: &Fingerprint| {
+        found.changed <= (built.as_second(), i64::from(built.subsec_nanosecond()))
+    };
+    let files = sources
+        .compose_file
+        .iter()
+        .map(Path::new)
+        .chain(loaded.report.env_files.iter().map(PathBuf::as_path));
+    let is_current = files.filter_map(fingerprint).all(|file| is_older(&file));
+    let build = &service.build.0;
+    let has_settings = *build
+        != Build {
+            context: build.context.clone(),
+            ..Build::default()
+        };
+    let inputs = build_inputs(loaded, build)
+        .filter(|inputs| is_older(inputs) && (is_current || !has_settings));
 
     let entries = &service.environment.0;
     Written {
@@ -250,6 +267,13 @@ fn written(loaded: &Loaded, service: &Service, image: &Value) -> Written {
             .iter()
             .filter_map(|link| link.rsplit(':').next())
             .map(str::to_owned)
+            .collect(),
+        sources: loaded
+            .project
+            .secrets
+            .values()
+            .chain(loaded.project.configs.values())
+            .filter_map(source_name)
             .collect(),
         never_restarts: service.restart == "no",
         logging: service.logging.0.clone().map(|logging| DriverConfig {

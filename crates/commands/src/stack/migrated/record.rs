@@ -37,6 +37,8 @@ pub(crate) struct Record {
     pub(crate) volumes: Vec<String>,
     /// The volumes that its image declares, which a Compose file need not list.
     pub(crate) declared: Vec<String>,
+    /// The names of the files and variables that gave the secrets and configs their content.
+    pub(crate) sources: Vec<String>,
     /// A digest of the inputs from which Docker has built its image.
     pub(crate) build: Option<String>,
 }

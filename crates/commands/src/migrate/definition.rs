@@ -17,7 +17,7 @@ use crate::{
     output::printable,
     stack::{
         changes,
-        migrated::record::Record,
+        migrated::record::{Record, log_digest},
         variables::{Uses, uses::key_of},
     },
 };
@@ -113,9 +113,11 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
             sources: written
                 .map(|written| written.sources.clone())
                 .unwrap_or_default(),
-            logging: written
-                .map_or(&spec.task_template.log_driver, |written| &written.logging)
-                .clone(),
+            logging: log_digest(
+                written
+                    .map_or(&spec.task_template.log_driver, |written| &written.logging)
+                    .as_ref(),
+            ),
             volumes: volumes.map(|mount| mount.target.clone()).collect(),
             declared: declared.map(|(target, _)| target.clone()).collect(),
             build: written.and_then(|written| written.build.clone()),

@@ -349,7 +349,13 @@ impl Plan {
             let names: BTreeSet<_> = project
                 .variables
                 .iter()
-                .map(|variable| variable.spec.name.as_str())
+                .map(|VariableChange { spec, .. }| {
+                    format!(
+                        "{}{}",
+                        spec.name,
+                        if spec.is_plain { " (plain)" } else { "" }
+                    )
+                })
                 .collect();
             if !names.is_empty() {
                 lines.push(format!(

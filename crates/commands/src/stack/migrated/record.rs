@@ -8,6 +8,7 @@ use shoal_api_types::{
     client::DataKind,
     wire::{self, Mount, ServiceSpec},
 };
+use shoal_image_name::digest::Digest;
 use shoal_types::project_files::{MODES_LABEL, PATH_LABEL};
 
 use super::{CONTENT_LABEL, OWN_LABEL};
@@ -31,8 +32,8 @@ const LABEL: &str = "shoal-stack.migrated";
 pub(crate) struct Record {
     /// No deployment has changed its tasks yet.
     pub(crate) is_original: bool,
-    /// The log settings of its Compose files. Docker has added those of its `daemon.json`.
-    pub(crate) logging: Option<wire::DriverConfig>,
+    /// The [`log_digest`] of its Compose files. Docker has added the settings of its `daemon.json`.
+    pub(crate) logging: String,
     /// The targets of the volumes that it had in Docker.
     pub(crate) volumes: Vec<String>,
     /// The volumes that its image declares, which a Compose file need not list.
@@ -52,6 +53,17 @@ impl Record {
         spec.labels
             .insert(LABEL.to_owned(), serde_json::json!(self).to_string());
     }
+}
+
+/// Log options may include a token, which a label must not show.
+pub(crate) fn log_digest(logging: Option<&wire::DriverConfig>) -> String {
+    logging
+        .map(|logging| {
+            Digest::of(serde_json::json!(logging).to_string().as_bytes())
+                .hex()
+                .to_owned()
+        })
+        .unwrap_or_default()
 }
 
 /// Gives each migrated service its running spelling, and its record. The images must be pinned.
@@ -76,7 +88,8 @@ pub(crate) fn keep(desired: &mut Desired, existing: &Existing) {
         );
 
         let logging = &mut new.spec.task_template.log_driver;
-        if std::mem::replace(&mut record.logging, logging.clone()) == *logging {
+        let digest = log_digest(logging.as_ref());
+        if std::mem::replace(&mut record.logging, digest.clone()) == digest {
             logging.clone_from(&old.task_template.log_driver);
         }
 

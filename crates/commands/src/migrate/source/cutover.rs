@@ -357,3 +357,25 @@ pub(super) async fn await_tasks(docker: &Client, services: &[String]) -> Result 
     }
     Ok(())
 }
+
+/// Lets the tasks that Swarm is starting appear, as after an interrupted migration. Their nodes
+/// decide which data is copied.
+pub(super) async fn settle(docker: &Client) {
+    let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
+    let is_starting = |task: &Value| {
+        task["DesiredState"] == "running"
+            && text(task, "/Status/Err").is_empty()
+            && matches!(
+                text(task, "/Status/State"),
+                "new" | "pending" | "assigned" | "accepted" | "preparing" | "ready" | "starting"
+            )
+    };
+    // A host that is no manager has no list of tasks.
+    while Instant::now() < deadline
+        && list(docker, &["tasks"])
+            .await
+            .is_ok_and(|tasks| tasks.iter().any(is_starting))
+    {
+        tokio::time::sleep(POLL).await;
+    }
+}

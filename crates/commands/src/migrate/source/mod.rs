@@ -93,6 +93,7 @@ fn serve(docker: &Client) -> Result {
 async fn answer(docker: &Client, journal: &mut Journal, request: Request) -> Result<Value> {
     match request {
         Request::Survey(projects) => {
+            cutover::settle(docker).await;
             let mut survey = survey::read(docker, &projects, Vec::new()).await?;
             survey.journal.clone_from(&journal.entries);
             survey.definitions = files::read_all(&survey, &projects);

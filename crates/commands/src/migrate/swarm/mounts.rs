@@ -53,7 +53,7 @@ pub(super) fn rewrite(
         storage.changes(&name, &without_configs(container, spec));
     }
 
-    let mut copied = Vec::new();
+    let (mut copied, replicas) = (Vec::new(), spec.mode.replicas());
     for mount in spec
         .container_mut()
         .mounts
@@ -80,6 +80,10 @@ pub(super) fn rewrite(
                 &format!("has data on other Swarm nodes ({unseen}), which are left out"),
             );
         } else if mount.kind != "bind" && source.contains("{{") {
+            let running = survey.hosts().flat_map(|host| host.tasks_of(id)).count();
+            if Some(running as u64) < replicas {
+                storage.refuse(&source, "also belongs to a replica that is not running");
+            }
             copied.extend(per_slot(storage, mount, id, &name));
         } else {
             let hosts = holders(storage, &source, &used, active.is_empty());

@@ -105,9 +105,12 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
         progress(phase);
         assert_eq!(placement(servers), placed);
     }
-    interrupt(servers, command, "Starting", Signal::SIGKILL)
-        .wait()
-        .unwrap();
+    // The second command begins while Swarm is still starting its tasks.
+    for phase in [LAST_PASS, "Starting"] {
+        interrupt(servers, command, phase, Signal::SIGKILL)
+            .wait()
+            .unwrap();
+    }
     let output = sh(servers, command);
     progress("the migration");
 

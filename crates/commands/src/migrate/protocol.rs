@@ -129,7 +129,7 @@ pub(super) struct Survey {
     /// By the name of the Compose project.
     pub(super) definitions: BTreeMap<String, Definition>,
     /// The other nodes of the Swarm, which the client surveys if it migrates a stack.
-    pub(super) others: Vec<Survey>,
+    pub(super) others: Vec<Self>,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -286,6 +286,16 @@ pub(super) fn is_system(path: &str) -> bool {
         /tmp /usr /var /var/lib /var/lib/docker /var/lib/docker/volumes /var/log";
     TREES.split(' ').any(|tree| below(path, tree).is_some())
         || PATHS.split(' ').any(|other| below(path, other) == Some(""))
+}
+
+/// Returns whether a file that a container has created loses its meaning when the container stops.
+pub(super) fn is_transient(path: &str) -> bool {
+    ["/run/", "/tmp/", "/var/run/"]
+        .iter()
+        .any(|tree| path.starts_with(tree))
+        || [".lock", ".pid"]
+            .iter()
+            .any(|ending| path.ends_with(ending))
 }
 
 /// Returns `path` relative to `directory`, if it is that directory or inside it.

@@ -10,7 +10,7 @@ use crate::{
     migrate::{
         decode,
         plan::Project,
-        protocol::{Survey, is_active, is_running, items, name_of},
+        protocol::{Survey, is_active, is_running, is_transient, items, name_of},
         storage::Storage,
     },
 };
@@ -43,12 +43,12 @@ pub(in crate::migrate) fn of_containers(
     }
 
     storage.omitted.insert(format!(
-        "{name}: the layers of its image, which Docker no longer has. It runs a copy of its container's files until the next deployment"
+        "{name}: the layers of its image, which Docker no longer has. It runs a copy of its container's files, including those that it has written, until the next deployment"
     ));
     if host
         .injected
         .get(text(first, "/Id"))
-        .is_some_and(|files| !files.is_empty())
+        .is_some_and(|files| !files.keys().all(|path| is_transient(path)))
     {
         let why = "gets an image of its container's files, including the secrets that Compose wrote there. To avoid that, recreate the container first";
         storage.hazard(Kind::Image, name, why);

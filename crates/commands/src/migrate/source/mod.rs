@@ -4,6 +4,7 @@
 //! has stopped, unless they are committed.
 
 mod cutover;
+mod export;
 mod files;
 mod fingerprints;
 mod firewall;
@@ -17,7 +18,7 @@ use std::{io, path::Path, sync::mpsc, thread, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
-use shoal_api_types::client::{ByteStream, Call, Client, Endpoint};
+use shoal_api_types::client::{Client, Endpoint};
 
 use self::journal::Journal;
 use super::{
@@ -39,10 +40,12 @@ pub fn run(words: &[std::ffi::OsString], send: fn(&Path, bool) -> io::Result<()>
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     match words[..] {
         ["serve", socket] => serve(&docker(socket)),
-        ["save", socket, image] => session::runtime()?
-            .block_on(print(docker(socket).save_images(&[image.to_owned()])).boxed_local()),
-        ["export", socket, container] => session::runtime()?
-            .block_on(print(docker(socket).export_container(container)).boxed_local()),
+        ["save", socket, image] => {
+            session::runtime()?.block_on(save(&docker(socket), image).boxed_local())
+        }
+        ["export", socket, container] => {
+            session::runtime()?.block_on(export::print(&docker(socket), container).boxed_local())
+        }
         ["send", pass, path] => {
             send(Path::new(path), pass == "final").map_err(CliError::file(path))
         }
@@ -52,8 +55,8 @@ pub fn run(words: &[std::ffi::OsString], send: fn(&Path, bool) -> io::Result<()>
     }
 }
 
-async fn print(call: Call<ByteStream>) -> Result {
-    let mut archive = call.await?;
+async fn save(docker: &Client, image: &str) -> Result {
+    let mut archive = docker.save_images(&[image.to_owned()]).await?;
     while let Some(bytes) = archive.next().await {
         output::write(bytes?)?;
     }

@@ -1,6 +1,6 @@
 FROM scratch
 COPY --from=pg:15 /bin/busybox /bin/busybox
-RUN ["/bin/busybox", "sh", "-c", "/bin/busybox --install -s /bin && mkdir /app /lib /usr"]
+RUN ["/bin/busybox", "sh", "-c", "/bin/busybox --install -s /bin && mkdir -m 777 /app /lib /state /usr"]
 ARG RELEASE
 ARG NAME
 RUN echo "$NAME $RELEASE" >/app/index.html
@@ -8,4 +8,5 @@ ENV RELEASE=$RELEASE
 WORKDIR /app
 USER 70:71
 STOPSIGNAL SIGKILL
-CMD ["httpd", "-f", "-p", "8000"]
+# Like many servers, it does not start if its PID file exists.
+CMD ["sh", "-ec", "set -C; echo 1 >/state/httpd.pid; exec httpd -f -p 8000"]

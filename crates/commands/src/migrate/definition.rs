@@ -9,7 +9,7 @@ use shoal_api_types::wire::{DriverConfig, VariableChange};
 
 use super::{
     plan::Project,
-    protocol::{Entry, fields},
+    protocol::{Entry, fields, items},
     storage::Storage,
 };
 use crate::{
@@ -108,7 +108,13 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
             .get(&spec.name)
             .into_iter()
             .flat_map(|image| fields(&image["Config"]["Volumes"]));
+        let next_image = project.images.get(&spec.name).into_iter();
+        let inherited = next_image
+            .flat_map(|image| items(&image["Tagged"]["Config"]["Env"]))
+            .map(|entry| key_of(text(entry, "")).to_owned())
+            .filter(|key| written.is_none_or(|written| !written.variables.contains(key)));
         let record = Record {
+            inherited: inherited.collect(),
             is_original: true,
             sources: written
                 .map(|written| written.sources.clone())

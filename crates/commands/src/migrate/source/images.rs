@@ -43,7 +43,8 @@ pub(super) async fn add(docker: &Client, survey: &mut Survey, container: &Value)
         _ => json!({
             "Id": id,
             "ExportOf": container["Id"],
-            "Architecture": Platform::image_architecture(architecture.unwrap_or(text(&survey.info, "/Architecture"))),
+            "Config": {"Volumes": container["Config"]["Volumes"]},
+            "Architecture": Platform::image_architecture(architecture.unwrap_or_else(|| text(&survey.info, "/Architecture"))),
             "Tagged": find(docker, &["images", text(container, "/Config/Image"), "json"]).await?,
         }),
     };

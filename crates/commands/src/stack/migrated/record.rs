@@ -38,6 +38,8 @@ pub(crate) struct Record {
     pub(crate) volumes: Vec<String>,
     /// The volumes that its image declares, which a Compose file need not list.
     pub(crate) declared: Vec<String>,
+    /// The variables that it sets in place of an image that Docker no longer had.
+    pub(crate) inherited: Vec<String>,
     /// The names of the files and variables that gave the secrets and configs their content.
     pub(crate) sources: Vec<String>,
     /// A digest of the inputs from which Docker has built its image.
@@ -280,12 +282,13 @@ pub(crate) fn check_variables(
         .specs()
         .filter_map(|new| Some((&existing.service(&new.name)?.spec, new)))
     {
-        if !Record::of(old).is_some_and(|record| record.is_original) {
+        let Some(record) = Record::of(old).filter(|record| record.is_original) else {
             continue;
-        }
+        };
         for (key, value) in environment(old)
             .iter()
             .filter_map(|line| line.split_once('='))
+            .filter(|(key, _)| record.inherited.iter().all(|other| other != key))
         {
             if !value.is_empty()
                 && entry(new, key).is_none_or(str::is_empty)

@@ -5,7 +5,7 @@ use std::{fs::File, process::Stdio};
 use cluster_tests::{Server, Servers, wait_for};
 
 use super::{
-    Docker, ImageStore, MIGRATE, Version,
+    Docker, FILES, ImageStore, MIGRATE, Version,
     compare::{Contents, open_ports},
     inserts, sh,
 };
@@ -93,6 +93,13 @@ fn migrate_from(version: Version, store: ImageStore) {
     sh(servers, "shoal exec site_rebuilt.1 test -c /dev/meter");
     assert!(!output.contains("a container of site_rebuilt"));
     assert!(!output.contains("Copying image 127.0.0.1:5000/pulled"));
+
+    if store == ImageStore::Containerd {
+        let deploy = "RELEASE=next shoal deploy --yes outdated";
+        sh(servers, &format!("cp -r {FILES}/. .; cd site; {deploy}"));
+        let after = Contents::in_cluster(servers, "site_outdated.1");
+        assert!(after.variables.contains("RELEASE=next"), "{after:?}");
+    }
 }
 
 #[test]

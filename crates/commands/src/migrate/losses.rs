@@ -1,19 +1,26 @@
 //! Finds the differences from Docker that may break a service or lose its data, and makes them
 //! hazards. This module does no IO.
 
-use std::collections::BTreeSet;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
 
 use super::{
-    protocol::{below, is_running, items},
+    protocol::{below, is_running, is_transient, items},
     storage::Storage,
 };
 use crate::{
     deploy::{differences::has_template, hazards::Kind, isolation::UNAPPLIED},
     json::text,
 };
+
+/// The number of files and directories that a hazard names.
+const MAX_PLACES: usize = 8;
+const DATABASES: [&str; 5] = [".aof", ".db", ".rdb", ".sqlite", ".sqlite3"];
 
 pub(super) fn is_unhealthy(container: &Value) -> bool {
     is_running(container) && container["State"]["Health"]["Status"] == "unhealthy"
@@ -124,28 +131,54 @@ pub(super) fn of_files(storage: &mut Storage<'_>, name: &str, container: &Value,
     let data = written
         .map(|change| text(change, "/Path"))
         .filter(|path| files.contains(path) && !is_disposable(path));
-    if let Some(path) = data.min() {
-        let why = format!(
-            "has written files outside its volumes, such as {path}, and would lose them. If they are data, move them into a volume first"
-        );
-        storage.hazard(Kind::Detach, name, &why);
+
+    let mut places = BTreeMap::<&str, Vec<&str>>::new();
+    for path in data {
+        let directory = path
+            .match_indices('/')
+            .nth(3)
+            .or_else(|| path.rmatch_indices('/').next());
+        // A database is named itself, because one flag accepts all files.
+        let end = directory
+            .filter(|_| !DATABASES.iter().any(|ending| path.ends_with(ending)))
+            .map_or(path.len(), |(at, _)| at + 1);
+        places.entry(&path[..end]).or_default().push(path);
     }
+    if places.is_empty() {
+        return;
+    }
+
+    let mut places = Vec::from_iter(places);
+    places.sort_by_key(|(place, files)| (place.ends_with('/'), Reverse(files.len())));
+    let named = places
+        .iter()
+        .take(MAX_PLACES)
+        .map(|(place, files)| match files[..] {
+            [file] => file.to_owned(),
+            _ => format!("{} files in {place}", files.len()),
+        });
+    let more = (places.len() > MAX_PLACES).then(|| "and more that docker diff lists".to_owned());
+    let why = format!(
+        "would lose what it has written outside its volumes: {}. If that is data, move it into a volume first",
+        named.chain(more).collect::<Vec<_>>().join(", ")
+    );
+    storage.hazard(Kind::Detach, name, &why);
 }
 
 /// Returns whether programs usually write this file again, or never read it.
 fn is_disposable(path: &str) -> bool {
-    const DIRECTORIES: [&str; 8] = [
-        "__pycache__",
-        ".cache",
-        ".npm",
-        "cache",
-        "log",
-        "logs",
-        "temp",
-        "tmp",
-    ];
-    const ENDINGS: [&str; 5] = [".lock", ".log", ".pid", ".pyc", "_history"];
-    below(path, "/etc").is_some()
-        || path.split('/').any(|part| DIRECTORIES.contains(&part))
-        || ENDINGS.iter().any(|ending| path.ends_with(ending))
+    const TREES: &str = "/etc /opt/bitnami /usr/bin /usr/lib /usr/local/bin /usr/local/etc \
+        /usr/local/lib /usr/sbin /usr/share/doc /usr/share/man /var/lib/apt /var/lib/dpkg";
+    const NAMES: &str = "__pycache__ .cache .lesshst .mongodb .npm .viminfo .wget-hsts cache \
+        celerybeat-schedule configstore framework/views log logs node_modules site-packages \
+        staticfiles temp tmp";
+    let directory = format!("{path}/");
+    is_transient(path)
+        || TREES.split(' ').any(|tree| below(path, tree).is_some())
+        || NAMES
+            .split(' ')
+            .any(|name| directory.contains(&format!("/{name}/")))
+        || [".log", ".pyc", "_history"]
+            .iter()
+            .any(|ending| path.ends_with(ending))
 }

@@ -141,3 +141,23 @@ fn a_rehearsal_touches_no_copied_data_or_block_device() {
         .collect();
     assert_eq!(sources, ["nfs", "/dev/dri"]);
 }
+
+#[test]
+fn lost_databases_and_large_directories_are_named_first() {
+    let paths = [
+        "/app/.a",
+        "/app/up/1",
+        "/app/up/2",
+        "/var/z.sqlite",
+        "/root/.viminfo",
+    ];
+    let changes = paths.map(|path| json!({"Path": path, "HasContent": true}));
+    hazards(|storage| {
+        storage.changes("web", &json!({"Changes": changes}));
+        let text = &storage.hazards[0].text;
+        assert!(
+            text.contains(": /var/z.sqlite, 2 files in /app/up/, /app/.a. If"),
+            "{text}"
+        );
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api_types::wire::{DeploymentCheck, Service};
+use shoal_api_types::wire::{DeploymentCheck, Service, ServiceSpec};
 
 use super::{
     checks,
@@ -21,6 +21,14 @@ pub(super) fn homes<'a>(
     let nodes = copied.filter_map(|(_, host)| target.successors.get(host));
     let nodes = nodes.chain(project.with_data.contains(name).then_some(&target.node));
     nodes.map(|node| node.id.as_str()).collect()
+}
+
+/// Constrains `spec` to its only home, because the cluster does not have the data yet.
+pub(super) fn bind(spec: &mut ServiceSpec, homes: &BTreeSet<&str>) {
+    if let [home] = Vec::from_iter(homes)[..] {
+        let placement = spec.task_template.placement.get_or_insert_default();
+        placement.constraints.push(format!("node.id=={home}"));
+    }
 }
 
 /// Checks the projects together, because they compete for the nodes' resources and ports.
@@ -57,11 +65,8 @@ fn request(
         let own = checks::request(target, project, existing);
         request.networks.extend(own.networks);
         for mut service in own.services {
-            // The cluster does not know yet where the data will be.
-            if let [home] = Vec::from_iter(homes(target, project, &service.spec.name))[..] {
-                let placement = service.spec.task_template.placement.get_or_insert_default();
-                placement.constraints.push(format!("node.id=={home}"));
-            }
+            let homes = homes(target, project, &service.spec.name);
+            bind(&mut service.spec, &homes);
             request.services.push(service);
         }
     }

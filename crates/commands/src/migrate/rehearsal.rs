@@ -18,7 +18,7 @@ use shoal_types::{TaskStatus, spec::ContainerOptions};
 
 use super::{
     POLL, decode,
-    fit::homes,
+    fit::{bind, homes},
     plan::Project,
     protocol::{below, is_system},
     refuse,
@@ -50,7 +50,8 @@ pub(super) async fn run(target: &Target<'_>, projects: &mut [Project]) -> Result
                 continue;
             }
 
-            let job = job(spec, &target.origin)?;
+            let mut job = job(spec, &target.origin)?;
+            bind(&mut job, &homes);
             let key = json!(job).to_string();
             if !done.contains_key(&key) {
                 let outcomes = perform(target, &job).await;
@@ -92,6 +93,10 @@ pub(super) async fn run(target: &Target<'_>, projects: &mut [Project]) -> Result
     refuse(problems.iter())
 }
 
+pub(super) fn job_name(origin: &str) -> String {
+    format!("shoal-migrate-{origin}")
+}
+
 /// Returns a job with those settings of `spec` that depend on the node. It has no data or ports.
 pub(super) fn job(spec: &ServiceSpec, origin: &str) -> Result<ServiceSpec> {
     let mut task = spec.task_template.clone();
@@ -118,7 +123,7 @@ pub(super) fn job(spec: &ServiceSpec, origin: &str) -> Result<ServiceSpec> {
     let placement = task.placement.unwrap_or_default();
 
     decode(json!({
-        "Name": format!("shoal-migrate-{origin}"),
+        "Name": job_name(origin),
         "Labels": labels,
         "Mode": {"GlobalJob": {}},
         "TaskTemplate": {

@@ -51,7 +51,8 @@ pub(super) async fn run(
     }
 
     let committed: Vec<String> = entries.iter().map(|entry| entry.project.clone()).collect();
-    let mut services = Vec::new();
+    let job = super::rehearsal::job_name(&target.origin);
+    let mut services = Vec::from_iter(api.service(&job, false).await.ok());
     for name in &args.projects {
         let all = target.services(name).await?.into_iter();
         services.extend(all.filter(|service| committed.contains(name) || target.holds(service)));

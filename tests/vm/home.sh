@@ -46,6 +46,19 @@ table ip router {
 RULES
 }
 
+# provider NAME ADDRESS SERVER: a cloud's 1:1 NAT.
+provider() {
+    router "$1" "$2"
+    ip link set "$1" mtu 1500
+    inside "$1" nft -f - <<RULES
+flush ruleset
+table ip provider {
+    chain inbound { type filter hook prerouting priority 0; ip daddr $2 ip daddr set $3; }
+    chain outbound { type filter hook postrouting priority 0; oifname wan ip saddr set $2; }
+}
+RULES
+}
+
 # power_on NAME ADDRESS [ROUTER]
 power_on() {
     local gateway=203.0.113.254 port=port$RANDOM
@@ -68,6 +81,8 @@ power_on() {
     echo $! >"$WORK/$1/pid"
     disown
     within 300 "$1 is on" grep 'Server listening' "$WORK/$1/log"
+    # With one file for all servers, the emulator translates the program once, and nothing is uploaded.
+    ln "$JOB/debug/shoal" "$WORK/$1/local/bin/"
     on "$1" 'cat /proc/sys/kernel/random/uuid >/run/boot; mount --bind /run/boot /proc/sys/kernel/random/boot_id'
 }
 
@@ -83,7 +98,6 @@ power_cycle() {
 
     power_on "$@"
     mv "$old/root/var/lib/shoal" "$WORK/$1/root/var/lib/"
-    mv "$old"/local/bin/* "$WORK/$1/local/bin/"
     on "$1" 'setsid -f shoal daemon --vxlan-nodes-only >/var/log/shoal.log 2>&1 </dev/null'
 }
 
@@ -94,7 +108,7 @@ both_answer() { [ "$(for _ in $(seq 6); do visit "$1" etc/hostname || break; don
 both_connect_from() {
     [ "$(on vps 'shoal node inspect home nas --format "{{.Status.State}} {{.Status.Addr}}"' | sort -u)" = "ready $1" ]
 }
-deploy() { (cd "$WORK/shop" && shoal deploy); }
+deploy() { (cd "$WORK/shop" && shoal deploy --yes); }
 
 set_up() {
     modprobe wireguard
@@ -116,8 +130,9 @@ CONFIG
     echo "$VPS shop.test" >>/etc/hosts
     router router1 203.0.113.101
     router router2 203.0.113.102
+    provider cloud $SECOND_VPS 192.168.1.20
     power_on vps $VPS
-    power_on vps2 $SECOND_VPS
+    power_on vps2 192.168.1.20 cloud
     power_on home 192.168.1.10 router1
     power_on nas 192.168.1.11 router1
     power_on cabin 192.168.1.10 router2
@@ -155,12 +170,13 @@ two_commands() {
     ok "a large response by HTTPS" large $VPS
     ok "and at a published port" eval "curl -fsS --max-time 120 http://$VPS:8080/large | cmp - $WORK/shop/large"
     ok "doctor at home" on home 'shoal doctor'
+    ok "node add again" shoal node add --no-check root@vps root@home
 }
 
 refusals() {
     refused "a second home" shoal node add root@cabin
     says "different NAT routers"
-    ok "nothing is installed there" test ! -e "$WORK/cabin/local/bin/shoal"
+    ok "no daemon has run there" on cabin 'test ! -e /var/lib/shoal'
     refused "a promotion" shoal node promote home
     says Tailscale
     refused "the end of encryption" shoal swarm update --encrypt=false
@@ -199,8 +215,23 @@ reboots() {
     within 300 "no problem remains" shoal status
 }
 
-[ $# -gt 0 ] || set -- set_up two_commands refusals more_servers new_address closed_port reboots
+unencrypted_swarm() {
+    power_on vps3 203.0.113.3
+    ok "another swarm" shoal node add --name other --no-check root@vps3
+    ok "without encryption" shoal swarm update --encrypt=false
+    ok "a home joins it" shoal node add root@cabin
+    says "All traffic between nodes is encrypted"
+
+    ok "no tasks on the manager" shoal node update --availability pause vps3
+    sed -i '/deploy:/,$d' "$WORK/shop/compose.yaml"
+    sed -i "s/$VPS shop.test/203.0.113.3 shop.test/" /etc/hosts
+    ok "deploy without constraints" deploy
+    ok "the task's node" shoal service ps --format '{{.Node}}' shop_web
+    says cabin
+}
+
+[ $# -gt 0 ] || set -- set_up two_commands refusals more_servers new_address closed_port reboots unencrypted_swarm
 for part; do
     "$part"
-    [ $failed = 0 ] || { tail -n 15 "$WORK"/*/root/var/log/shoal.log; exit 1; }
+    [ $failed = 0 ] || { grep -v ' INFO ' "$WORK"/*/root/var/log/shoal.log | tail -n 20; exit 1; }
 done

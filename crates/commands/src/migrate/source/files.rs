@@ -12,7 +12,10 @@ use shoal_api_types::{
     wire::{DriverConfig, Variable, VariableSpec},
 };
 
-use super::variables::{self, Containers};
+use super::{
+    originals::is_committed,
+    variables::{self, Containers},
+};
 use crate::{
     deploy::{
         after_migration::{build_inputs, source_name},
@@ -110,7 +113,7 @@ fn read(survey: &Survey, name: &str) -> Option<Definition> {
     }
     // A checkout may lack a file that gives nothing to these services.
     sources.env_file.retain(|file| {
-        variables::is_committed(Path::new(file))
+        is_committed(Path::new(file))
             || definition
                 .variables
                 .iter()

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use shoal_types::project_files::{MIGRATED_LABEL, PATH_LABEL};
 
+use super::originals;
 use crate::{
     deploy::paths::{fingerprint, holds_files},
     migrate::protocol::Entry,
@@ -59,16 +60,22 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
             continue;
         }
 
-        let found = known
-            .entry(from.to_owned())
-            .or_insert_with(|| fingerprint(from));
+        let (found, until) = known.entry(from.to_owned()).or_insert_with(|| {
+            (
+                fingerprint(from),
+                originals::until(from).unwrap_or(i64::MIN),
+            )
+        });
         // A checkout may lack what makes the path too large, such as uploads.
         let text = found
             .as_ref()
             .map_or("unknown", |found| &found.text)
             .to_owned();
         labels.insert(CONTENT_LABEL.to_owned(), text);
-        labels.insert(MIGRATED_LABEL.to_owned(), time.to_string());
+        labels.insert(
+            MIGRATED_LABEL.to_owned(),
+            i64::min(time, *until).to_string(),
+        );
     }
     all
 }

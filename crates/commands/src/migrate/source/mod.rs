@@ -10,6 +10,7 @@ mod fingerprints;
 mod firewall;
 mod images;
 mod journal;
+mod originals;
 mod secrets;
 mod survey;
 mod variables;

@@ -3,9 +3,6 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    fs,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
 };
 
 use serde_json::Value;
@@ -15,6 +12,7 @@ use shoal_types::{
     variable::{MAX_VALUE, is_name},
 };
 
+use super::originals::is_committed;
 use crate::{
     json::text,
     migrate::protocol::{below, fields, is_running, items},
@@ -398,27 +396,4 @@ pub(super) fn to_store(
             restore: String::new(),
         })
         .collect()
-}
-
-/// Returns whether Git tracks the file as it is, so that every checkout has it. The index is read
-/// directly, because `git` would run the repository's programs as root.
-pub(super) fn is_committed(path: &Path) -> bool {
-    let found = path.ancestors().find_map(|root| {
-        let index = input_files::read_bytes(&root.join(".git/index")).ok()?;
-        let (name, file) = (
-            path.strip_prefix(root).ok()?.to_str()?,
-            fs::metadata(path).ok()?,
-        );
-        let (time, size) = (
-            u32::try_from(file.mtime()).ok()?,
-            u32::try_from(file.len()).ok()?,
-        );
-        // An entry has the file's time at byte 8, its size at 36, and its name at 62.
-        Some(index.windows(63 + name.len()).any(|entry| {
-            entry[8..12] == time.to_be_bytes()
-                && entry[36..40] == size.to_be_bytes()
-                && entry[62..].strip_suffix(&[0]) == Some(name.as_bytes())
-        }))
-    });
-    found == Some(true)
 }

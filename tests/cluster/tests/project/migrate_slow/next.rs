@@ -6,6 +6,8 @@ use super::{Docker, FILES, MIGRATE, compare::Contents, inserts, sh};
 
 /// Starts the project with files and variables that no checkout has.
 const START: &str = r"cd /srv/api; export PIN=1234
+    touch -d @1000000000 src/index.php; git init -q; git --git-dir=.git add src
+    echo live >src/.htaccess; touch -d @1100000000 src/.htaccess
     printf 'DB_PASSWORD=hunter2\nDOMAIN=example.com\nAPP_KEY=outdated\n' >prod.env
     printf 'COLOUR=red\nEMPTY=\nCOMPOSE_PROJECT_NAME=api\n' >.env; echo TOKEN=t0ken >web.env; echo r00t >root.txt; chmod 600 root.txt
     APP_KEY='k3y $x' PG_VERSION=15 DB_PORT=5432 NAP=999999 DOCKER_BUILDKIT=0 docker-compose --project-directory . \
@@ -32,6 +34,7 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
         servers,
         &format!("shoal node add root@node1; cp -r {FILES}/shop .; cp -r {FILES}/api checkout"),
     );
+    sh(servers, "echo live >checkout/src/.htaccess");
     let before =
         ["api-db-1", "api-web-1", "memory"].map(|name| Contents::in_docker(server, name).variables);
     let load = inserts(servers, 5432);
@@ -62,6 +65,11 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
 
     let web = |script: &str| sh(servers, &format!("shoal exec api_web.1 sh -ec '{script}'"));
     web("echo 4 >/src/upload");
+    let refuses = |change: &str, reason: &str| {
+        let script = &format!("cd checkout; {change}; {printed} --yes");
+        let refusal = servers.try_sh(script).refusal(script);
+        assert!(refusal.contains(reason), "{refusal}");
+    };
     let edit =
         "echo new | tee src/index.php conf/site.conf; echo 'RUN echo new >/built' >>web/Dockerfile";
     eprintln!(
@@ -78,5 +86,9 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
     );
     let last = tasks();
     assert_eq!((&last[0], &last[2]), (&first[0], &first[2]));
+
+    // The server's version is older than the containers, but Git lacks it.
+    refuses("echo stale >src/.htaccess", ".htaccess");
+    assert_eq!(web("cat /src/.htaccess"), "live");
     load.wait_for_progress("the deployments");
 }

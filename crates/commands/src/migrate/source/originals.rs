@@ -1,0 +1,152 @@
+//! Tells the files that the user has put on the Docker host from those that may exist only there.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Metadata},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use crate::stack::compose::input_files;
+
+/// The time and size of each file that Git tracks. The index is read directly, because `git` would
+/// run the repository's programs as root.
+struct Index(BTreeMap<PathBuf, (i64, u64)>);
+
+impl Index {
+    fn around(path: &Path) -> Self {
+        let found = path.ancestors().find_map(|root| {
+            let index = input_files::read_bytes(&root.join(".git/index")).ok()?;
+            // Entries follow a header of 12 bytes, and are padded to multiples of 8.
+            let entries = (12..index.len())
+                .step_by(8)
+                .filter_map(|at| entry(&index[at..]));
+            Some(
+                entries
+                    .map(|(name, facts)| (root.join(name), facts))
+                    .collect::<BTreeMap<_, _>>(),
+            )
+        });
+        Self(found.unwrap_or_default())
+    }
+
+    fn has(&self, path: &Path, file: &Metadata) -> bool {
+        self.0.get(path) == Some(&(file.mtime(), file.len()))
+    }
+}
+
+/// An entry has the file's time at byte 8, its size at 36, and the length of its name at 60.
+fn entry(bytes: &[u8]) -> Option<(&str, (i64, u64))> {
+    let (head, rest) = bytes.split_at_checked(62)?;
+    let number =
+        |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+    let name = std::ffi::CStr::from_bytes_until_nul(rest)
+        .ok()?
+        .to_str()
+        .ok()?;
+    let length = usize::from(u16::from_be_bytes([head[60], head[61]]));
+    (name.len() == length).then(|| (name, (i64::from(number(8)), u64::from(number(36)))))
+}
+
+/// Returns whether Git tracks the file as it is, so that every checkout has it.
+pub(super) fn is_committed(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| Index::around(path).has(path, &file))
+}
+
+/// Returns the Unix time up to which all files below `top` are the user's: Git tracks them as they
+/// are, or they were copied to the host together with the directory that contains `top`.
+pub(super) fn until(top: &Path) -> io::Result<i64> {
+    let index = Index::around(top);
+    let copied = top
+        .parent()
+        .and_then(|parent| parent.metadata().ok()?.created().ok());
+
+    let (mut time, mut pending) = (i64::MAX, vec![(top.to_owned(), fs::metadata(top)?)]);
+    while let Some((path, file)) = pending.pop() {
+        if file.is_dir() {
+            for child in fs::read_dir(&path)? {
+                let child = child?;
+                if child.file_name() != ".git" {
+                    pending.push((child.path(), child.metadata()?));
+                }
+            }
+            continue;
+        }
+
+        let delay = copied.and_then(|copied| file.modified().ok()?.duration_since(copied).ok());
+        if delay.is_none_or(|delay| delay.as_secs() > 0) && !index.has(&path, &file) {
+            time = time.min(file.mtime().saturating_sub(1));
+        }
+    }
+    Ok(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use super::*;
+
+    fn write(path: &Path, time: SystemTime) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let file = fs::File::create(path).unwrap();
+        file.set_len(1).unwrap();
+        file.set_modified(time).unwrap();
+    }
+
+    fn at(seconds: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    fn checkout(names: &[&str]) -> tempfile::TempDir {
+        let (root, mut index) = (tempfile::tempdir().unwrap(), vec![0_u8; 12]);
+        for name in names {
+            write(&root.path().join(name), at(100));
+            let mut bytes = vec![0_u8; 62];
+            (bytes[11], bytes[39], bytes[61]) = (100, 1, u8::try_from(name.len()).unwrap());
+            bytes.extend(name.bytes());
+            bytes.resize((bytes.len() + 1).next_multiple_of(8), 0);
+            index.extend(bytes);
+        }
+        fs::create_dir(root.path().join(".git")).unwrap();
+        fs::write(root.path().join(".git/index"), index).unwrap();
+        root
+    }
+
+    #[test]
+    fn an_env_file_is_committed_only_if_tracked_and_unmodified() {
+        let root = checkout(&[".env.example", "ops/web.env", "prod.env"]);
+        write(&root.path().join(".env"), at(100));
+        write(&root.path().join("prod.env"), at(101));
+
+        let found =
+            ["ops/web.env", ".env", "prod.env"].map(|name| is_committed(&root.path().join(name)));
+        assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
+    fn a_modified_or_untracked_file_is_protected_at_any_age() {
+        let root = checkout(&["src/config.php", "src/index.php"]);
+        let top = root.path().join("src");
+        assert_eq!(until(&top).unwrap(), i64::MAX);
+
+        write(&top.join("config.php"), at(200));
+        assert_eq!(until(&top).unwrap(), 199);
+        write(&top.join("plugins/unpacked.php"), at(50));
+        assert_eq!(until(&top).unwrap(), 49);
+    }
+
+    #[test]
+    fn without_git_only_the_first_copy_is_replaceable() {
+        let root = tempfile::tempdir().unwrap();
+        let top = root.path().join("src");
+        // Some filesystems record no creation times.
+        if let Ok(copied) = root.path().metadata().unwrap().created() {
+            write(&top.join("a"), copied);
+            write(&top.join("b"), copied + Duration::from_secs(2));
+            let first = top.join("a").metadata().unwrap().mtime();
+            assert_eq!(until(&top).unwrap(), first + 1);
+        }
+    }
+}

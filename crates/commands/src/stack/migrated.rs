@@ -38,17 +38,21 @@ pub(crate) const WORKERS_LABEL: &str = "shoal-stack.migrated-workers";
 
 /// Describes the files at a path, without their owners and times, which differ between checkouts.
 pub(crate) struct Fingerprint {
-    /// The number of files, a colon, and a digest.
+    /// The digests of the files' names, separated by dots, then a colon and a digest of everything.
     pub(crate) text: String,
     /// The time of the last change, in seconds and nanoseconds.
     pub(crate) changed: (i64, i64),
 }
 
-fn file_count(fingerprint: &str) -> usize {
-    fingerprint
-        .split_once(':')
-        .and_then(|(count, _)| count.parse().ok())
-        .unwrap_or(usize::MAX)
+impl Fingerprint {
+    /// Returns whether the path is known to have every file name of the fingerprint `other`.
+    fn covers(&self, other: &str) -> bool {
+        other.split_once(':').is_some_and(|(names, _)| {
+            names
+                .split_terminator('.')
+                .all(|name| self.text.split(['.', ':']).any(|own| own == name))
+        })
+    }
 }
 
 pub(crate) fn selects_workers(constraint: &str) -> bool {
@@ -244,8 +248,8 @@ pub(crate) fn keep_in_project(
                     .push(notice(&format!("{stack}_{key}"), &mount.source, old)),
                 Some(local) if copied == Some(&local.text) => {}
                 Some(local) => {
-                    if copied.is_some_and(|text| file_count(&local.text) < file_count(text)) {
-                        report.mount_problem(key, &mount.target, "would lose migrated files that this machine lacks. Copy them from the Docker host, or confirm with the top-level key x-shoal-mounts: {PATH: files}");
+                    if copied.is_some_and(|text| !local.covers(text)) {
+                        report.mount_problem(key, &mount.target, "may lose migrated files that this machine lacks. Copy them from the Docker host, or confirm with the top-level key x-shoal-mounts: {PATH: files}");
                     }
                     continue;
                 }
@@ -267,5 +271,33 @@ pub(crate) fn keep_in_project(
                 .name
                 .clone_from(&old.source);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::deploy::paths::fingerprint;
+
+    #[test]
+    fn a_checkout_needs_every_migrated_name() {
+        let of = |names: std::ops::Range<u32>, text: &str| {
+            let root = tempfile::tempdir().unwrap();
+            for name in names {
+                std::fs::write(root.path().join(name.to_string()), text).unwrap();
+            }
+            fingerprint(root.path()).unwrap()
+        };
+
+        for (server, local, expected) in [
+            (0..0, 0..2, true),
+            (0..2, 0..3, true),
+            (0..2, 1..3, false),
+            (0..2, 1..9, false),
+            (0..201, 0..201, true),
+            (0..201, 1..202, false),
+        ] {
+            assert_eq!(of(local, "new").covers(&of(server, "old").text), expected);
+        }
+        assert!(!of(0..2, "new").covers("unknown"));
     }
 }

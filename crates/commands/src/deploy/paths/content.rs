@@ -34,6 +34,8 @@ const PLACEHOLDERS: [&str; 7] = [
 /// The number of entries that a guess is based on.
 const SURVEYED_ENTRIES: usize = 1000;
 const SAMPLED_FILES: usize = 100;
+/// A fingerprint is stored in a label, so more names than this share one digest.
+const MAX_NAMES: usize = 200;
 const MAX_ENTRIES: usize = 200_000;
 
 /// Looks at the entries nearest to `path`. [`Content::read`] reports the errors.
@@ -104,7 +106,19 @@ pub(crate) fn fingerprint(path: &Path) -> Option<Fingerprint> {
             io::copy(&mut platform::open_regular_file(source).ok()?, &mut out).ok()?;
         }
     }
-    let text = format!("{}:{}", content.files, out.finish().1.hex());
+
+    let short = |text: &str| Digest::of(text.as_bytes()).hex()[..8].to_owned();
+    let files = content
+        .entries
+        .iter()
+        .filter(|entry| !entry.header.entry_type().is_dir());
+    let mut names: Vec<_> = files
+        .map(|entry| short(&entry.name.to_string_lossy()))
+        .collect();
+    if names.len() > MAX_NAMES {
+        names = vec![short(&names.concat())];
+    }
+    let text = format!("{}:{}", names.join("."), out.finish().1.hex());
     Some(Fingerprint { text, changed })
 }
 

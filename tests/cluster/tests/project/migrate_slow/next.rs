@@ -70,6 +70,9 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
         let refusal = servers.try_sh(script).refusal(script);
         assert!(refusal.contains(reason), "{refusal}");
     };
+    refuses("mv conf/site.conf conf/other.conf", "lose migrated files");
+    sh(servers, "cd checkout; mv conf/other.conf conf/site.conf");
+
     let edit =
         "echo new | tee src/index.php conf/site.conf; echo 'RUN echo new >/built' >>web/Dockerfile";
     eprintln!(

@@ -238,3 +238,46 @@ pub(super) fn check(
     );
     CliError::all(errors)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::stack::compose::{Sources, load_project};
+
+    #[test]
+    fn only_the_migrated_source_of_a_secret_may_be_missing() {
+        let task = json!({"ContainerSpec": {"Secrets": [{"File": {"Name": "key"}}]}});
+        let mut existing = Existing {
+            services: from_value(json!([{"Spec": {"Name": "s_web", "TaskTemplate": task}}]))
+                .unwrap(),
+            secrets: from_value(json!([{"Spec": {"Name": "s_key"}}])).unwrap(),
+            ..Existing::default()
+        };
+        let record = Record {
+            sources: vec!["key.txt".to_owned()],
+            ..Record::default()
+        };
+        record.store(&mut existing.services[0].spec);
+
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("compose.yaml");
+        for (source, is_kept) in [("./key.txt", true), ("./typo.txt", false)] {
+            let project = json!({
+                "services": {"web": {"image": "app", "secrets": ["key"]}},
+                "secrets": {"key": {"file": source}},
+            });
+            std::fs::write(&file, format!("{project:#}")).unwrap();
+            let mut loaded = load_project(&Sources::of(&file), Some("s")).unwrap();
+
+            reuse(
+                &mut loaded,
+                &Stack("s"),
+                &existing,
+                images::Options::default(),
+            );
+            assert_eq!(loaded.project.secrets["key"].external.external, is_kept);
+        }
+    }
+}

@@ -247,6 +247,12 @@ async fn adapt(target: &Target<'_>, project: &mut Project, file: &Value) -> Resu
     Ok(())
 }
 
+/// Marks a variable whose value deployments can read.
+pub(super) fn variable_name(change: &VariableChange) -> String {
+    let mark = if change.spec.is_plain { " (plain)" } else { "" };
+    format!("{}{mark}", change.spec.name)
+}
+
 impl Plan {
     pub(super) fn names(&self) -> Vec<String> {
         self.projects
@@ -346,17 +352,7 @@ impl Plan {
                     .iter()
                     .map(|config| format!("  config {}", config.name)),
             );
-            let names: BTreeSet<_> = project
-                .variables
-                .iter()
-                .map(|VariableChange { spec, .. }| {
-                    format!(
-                        "{}{}",
-                        spec.name,
-                        if spec.is_plain { " (plain)" } else { "" }
-                    )
-                })
-                .collect();
+            let names: BTreeSet<_> = project.variables.iter().map(variable_name).collect();
             if !names.is_empty() {
                 lines.push(format!(
                     "  stored variables {} (change them with shoal project env set)",

@@ -317,6 +317,53 @@ mod tests {
 ";
 
     #[test]
+    fn the_plan_marks_a_password_in_a_command_as_plain() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("compose.yaml");
+        fs::write(
+            &file,
+            "services: {web: {image: app, command: 'run $DB_PASS', environment: [KEY=$APP_KEY]}}",
+        )
+        .unwrap();
+        fs::write(root.path().join(".env"), "APP_KEY=k\nDB_PASS=p").unwrap();
+
+        let loaded = compose::load_project(&Sources::of(&file), Some("s")).unwrap();
+        let stored = variables::to_store(&loaded, &[], &Containers::new());
+        let names: Vec<_> = stored.iter().map(plan::variable_name).collect();
+        assert_eq!(names, ["APP_KEY", "DB_PASS (plain)"]);
+    }
+
+    #[test]
+    fn build_settings_that_are_newer_than_the_image_do_not_count_as_built() {
+        let root = tempfile::tempdir().unwrap();
+        let (context, file) = (root.path().join("app"), root.path().join("compose.yaml"));
+        fs::create_dir(&context).unwrap();
+        fs::write(context.join("Dockerfile"), "FROM scratch").unwrap();
+        let changed = fingerprint(&context).unwrap().changed;
+        while fingerprint(&file).is_none_or(|found| found.changed <= changed) {
+            fs::write(
+                &file,
+                "services: {a: {build: ./app}, b: {build: {context: ./app, args: [V=2]}}}",
+            )
+            .unwrap();
+        }
+
+        let sources = Sources::of(&file);
+        let loaded = compose::load_project(&sources, Some("s")).unwrap();
+        let built = |(seconds, nanos): (i64, i64)| {
+            let time = jiff::Timestamp::new(seconds, nanos.try_into().unwrap()).unwrap();
+            let image = json!({"Created": time.to_string()});
+            ["a", "b"].map(|key| {
+                written(&loaded, &sources, &loaded.project.services.0[key], &image)
+                    .build
+                    .is_some()
+            })
+        };
+        assert_eq!(built(changed), [true, false]);
+        assert_eq!(built(fingerprint(&file).unwrap().changed), [true, true]);
+    }
+
+    #[test]
     fn the_command_and_the_variables_reproduce_the_containers() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("ops")).unwrap();

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
+    output::printable,
     stack::{
         changes::mounts,
         compose::{
@@ -187,8 +188,30 @@ pub(super) fn reuse(
     }
 }
 
-/// Completes `hazards`, and fails if migrated data or variables would be lost. `--yes` does not
-/// accept that, because the usual cause is a Compose file that the command lacks.
+fn record_of(hazard: &Hazard, existing: &Existing) -> Option<Record> {
+    Record::of(&existing.service(&hazard.service)?.spec)
+}
+
+fn exposes_migrated(hazard: &Hazard, existing: &Existing) -> bool {
+    hazard.kind == Kind::Expose && record_of(hazard, existing).is_some()
+}
+
+fn refusal(hazard: &Hazard, existing: &Existing) -> CliError {
+    let record = record_of(hazard, existing).unwrap_or_default();
+    let advice = match record.advice.as_str() {
+        "" => "with the same files",
+        advice => advice,
+    };
+    CliError::message(format!(
+        "{}. If that is intended, pass {}. Otherwise deploy this migrated service {}",
+        hazard.text,
+        safety::flag(hazard),
+        printable::one_line(advice)
+    ))
+}
+
+/// Completes `hazards`, and fails if a migrated service would lose data, variables or protection.
+/// `--yes` does not accept that, because the usual cause is a Compose file that the command lacks.
 pub(super) fn check(
     args: &DeployArgs,
     desired: &Desired,
@@ -226,10 +249,12 @@ pub(super) fn check(
 
     let is_unattended = !args.consent.confirmation.is_interactive() && !args.consent.preview.plan;
     let refused = hazards.iter().filter(|hazard| {
-        is_unattended && guarded.contains(&hazard.id) && !args.safety.accepts(hazard)
+        is_unattended
+            && (guarded.contains(&hazard.id) || exposes_migrated(hazard, existing))
+            && !args.safety.accepts(hazard)
     });
     let refused = refused.filter(|hazard| !args.carry_data || hazard.carry.is_none());
-    let mut errors: Vec<_> = refused.map(|hazard| CliError::message(format!("{}. That data was migrated from Docker: deploy with the same files. If the change is intended, pass {}", hazard.text, safety::flag(hazard)))).collect();
+    let mut errors: Vec<_> = refused.map(|hazard| refusal(hazard, existing)).collect();
     errors.extend(
         record::check_variables(desired, existing, &args.unset, |_, key| {
             format!("pass --unset {key}")
@@ -279,5 +304,27 @@ mod tests {
             );
             assert_eq!(loaded.project.secrets["key"].external.external, is_kept);
         }
+    }
+
+    #[test]
+    fn exposing_a_migrated_service_is_refused_with_the_recorded_command() {
+        let mut existing = Existing {
+            services: from_value(json!([{"Spec": {"Name": "s_db"}}])).unwrap(),
+            ..Existing::default()
+        };
+        let hazard = Hazard::new(Kind::Expose, "s_db:5432", "s_db", "open");
+        assert!(!exposes_migrated(&hazard, &existing));
+
+        let record = Record {
+            advice: "-f prod.yaml".to_owned(),
+            ..Record::default()
+        };
+        record.store(&mut existing.services[0].spec);
+        assert!(exposes_migrated(&hazard, &existing));
+        assert!(
+            refusal(&hazard, &existing)
+                .to_string()
+                .contains("-f prod.yaml")
+        );
     }
 }

@@ -116,6 +116,7 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
         let record = Record {
             inherited: inherited.collect(),
             is_original: true,
+            advice: project.entry.advice.clone(),
             sources: written
                 .map(|written| written.sources.clone())
                 .unwrap_or_default(),

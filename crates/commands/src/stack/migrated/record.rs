@@ -44,6 +44,8 @@ pub(crate) struct Record {
     pub(crate) sources: Vec<String>,
     /// A digest of the inputs from which Docker has built its image.
     pub(crate) build: Option<String>,
+    /// How the migration said to deploy changes, if it knew the files.
+    pub(crate) advice: String,
 }
 
 impl Record {

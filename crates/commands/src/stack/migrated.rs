@@ -30,6 +30,8 @@ pub(crate) const FROM_LABEL: &str = "shoal.migrated.from";
 pub(crate) const OWN_LABEL: &str = "shoal.migrated.own";
 /// The [`Fingerprint::text`] of the copied path, if the project may ship it.
 pub(crate) const CONTENT_LABEL: &str = "shoal.migrated.content";
+/// The Unix time of the last edit of that path on the Docker host.
+pub(crate) const EDITED_LABEL: &str = "shoal.migrated.edited";
 /// Marks a service from Swarm that has copied data. The value is its added constraint, if any.
 pub(crate) const PLACEMENT_LABEL: &str = "shoal-stack.migrated-placement";
 
@@ -45,6 +47,10 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
+    fn predates(&self, time: &str) -> bool {
+        time.parse::<i64>().is_ok_and(|time| self.changed.0 < time)
+    }
+
     /// Returns whether the path is known to have every file name of the fingerprint `other`.
     fn covers(&self, other: &str) -> bool {
         other.split_once(':').is_some_and(|(names, _)| {
@@ -250,6 +256,14 @@ pub(crate) fn keep_in_project(
                 Some(local) => {
                     if copied.is_some_and(|text| !local.covers(text)) {
                         report.mount_problem(key, &mount.target, "may lose migrated files that this machine lacks. Copy them from the Docker host, or confirm with the top-level key x-shoal-mounts: {PATH: files}");
+                    } else if kept
+                        .labels
+                        .get(EDITED_LABEL)
+                        .is_some_and(|time| local.predates(time))
+                    {
+                        report.mount_problem(key, &mount.target, "conflicts with the migrated version, which is newer or was edited on the Docker host. Copy it from there, or replace it with the top-level key x-shoal-mounts: {PATH: files}");
+                    } else {
+                        report.notices.push(format!("{} replaces the server's version in {stack}_{key}. Volume {} keeps that version", mount.source, old.source));
                     }
                     continue;
                 }
@@ -299,5 +313,17 @@ mod tests {
             assert_eq!(of(local, "new").covers(&of(server, "old").text), expected);
         }
         assert!(!of(0..2, "new").covers("unknown"));
+    }
+
+    #[test]
+    fn only_an_older_copy_conflicts() {
+        let local = super::Fingerprint {
+            text: String::new(),
+            changed: (100, 0),
+        };
+        assert_eq!(
+            ["99", "100", "101"].map(|time| local.predates(time)),
+            [false, false, true]
+        );
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     migrate::protocol::Entry,
     stack::{
         changes,
-        migrated::{CONTENT_LABEL, FROM_LABEL, OWN_LABEL},
+        migrated::{CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL},
     },
 };
 
@@ -60,10 +60,11 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
             continue;
         }
 
-        let (found, until) = known.entry(from.to_owned()).or_insert_with(|| {
+        let (found, until, edited) = known.entry(from.to_owned()).or_insert_with(|| {
             (
                 fingerprint(from),
                 originals::until(from).unwrap_or(i64::MIN),
+                originals::last_edit(from).unwrap_or(i64::MAX),
             )
         });
         // A checkout may lack what makes the path too large, such as uploads.
@@ -72,6 +73,9 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
             .map_or("unknown", |found| &found.text)
             .to_owned();
         labels.insert(CONTENT_LABEL.to_owned(), text);
+        if !labels.contains_key(PATH_LABEL) {
+            labels.insert(EDITED_LABEL.to_owned(), edited.to_string());
+        }
         labels.insert(
             MIGRATED_LABEL.to_owned(),
             i64::min(time, *until).to_string(),

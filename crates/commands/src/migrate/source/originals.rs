@@ -62,7 +62,32 @@ pub(super) fn until(top: &Path) -> io::Result<i64> {
         .parent()
         .and_then(|parent| parent.metadata().ok()?.created().ok());
 
-    let (mut time, mut pending) = (i64::MAX, vec![(top.to_owned(), fs::metadata(top)?)]);
+    let mut time = i64::MAX;
+    visit(top, |path, file| {
+        let delay = copied.and_then(|copied| file.modified().ok()?.duration_since(copied).ok());
+        if delay.is_none_or(|delay| delay.as_secs() > 0) && !index.has(path, file) {
+            time = time.min(file.mtime().saturating_sub(1));
+        }
+    })?;
+    Ok(time)
+}
+
+/// Returns the Unix time of the last edit below `top`, or the maximum if Git proves an edit that
+/// no other checkout has. Only the size proves that, because copying a checkout changes its times.
+pub(super) fn last_edit(top: &Path) -> io::Result<i64> {
+    let (index, mut time) = (Index::around(top), 0_i64);
+    visit(top, |path, file| {
+        let is_modified = index
+            .0
+            .get(path)
+            .is_some_and(|(_, size)| *size != file.len());
+        time = time.max(if is_modified { i64::MAX } else { file.mtime() });
+    })?;
+    Ok(time)
+}
+
+fn visit(top: &Path, mut each_file: impl FnMut(&Path, &Metadata)) -> io::Result<()> {
+    let mut pending = vec![(top.to_owned(), fs::metadata(top)?)];
     while let Some((path, file)) = pending.pop() {
         if file.is_dir() {
             for child in fs::read_dir(&path)? {
@@ -71,15 +96,11 @@ pub(super) fn until(top: &Path) -> io::Result<i64> {
                     pending.push((child.path(), child.metadata()?));
                 }
             }
-            continue;
-        }
-
-        let delay = copied.and_then(|copied| file.modified().ok()?.duration_since(copied).ok());
-        if delay.is_none_or(|delay| delay.as_secs() > 0) && !index.has(&path, &file) {
-            time = time.min(file.mtime().saturating_sub(1));
+        } else {
+            each_file(&path, &file);
         }
     }
-    Ok(time)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -148,5 +169,16 @@ mod tests {
             let first = top.join("a").metadata().unwrap().mtime();
             assert_eq!(until(&top).unwrap(), first + 1);
         }
+    }
+
+    #[test]
+    fn an_uncommitted_edit_is_newer_than_any_checkout() {
+        let root = checkout(&["app.conf"]);
+        let file = root.path().join("app.conf");
+        write(&file, at(200));
+        assert_eq!(last_edit(&file).unwrap(), 200);
+
+        fs::write(&file, "fixed").unwrap();
+        assert_eq!(last_edit(&file).unwrap(), i64::MAX);
     }
 }

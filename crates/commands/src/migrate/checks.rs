@@ -267,8 +267,15 @@ pub(super) async fn check_volumes(
                 needed += if space.exists { 0 } else { bytes };
             }
             _ => {
+                let mut stacks = plan.projects.iter().map(|project| &project.entry.project);
+                let remedy = match stacks.find(|stack| name.starts_with(&format!("{stack}_"))) {
+                    Some(stack) => format!(
+                        "shoal stack rm --volumes {stack} deletes that stack with ALL its volumes and stored variables, including the writes made in the cluster"
+                    ),
+                    None => format!("run shoal volume rm {name} on the node that has it"),
+                };
                 plan.problems.insert(format!(
-                    "the cluster already has a volume {name}, which is never overwritten. If you do not need it, run on its node: shoal volume rm {name}"
+                    "the cluster already has a volume {name}, which is never overwritten. If you do not need it, {remedy}"
                 ));
             }
         }

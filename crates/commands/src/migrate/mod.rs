@@ -26,6 +26,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod variables;
 
 use std::{path::PathBuf, time::Duration};
 

@@ -79,6 +79,9 @@ pub(super) struct Entry {
     /// Says how to deploy the project from now on.
     #[serde(default)]
     pub(super) advice: String,
+    /// The IDs of the variables that the migration has stored.
+    #[serde(default)]
+    pub(super) variables: Vec<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

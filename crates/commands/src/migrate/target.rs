@@ -8,10 +8,7 @@ use std::{
 use shoal_api_types::{
     client::{DataKind, Filters},
     convert::options,
-    wire::{
-        Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec,
-        VariableUpdate,
-    },
+    wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec},
 };
 use shoal_image_name::digest::Digest;
 
@@ -22,6 +19,7 @@ use super::{
     plan::Project,
     protocol::{Entry, Request, SecretSource, Survey},
     swarm::placement::NodeLabels,
+    variables,
 };
 use crate::{
     error::{CliError, Result},
@@ -149,7 +147,6 @@ impl<'a> Target<'a> {
             }
         }
 
-        self.store_variables(project).await?;
         for spec in &mut project.configs {
             if let Some(source) = project.config_sources.get(&spec.name) {
                 spec.data = decode(host.ask(&Request::ReadSecret(source.clone())).await?)?;
@@ -187,12 +184,17 @@ impl<'a> Target<'a> {
 
         let mut earlier = self.services(&project.entry.project).await?;
         earlier.retain(|service| self.holds(service));
+        project.entry.variables = variables::store(self.session, project, &earlier).await?;
         for start in &mut project.entry.starts {
             start.spec = Submission::new(None, start.spec.clone()).bind(|kind, name| {
                 let found = ids.iter().find(|other| other.0 == kind && other.1 == name);
                 found.map(|other| other.2.clone())
             });
-            let spec = held(&start.spec, &self.origin);
+            let mut spec = held(&start.spec, &self.origin);
+            spec.labels.insert(
+                variables::LABEL.to_owned(),
+                project.entry.variables.join(","),
+            );
             let auth = service::registry_auth(self.session, &spec, self.with_registry_auth)?;
             let warnings = match earlier.iter().position(|old| old.spec.name == spec.name) {
                 Some(index) => {
@@ -208,32 +210,6 @@ impl<'a> Target<'a> {
         for obsolete in earlier {
             api.remove_service(&obsolete.id).await?;
         }
-        Ok(())
-    }
-
-    async fn store_variables(&self, project: &Project) -> Result {
-        let (api, stack) = (&self.session.api, &project.entry.project);
-        if project.variables.is_empty() {
-            return Ok(());
-        }
-
-        let update = VariableUpdate {
-            changes: project.variables.clone(),
-        };
-        let (before, after) = (
-            api.variables(stack).await?,
-            api.check_variables(stack, &update).await?,
-        );
-        if let Some(old) = before
-            .iter()
-            .find(|old| after.iter().all(|new| new.id != old.id))
-        {
-            return Err(CliError::message(format!(
-                "the cluster already has a different variable {} for {stack}, which is never overwritten. Remove it with shoal project env unset",
-                old.spec.name
-            )));
-        }
-        api.update_variables(stack, &update).await?;
         Ok(())
     }
 

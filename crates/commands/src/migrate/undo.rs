@@ -8,6 +8,7 @@ use super::{
     protocol::{Entry, Request, Survey, is_running},
     show,
     target::Target,
+    variables,
 };
 use crate::{
     error::{CliError, Result},
@@ -72,11 +73,25 @@ pub(super) async fn run(
             "there is no migration from {old} to undo"
         )));
     }
+
+    let mut stored = variables::recorded(&services);
+    stored.extend(
+        entries
+            .iter()
+            .flat_map(|entry| &entry.variables)
+            .map(String::as_str),
+    );
+    if !stored.is_empty() {
+        lines.push("Remove the variables that the migration has stored".to_owned());
+    }
     show("undo the migration", &lines)?;
     if !confirm(args)? {
         return Ok(());
     }
 
+    for name in &args.projects {
+        variables::remove(target.session, name, &stored).await?;
+    }
     for service in &services {
         api.remove_service(&service.id).await?;
     }

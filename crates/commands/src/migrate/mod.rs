@@ -136,26 +136,22 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
     let mut interrupted = Plan::default();
     for entry in entries {
         let name = &entry.project;
-        if !phase::remaining(entry.state).is_empty() {
-            interrupted.projects.push(Project {
-                entry,
-                ..Project::default()
-            });
-        } else if survey
-            .containers_of(name)
-            .into_iter()
-            .any(protocol::is_running)
-            || target.services(name).await?.is_empty()
-        {
-            return Err(CliError::message(format!(
-                "{name} was migrated earlier, but now runs in Docker or is missing from the cluster. To return it to Docker: shoal migrate --undo {} {name}",
-                args.source
-            )));
-        } else {
+        if phase::remaining(entry.state).is_empty() {
+            let in_docker = survey
+                .containers_of(name)
+                .into_iter()
+                .any(protocol::is_running);
+            let in_cluster = !target.services(name).await?.is_empty();
+            check_migrated(name, &args.source, in_docker, in_cluster)?;
             output::write(format!(
                 "{name} has already been migrated\n{}",
                 definition::advice(&entry)
             ))?;
+        } else {
+            interrupted.projects.push(Project {
+                entry,
+                ..Project::default()
+            });
         }
     }
 
@@ -194,6 +190,19 @@ pub(crate) async fn run(session: &Session, args: &MigrateArgs) -> Result {
         host.remove_helper().await;
     }
     Ok(())
+}
+
+/// Fails unless a project that was migrated earlier is only in the cluster.
+fn check_migrated(name: &str, source: &str, in_docker: bool, in_cluster: bool) -> Result {
+    let problem = match (in_docker, in_cluster) {
+(false, true) => return Ok(()),
+(true, true) => format!("also runs in Docker again, with its old data. Stop that copy on the Docker host: docker compose -p {name} stop"),
+(true, false) => "now runs only in Docker. To continue in the cluster, stop Docker's copy and deploy it again.".to_owned(),
+(false, false) => "is missing from the cluster. To continue there, deploy it again.".to_owned(),
+};
+    Err(CliError::message(format!(
+        "{name} was migrated earlier, but {problem}\nTo return to Docker instead, WITHOUT the writes made in the cluster: shoal migrate --undo {source} {name}"
+    )))
 }
 
 async fn execute(

@@ -190,3 +190,12 @@ fn a_copied_bind_volume_stays_ordinary_in_later_deployments() {
         stack::changes::mounts(&existing.services[0].spec)
     );
 }
+
+#[test]
+fn a_second_copy_in_docker_is_told_from_a_missing_stack() {
+    let check = |in_docker, in_cluster| super::check_migrated("shop", "old", in_docker, in_cluster);
+    check(false, true).unwrap();
+    for (runs, advice) in [(true, "compose -p shop stop"), (false, "is missing")] {
+        assert!(check(runs, runs).unwrap_err().to_string().contains(advice));
+    }
+}

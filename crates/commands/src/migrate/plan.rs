@@ -247,6 +247,11 @@ async fn adapt(target: &Target<'_>, project: &mut Project, file: &Value) -> Resu
     Ok(())
 }
 
+const PLAIN_NOTE: [&str; 2] = [
+    "    Anyone who may deploy the project, also with a token, can read a plain variable: shoal project env ls prints it.",
+    "    To hide a password, first list it under environment, write $$NAME in the shell command or health check, and run docker compose up.",
+];
+
 /// Marks a variable whose value deployments can read.
 pub(super) fn variable_name(change: &VariableChange) -> String {
     let mark = if change.spec.is_plain { " (plain)" } else { "" };
@@ -358,6 +363,9 @@ impl Plan {
                     "  stored variables {} (change them with shoal project env set)",
                     Vec::from_iter(names).join(", ")
                 ));
+            }
+            if project.variables.iter().any(|change| change.spec.is_plain) {
+                lines.extend(PLAIN_NOTE.map(str::to_owned));
             }
         }
 

@@ -89,7 +89,7 @@ impl Safety {
             if self.accepts(hazard) {
                 continue;
             }
-            output::line(format!("Hazard: {}.", hazard.text))?;
+            output::line(format!("The plan above has the hazard {}.", hazard.id))?;
             let is_accepted = match &hazard.carry {
                 Some(entry) => match output::ask(&format!(
                     "  1) Carry the data over to {}\n  2) Start empty, and keep the old volume\n  3) Cancel\nChoose 1, 2 or 3: ", entry.alias

@@ -21,6 +21,7 @@ use crate::{
     stack::{
         changes::{self, holds_data, mounts},
         desired::{Desired, DesiredService},
+        migrated::edits,
         plan::is_compose,
         route_order,
         step::{Plan, Step, Submission, Until},
@@ -81,6 +82,10 @@ pub(super) fn plan(
                 .insert(options::COMPOSE.to_owned(), "true".to_owned());
         }
         if let Some(old) = old {
+            if let Some(reason) = edits::mark(&mut spec, mounts(&old.spec)) {
+                return Err(CliError::message(reason));
+            }
+
             spec.task_template.force_update = old.spec.task_template.force_update;
             if let Some(source) = old.spec.labels.get(NAME_SOURCE) {
                 spec.labels.insert(NAME_SOURCE.to_owned(), source.clone());

@@ -12,6 +12,7 @@ use super::{
 use crate::stack::{
     changes::{holds_data, mounts},
     convert::IMAGE,
+    migrated::edits,
     step::{Plan, Step, Submission, Until},
 };
 
@@ -276,7 +277,20 @@ fn restore_all(
         // Waiting for a version that did not run either would only delay the result.
         let is_awaited = was_running(old);
         awaited.extend(is_awaited.then_some(&old.spec.name));
-        plan.steps.push(match kept_spec(old) {
+
+        let mut spec = kept_spec(old);
+        let mut marked = spec.clone().unwrap_or_else(|| old.spec.clone());
+        let tried = now
+            .tasks
+            .iter()
+            .filter(|task| task.status.state != TaskState::Rejected);
+        let containers = tried.filter_map(|task| task.spec.container_spec.as_ref());
+        if let Some(note) = edits::mark(&mut marked, containers.flat_map(|it| &it.mounts)) {
+            plan.notes.push(format!("WARNING: {note}."));
+            spec = Some(marked);
+        }
+
+        plan.steps.push(match spec {
             Some(spec) if spec == service.spec => Step::Keep(Box::new(service.clone())),
             Some(spec) => Step::Submit(Box::new(Submission::new(Some(service), spec))),
             None => restore(old, service, is_awaited),

@@ -1,6 +1,7 @@
 //! Lets a deployment find the data that `shoal migrate` has copied from a host path into a volume.
 //! Mounting the path itself would start the service with no data, or with Docker's outdated copy.
 
+pub(crate) mod edits;
 pub(crate) mod record;
 
 use std::path::Path;

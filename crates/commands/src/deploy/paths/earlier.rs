@@ -9,7 +9,11 @@ use shoal_api_types::{
 use shoal_types::project_files::{PATH_LABEL, UPDATE_LABEL};
 
 use super::decide::{NodePath, Source, below};
-use crate::{deploy::survey::Survey, error::Result};
+use crate::{
+    deploy::survey::Survey,
+    error::Result,
+    stack::{changes::mounts, migrated::edits},
+};
 
 /// Marks shipped files that the Compose file mounts writable.
 pub(super) const WRITABLE_LABEL: &str = "shoal.path.writable";
@@ -31,8 +35,15 @@ impl Earlier {
     pub(super) fn of(api: &Client, survey: &Survey) -> Self {
         let (services, swarm) = (&survey.existing.services, &survey.manager.info.swarm);
         let is_local = matches!(api.endpoint(), Endpoint::Unix(_)) && swarm.nodes <= 1;
+        // The cluster may have rolled an update back without a client.
+        let specs = services.iter().map(|old| {
+            let mut spec = old.spec.clone();
+            edits::mark(&mut spec, old.previous_spec.iter().flat_map(mounts));
+            spec
+        });
+
         Self {
-            services: services.iter().map(|old| old.spec.clone()).collect(),
+            services: specs.collect(),
             volumes: None,
             local_node: is_local.then(|| swarm.node_id.clone()),
             supports_updates: survey.manager.features.supports_changes,

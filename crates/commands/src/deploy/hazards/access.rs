@@ -19,9 +19,12 @@ pub(in crate::deploy) fn routes(spec: &ServiceSpec) -> Vec<Route> {
         .collect()
 }
 
+fn has_login(route: &Route) -> bool {
+    route.auth.is_some() || route.proxy.forward_auth.is_some()
+}
+
 /// Returns the protection of `old` that `new` lacks. Without a route, there is none.
 fn lost(old: &Route, new: Option<&Route>) -> Option<&'static str> {
-    let has_login = |route: &Route| route.auth.is_some() || route.proxy.forward_auth.is_some();
     let is_restricted =
         |route: &Route| !route.allow.is_empty() && route.allow.iter().all(|range| range.prefix > 0);
 
@@ -214,6 +217,44 @@ pub(super) fn service_opened(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard
         }
     }
     hazards
+}
+
+/// Finds the published ports that would start to bypass a login.
+pub(super) fn logins_bypassed(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Vec<Hazard> {
+    let (name, known) = (&new.name, old.map(bypassing_ports).unwrap_or_default());
+    bypassing_ports(new)
+        .into_iter()
+        .filter(|port| !known.contains(port))
+        .map(|port| {
+            let text = format!("port {port} of {name} would be published, which bypasses the login of its route. Remove it from ports, or publish it on 127.0.0.1");
+            Hazard::new(Kind::Expose, &format!("{name}:{port}"), name, &text)
+        })
+        .collect()
+}
+
+/// Returns the published container ports that have a login, unless a host serves all of their
+/// paths to everyone.
+fn bypassing_ports(spec: &ServiceSpec) -> Vec<u32> {
+    let all = routes(spec);
+    let needs_login = |port: &u32| {
+        let (guarded, others): (Vec<&Route>, Vec<&Route>) = all
+            .iter()
+            .filter(|route| u32::from(route.port) == *port && route.redirect.is_none())
+            .partition(|route| has_login(route));
+        let is_public = others.iter().any(|route| {
+            address(route) == route.host
+                && lost(route, None).is_none()
+                && guarded.iter().all(|other| other.host != route.host)
+        });
+        !guarded.is_empty() && !is_public
+    };
+
+    spec.ports()
+        .iter()
+        .filter(|port| port.protocol_and_mode().0 == "tcp" && reach(spec, port) != Reach::Loopback)
+        .map(|port| port.target_port)
+        .filter(needs_login)
+        .collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

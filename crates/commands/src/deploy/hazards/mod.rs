@@ -317,6 +317,7 @@ pub(super) fn find(view: &View<'_>) -> Vec<Hazard> {
         let old = lineage
             .iter()
             .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
+        hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
         hazards.extend(data::intruder(view, new));
         hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
     }

@@ -222,3 +222,22 @@ fn a_login_must_not_disappear_from_any_address() {
         assert_eq!(hazards(&[&old, &new], false), expected, "{from} -> {to}");
     }
 }
+
+#[test]
+fn a_published_port_must_not_bypass_a_new_login() {
+    for (port, other, expected) in [
+        ("8000:80", "", "expose:s_web:80"),
+        ("8000:80", "'a.test:80'", "expose:s_web:80"),
+        ("8000:80", "'b.test/api:80'", "expose:s_web:80"),
+        ("8000:80", "'b.test:80'", ""),
+        ("8000:81", "", ""),
+        ("8000:80/udp", "", ""),
+        ("127.0.0.1:8000:80", "", ""),
+    ] {
+        let [old, new] = ["", ",auth=users"].map(|login| {
+            format!("web: {{image: app, ports: ['{port}'], x-routes: ['a.test/admin:80{login}', {other}]}}")
+        });
+        assert_eq!(hazards(&[&old, &new], false), expected, "{new}");
+        assert_eq!(hazards(&[&new, &new], false), "", "{new}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use shoal_api_types::client::DataKind;
+use shoal_api_types::{client::DataKind, wire::DeploymentCommit};
 use shoal_image_name::digest::Digest;
 
 use super::{
@@ -186,6 +186,15 @@ pub(super) fn reuse(
             ));
         }
     }
+}
+
+/// Returns the Docker host's commit, which is live until a deployment records its own.
+pub(super) fn commit(existing: &Existing) -> Option<DeploymentCommit> {
+    let mut services = existing.services.iter();
+    Some(DeploymentCommit {
+        hash: services.find_map(|service| Record::of(&service.spec)?.commit)?,
+        ..DeploymentCommit::default()
+    })
 }
 
 fn record_of(hazard: &Hazard, existing: &Existing) -> Option<Record> {

@@ -276,8 +276,10 @@ async fn deploy(
     view.all_services = &all_services;
     (view.variables, view.reverted) = (&stored, &existing.replaced.reverted);
     (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
-    if let (Some(checkout), Some(live), true) = (&commit, &history.commit, has_changes) {
-        view.has_commits = true;
+    let migrated = after_migration::commit(&existing);
+    let live = history.commit.as_ref().or(migrated.as_ref());
+    if let (Some(checkout), Some(live), true) = (&commit, live, has_changes) {
+        view.has_commits = history.commit.is_some();
         view.behind = journal::behind(&directory, checkout, live, expiry.is_some()).await;
     }
     let mut hazards = lookup::hazards(api, stack, view).boxed_local().await?;

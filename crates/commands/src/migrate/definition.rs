@@ -25,6 +25,8 @@ use crate::{
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Definition {
     pub(super) directory: String,
+    /// The value for [`Record::commit`].
+    pub(super) commit: Option<String>,
     /// The flags of `shoal deploy` in that directory, each after a space.
     pub(super) flags: String,
     pub(super) variables: Vec<VariableChange>,
@@ -116,6 +118,7 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
         let record = Record {
             inherited: inherited.collect(),
             is_original: true,
+            commit: definition.commit.clone(),
             advice: project.entry.advice.clone(),
             sources: written
                 .map(|written| written.sources.clone())

@@ -13,7 +13,7 @@ use shoal_api_types::{
 };
 
 use super::{
-    originals::is_committed,
+    originals::{head, is_committed},
     variables::{self, Containers},
 };
 use crate::{
@@ -69,6 +69,7 @@ fn read(survey: &Survey, name: &str) -> Option<Definition> {
         .unwrap_or(newest);
     let mut definition = Definition {
         directory: sources.project_directory.clone()?,
+        commit: head(Path::new(sources.project_directory.as_ref()?)),
         ..Definition::default()
     };
 

@@ -54,6 +54,39 @@ pub(super) fn is_committed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| Index::around(path).has(path, &file))
 }
 
+/// Returns the hash of the checked-out commit, if Git tracks files in `directory`.
+pub(super) fn head(directory: &Path) -> Option<String> {
+    let index = Index::around(directory);
+    index.0.keys().find(|path| path.starts_with(directory))?;
+    let git = directory
+        .ancestors()
+        .map(|root| root.join(".git"))
+        .find(|git| git.exists())?;
+    let read = |name: &str| {
+        let bytes = input_files::read_bytes(&git.join(name)).ok()?;
+        Some(String::from_utf8_lossy(&bytes).trim().to_owned())
+    };
+
+    let mut hash = read("HEAD")?;
+    if let Some(name) = hash.strip_prefix("ref: ") {
+        // The helper runs as root, so the reference must not name a file elsewhere.
+        if !name.starts_with("refs/") || name.contains("..") {
+            return None;
+        }
+        hash = read(name).or_else(|| {
+            let packed = read("packed-refs")?;
+            let found = packed
+                .lines()
+                .find_map(|line| line.strip_suffix(name)?.strip_suffix(' '));
+            found.map(str::to_owned)
+        })?;
+    }
+
+    let is_hash =
+        matches!(hash.len(), 40 | 64) && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_hash.then_some(hash)
+}
+
 /// Returns the Unix time up to which all files below `top` are the user's: Git tracks them as they
 /// are, or they were copied to the host together with the directory that contains `top`.
 pub(super) fn until(top: &Path) -> io::Result<i64> {
@@ -133,6 +166,26 @@ mod tests {
         fs::create_dir(root.path().join(".git")).unwrap();
         fs::write(root.path().join(".git/index"), index).unwrap();
         root
+    }
+
+    #[test]
+    fn the_head_is_a_packed_branch_a_loose_one_or_detached() {
+        let root = checkout(&["app/compose.yaml"]);
+        let git = root.path().join(".git");
+        fs::create_dir_all(git.join("refs/heads")).unwrap();
+        fs::write(git.join("HEAD"), "ref: refs/heads/main\n").unwrap();
+        assert_eq!(head(root.path()), None);
+
+        for (file, digit, rest) in [
+            ("packed-refs", "a", " refs/heads/main"),
+            ("refs/heads/main", "b", ""),
+            ("HEAD", "c", ""),
+        ] {
+            let hash = digit.repeat(40);
+            fs::write(git.join(file), format!("{hash}{rest}\n")).unwrap();
+            assert_eq!(head(&root.path().join("app")), Some(hash));
+        }
+        assert_eq!(head(&root.path().join("untracked")), None);
     }
 
     #[test]

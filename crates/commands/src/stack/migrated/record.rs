@@ -44,6 +44,9 @@ pub(crate) struct Record {
     pub(crate) sources: Vec<String>,
     /// A digest of the inputs from which Docker has built its image.
     pub(crate) build: Option<String>,
+    /// The Git commit that was checked out on the Docker host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) commit: Option<String>,
     /// How the migration said to deploy changes, if it knew the files.
     pub(crate) advice: String,
 }

@@ -186,8 +186,7 @@ impl Transaction<'_> {
             error.wrap("failed to roll back: ", next)
         })?;
         let message = format!(
-            "The deployment failed. {result}{way_back}\nFix the error above, and run {}.",
-            self.again()
+            "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
         );
         Err(Failure(CliError::Message(message), outcome))
     }
@@ -324,7 +323,7 @@ impl Transaction<'_> {
         let number = lease.commit(&self.names, body).await.map_err(|error| {
             error.wrap(
                 "failed to record the deployment: ",
-                "\nRun shoal deploy again.",
+                "\nRun the same command again.",
             )
         })?;
 
@@ -350,17 +349,12 @@ impl Transaction<'_> {
         }
     }
 
-    fn again(&self) -> &'static str {
-        self.variables()
-            .map_or("shoal deploy again", |_| "the command again")
-    }
-
     fn next_steps(&self) -> String {
         // If nothing has changed yet, `--rollback` without a number would go back too far.
         let rollback = |record: &Record| format!("shoal deploy --rollback {}", record.number);
         let again = self
             .restored
-            .map_or_else(|| self.again().to_owned(), rollback);
+            .map_or_else(|| "the same command again".to_owned(), rollback);
         let back = self
             .history
             .records

@@ -198,7 +198,7 @@ async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: 
         return Ok(());
     }
     Err(CliError::message(
-        "The services are deployed, but not every URL works. Fix the cause above, and run shoal deploy again.\n\
+        "The services are deployed, but not every URL works. Fix the cause above, and run the same command again.\n\
          If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
          If the URLs are not meant to work from this machine, pass --no-check.",
     ))

@@ -92,7 +92,7 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
 
     // The server's version is older than the containers, but Git lacks it.
     refuses("echo stale >src/.htaccess", ".htaccess");
-    assert_eq!(web("cat /src/.htaccess"), "live");
+    assert_eq!(web("cat /src/.htaccess"), "live\n");
 
     let rollback = "cd checkout; shoal deploy -p api --rollback --yes";
     let refusal = servers.try_sh(rollback).refusal(rollback);

@@ -33,7 +33,7 @@ use crate::{
 /// No image has this program, so a task ends after all other steps of its start.
 const NO_PROGRAM: &str = "/shoal-migrate-rehearsal";
 /// The time for a job to get tasks, and for a task to recover from an error.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const FETCH_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The result on each node, by its ID.
@@ -207,7 +207,7 @@ async fn watch(target: &Target<'_>, job: &str) -> Result<Outcomes> {
             .map(|task| Some((task.node_id.clone(), outcome(task, age)?)));
         match outcomes.collect::<Option<Outcomes>>() {
             Some(outcomes) if !outcomes.is_empty() => return Ok(outcomes),
-            Some(_) if age > PATIENCE => {
+            Some(_) if age > TIMEOUT => {
                 return Err(CliError::message(
                     "no active node has its platform and devices, and meets its constraints",
                 ));
@@ -224,7 +224,7 @@ fn outcome(task: &Task, age: Duration) -> Option<Result<(), String>> {
     let has_started = status.err.starts_with(TaskStatus::EXITED);
     if has_started || status.state == TaskState::Complete || status.err.contains(NO_PROGRAM) {
         Some(Ok(()))
-    } else if status.state.is_terminal() || (!status.err.is_empty() && age > PATIENCE) {
+    } else if status.state.is_terminal() || (!status.err.is_empty() && age > TIMEOUT) {
         Some(Err(status.err.clone()))
     } else {
         (age > FETCH_TIMEOUT).then(|| Err("it has not fetched the image".to_owned()))

@@ -12,9 +12,9 @@ use super::{
 };
 
 const PORTS: [u16; 4] = [5433, 5434, 5435, 5436];
-const TASKS: &str = "shoal stack ps --quiet --filter desired-state=running farm | sort";
+const TASKS: &str = "shoal stack ps --quiet --filter desired-state=running bank | sort";
 
-/// Runs the stack `farm` on the first three servers. `node3` alone has the image `app:1`, and its
+/// Runs the stack `bank` on the first three servers. `node3` alone has the image `app:1`, and its
 /// firewall closes port 5435.
 fn start(servers: &Servers) -> [Docker<'_>; 3] {
     let all = [0, 1, 2]
@@ -34,12 +34,12 @@ fn start(servers: &Servers) -> [Docker<'_>; 3] {
          docker commit app app:1; docker rm app
          iptables -I DOCKER-USER -p tcp -m conntrack --ctorigdstport 5435 -j DROP");
     manager.sh("docker node update --label-add disk=ssd node3
-         KEY=k3y docker stack deploy --resolve-image never -c /srv/farm/stack.yaml farm");
+         KEY=k3y docker stack deploy --resolve-image never -c /srv/bank/stack.yaml bank");
     placement(servers);
 
     for docker in &all {
         docker.0.sh(
-            "for volume in /var/lib/docker/volumes/farm_spool /var/lib/docker/volumes/shard-*; do
+            "for volume in /var/lib/docker/volumes/bank_spool /var/lib/docker/volumes/shard-*; do
                  echo ${volume##*/} $(hostname) >$volume/_data/origin
              done",
         );
@@ -49,7 +49,7 @@ fn start(servers: &Servers) -> [Docker<'_>; 3] {
 
 /// Waits for all of Swarm's tasks, and returns their nodes.
 fn placement(servers: &Servers) -> String {
-    let list = "docker stack ps --filter desired-state=running --format '{{.Name}} {{.Node}} {{.CurrentState}}' farm \
+    let list = "docker stack ps --filter desired-state=running --format '{{.Name}} {{.Node}} {{.CurrentState}}' bank \
         | cut -d' ' -f1-3 | sort";
     wait_for(
         "Swarm's tasks",
@@ -70,7 +70,7 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
         }
     };
     let placed = placement(servers);
-    let services = [(1, "farm_db"), (2, "farm_ledger")];
+    let services = [(1, "bank_db"), (2, "bank_ledger")];
     let contents = services.map(|(index, name)| {
         Contents::in_docker(
             servers.server(index),
@@ -86,9 +86,9 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
             "--ssh node3=root@node3:23",
             "node3 may have data, and cannot be reached",
         ),
-        ("", "--accept expose:farm_ledger:5435"),
+        ("", "--accept expose:bank_ledger:5435"),
         ("--leave node3", "has data on other Swarm nodes (node3)"),
-        ("--node node4", "farm_data has separate data on several"),
+        ("--node node4", "bank_data has separate data on several"),
     ] {
         let refusal = servers.try_sh(&format!("{MIGRATE} {flags}")).refusal(flags);
         assert!(refusal.contains(reason), "{refusal}");
@@ -97,7 +97,7 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
 
     servers.server(5).sh("nft 'add table inet own; add chain inet own early { type filter hook prerouting priority -150; }
              add rule inet own early tcp dport 5435 drop'");
-    let command = &format!("{MIGRATE} --accept expose:farm_ledger:5435");
+    let command = &format!("{MIGRATE} --accept expose:bank_ledger:5435");
     for phase in ["Copying the data", LAST_PASS] {
         interrupt(servers, command, phase, Signal::SIGKILL)
             .wait()
@@ -122,12 +122,12 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
     assert_eq!(
         sh(
             servers,
-            "shoal exec farm_ledger.1 cat /run/secrets/password"
+            "shoal exec bank_ledger.1 cat /run/secrets/password"
         ),
         "hunter2\n"
     );
     for index in 0..3 {
-        let found = servers.server(index + 3).sh("for name in agent shard; do shoal exec $(shoal ps --quiet --filter name=farm_$name) cat /own/origin; done");
+        let found = servers.server(index + 3).sh("for name in agent shard; do shoal exec $(shoal ps --quiet --filter name=bank_$name) cat /own/origin; done");
         assert_eq!(
             found,
             servers
@@ -137,7 +137,7 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
     }
 
     let tasks = sh(servers, TASKS);
-    let deploy = next_command(&output).replace("FILE", &format!("{FILES}/farm/stack.yaml"));
+    let deploy = next_command(&output).replace("FILE", &format!("{FILES}/bank/stack.yaml"));
     let refusal = servers.try_sh(&deploy).refusal(&deploy);
     assert!(refusal.contains("would lose KEY"), "{refusal}");
     sh(servers, &format!("KEY=k3y {deploy} --detach=false"));
@@ -145,6 +145,6 @@ fn a_swarm_of_three_nodes_migrates_under_load_and_returns() {
     progress("the next deployment");
     drop(load);
 
-    sh(servers, &format!("{MIGRATE} --undo farm"));
+    sh(servers, &format!("{MIGRATE} --undo bank"));
     assert_eq!(placement(servers), placed);
 }

@@ -6,17 +6,20 @@
 mod backups;
 mod failure;
 mod links;
+mod locks;
 mod program;
 mod run;
 mod sandbox;
 mod target;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use shoal_types::{
     object::Sensitive,
     wire::backup::{Failure, FailureKind, Location, Progress, Repository},
@@ -31,7 +34,7 @@ pub use self::{
 use self::{
     failure::local,
     program::{HOW_TO_UPGRADE, OLDEST_RELEASE, release},
-    run::{Call, Output},
+    run::Call,
 };
 
 /// The path of a volume in its backups.
@@ -48,10 +51,16 @@ pub struct Restic {
     repository: Repository,
     program: PathBuf,
     scratch: PathBuf,
+    /// The IDs of the processes that may have a lock: those that run, and those that were killed.
+    lock_owners: Mutex<BTreeSet<u32>>,
 }
 
 impl Drop for Restic {
     fn drop(&mut self) {
+        if self.spawn_unlock() {
+            return;
+        }
+
         if let Err(error) = fs::remove_dir_all(&self.scratch) {
             tracing::warn!(path = %self.scratch.display(), %error, "failed to remove restic's cache");
         }
@@ -86,6 +95,7 @@ impl Restic {
             repository,
             program,
             scratch,
+            lock_owners: Mutex::default(),
         };
 
         let version = restic.run(&Call::reading(&["version"])).await?;
@@ -160,22 +170,6 @@ impl Restic {
         self.run_locking(&Call::writing(&["check", &subset]))
             .await
             .map(drop)
-    }
-
-    /// Runs a command, and repeats it if only a stale lock was in its way.
-    async fn run_locking(&self, call: &Call) -> Result<Output, Failure> {
-        match self.run(call).await {
-            Err(failure) if failure.kind == FailureKind::Locked => {
-                self.unlock().await?;
-                self.run(call).await
-            }
-            result => result,
-        }
-    }
-
-    /// Removes only stale locks, so it is safe beside a user's restic.
-    async fn unlock(&self) -> Result<(), Failure> {
-        self.run(&Call::writing(&["unlock"])).await.map(drop)
     }
 }
 

@@ -41,7 +41,7 @@ const WORKING_BYTES: u64 = 1 << 20;
 const PROGRESS_BYTES: u64 = 64 << 10;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that an interrupted restic has to remove its lock.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// restic is stopped at this many retries of errors that waiting does not fix.
 const RETRY_LIMIT: u32 = 3;
 const OUTPUT_LIMIT: usize = 64 << 20;
@@ -84,6 +84,10 @@ impl Call {
             // Without this capability, the kernel hides the extended attributes `trusted.*`.
             Some(_) => access | CapabilitySet::SYS_ADMIN,
         }
+    }
+
+    fn takes_lock(&self) -> bool {
+        self.writes && !self.is("init") && !self.is("unlock")
     }
 
     fn is(&self, command: &str) -> bool {
@@ -137,6 +141,10 @@ impl Restic {
         self.limit(pid)
             .map_err(|error| local("limit restic's resources", &error))?;
 
+        if call.takes_lock() {
+            self.lock_owners.lock().insert(pid);
+        }
+
         let (mut output, counters) = (Output::default(), Counters::default());
         let (text, errors) = (&mut output.text, &mut output.errors);
         let input_bytes = &mut output.input_bytes;
@@ -182,6 +190,15 @@ impl Restic {
         }
         // A process that waits for a lost file server may not end.
         let _ = time::timeout(STOP_TIMEOUT, process.close()).await;
+
+        // restic removes its own lock when it exits, and an unreachable target cannot be unlocked.
+        let needs_unlock = match &result {
+            Ok(status) => status.code().is_none(),
+            Err(failure) => failure.kind != FailureKind::Unreachable,
+        };
+        if !needs_unlock {
+            self.lock_owners.lock().remove(&pid);
+        }
 
         let status = result?;
         match status.code() {

@@ -1,6 +1,6 @@
 //! Random operations through every client on five nodes, with kills, power cuts and partitions.
 //!
-//! `SHOAL_SOAK_SECONDS` sets the duration, and `SHOAL_SOAK_SEED` the choice of operations. Each round ends with a comparison of the
+//! `SHOAL_SOAK_SECONDS` sets the minimum duration, and `SHOAL_SOAK_SEED` the choice of operations. Each round ends with a comparison of the
 //! desired, observed and kernel state. Dropping the cluster checks for leaks.
 #![expect(clippy::print_stderr, reason = "the test reports its figures")]
 
@@ -52,7 +52,7 @@ fn the_cluster_converges_after_random_operations_and_faults() {
     let began = Instant::now();
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let mut footprints: [Vec<Footprint>; 2] = Default::default();
-    while began.elapsed() < duration {
+    while began.elapsed() < duration || footprints[0].len() < footprint::MIN_SAMPLES {
         let mut operate = |cluster: &Cluster, rng: &mut StdRng, fault: Option<Fault>| {
             for _ in 0..OPERATIONS {
                 let node = rng.random_range(0..NODES);

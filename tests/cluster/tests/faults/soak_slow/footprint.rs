@@ -4,6 +4,9 @@ use std::fs;
 
 use cluster_tests::Host;
 
+/// [`assert_flat`] needs a sample in each third.
+pub(super) const MIN_SAMPLES: usize = 3;
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Footprint {
     /// Anonymous memory. The pages of the binary are not counted, because an idle process releases them.
@@ -46,7 +49,6 @@ impl Footprint {
 /// third is ignored, because caches are still filling.
 pub(super) fn assert_flat(node: &str, samples: &[Footprint]) {
     let third = samples.len() / 3;
-    assert!(third > 0, "too few rounds: increase SHOAL_SOAK_SECONDS");
     let thirds = [0, third, samples.len() - third];
     let [first, second, last] = thirds.map(|at| Footprint::median(&samples[at..at + third]));
     eprintln!("{node}, median of each third: {first:?}, {second:?}, {last:?}");

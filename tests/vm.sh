@@ -150,7 +150,11 @@ strip "$job/debug/shoal"
 if [ -n "$home" ]; then
     cp tests/cluster/src/server.sh "$job/"
     cp tests/vm/home.sh "$job/run.sh"
-    boot "$job"
+    # Five daemons share one emulated CPU, and would miss their timeouts on a slow or busy host. With
+    # -icount, the guest's clock advances by 2 ns for each instruction, however long the host takes.
+    clock=()
+    [ "$ACCEL,${CPUS:-1}" != tcg,1 ] || clock=(-icount shift=1)
+    boot "$job" "${clock[@]}"
     exit
 fi
 if [ -n "$node_reboot" ]; then

@@ -1,6 +1,6 @@
 //! Classifies restic's errors by their text, because release 0.14 exits with 1 for all of them.
 
-use std::io;
+use std::{io, time::Duration};
 
 use shoal_types::{
     text::without_error_numbers,
@@ -163,6 +163,27 @@ pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
     Failure::new(kind, format!("{summary}: {}", quote(repository, line)))
 }
 
+/// Describes a command that made no progress. Its last error may be one that it kept retrying.
+pub(super) fn stalled(
+    repository: &Repository,
+    command: &str,
+    timeout: Duration,
+    errors: &str,
+) -> Failure {
+    let seconds = timeout.as_secs();
+    let cause =
+        format!("timed out after {seconds} seconds without progress in \"restic {command}\"");
+    let failure = explain(repository, &cause);
+
+    match errors.lines().rfind(|line| !line.trim().is_empty()) {
+        Some(line) => {
+            let line = quote(repository, line);
+            Failure::new(failure.kind, format!("{failure}; its last error: {line}"))
+        }
+        None => failure,
+    }
+}
+
 /// Removes credentials and control characters from a line of restic's output.
 fn quote(repository: &Repository, line: &str) -> String {
     // Newer releases wrap their errors in JSON.
@@ -259,6 +280,27 @@ mod tests {
                 explain(&repository, output).message.contains(advice),
                 "{output}"
             );
+        }
+    }
+
+    #[test]
+    fn a_timeout_names_the_command_and_its_last_error() {
+        let repository = Repository {
+            target: Target::default(),
+            path: "cluster".to_owned(),
+            password: Sensitive("hunter2".to_owned()),
+        };
+
+        for (errors, end) in [
+            ("", "60 seconds without progress in \"restic init\""),
+            (
+                "first\nSlowDown hunter2\n\n",
+                "init\"; its last error: SlowDown ***",
+            ),
+        ] {
+            let failure = stalled(&repository, "init", Duration::from_mins(1), errors);
+            assert_eq!(failure.kind, FailureKind::Unreachable);
+            assert!(failure.message.ends_with(end), "{failure}");
         }
     }
 

@@ -26,7 +26,7 @@ use tokio::{
 
 use super::{
     DATA, Restic,
-    failure::{classify, explain, local},
+    failure::{classify, explain, local, stalled},
     sandbox::Process,
     target,
 };
@@ -91,7 +91,11 @@ impl Call {
     }
 
     fn is(&self, command: &str) -> bool {
-        self.args.first().is_some_and(|first| first == command)
+        self.command() == command
+    }
+
+    fn command(&self) -> &str {
+        self.args.first().map_or("", String::as_str)
     }
 }
 
@@ -179,7 +183,9 @@ impl Restic {
         let result: Result<ExitStatus, Failure> = tokio::select! {
             result = finish => result,
             failure = feed => Err(failure),
-            failure = self.watch(pid, call, &counters) => Err(failure),
+            limit = self.watch(pid, call, &counters) => {
+                Err(stalled(&self.repository, call.command(), limit, errors))
+            }
         };
 
         // A backup is killed at once, so that it cannot save a partial snapshot. Its lock does not
@@ -243,7 +249,8 @@ impl Restic {
 
         let spawned = sandbox.spawn("/restic", self.scratch.join("root"), call.capabilities());
         let spawned = time::timeout(START_TIMEOUT, spawned).await;
-        let spawned = spawned.map_err(|_elapsed| self.stalled(START_TIMEOUT))?;
+        let spawned = spawned
+            .map_err(|_elapsed| stalled(&self.repository, call.command(), START_TIMEOUT, ""))?;
         spawned.map_err(|error| local("start restic", &error))
     }
 
@@ -315,9 +322,9 @@ impl Restic {
         Ok(())
     }
 
-    /// Returns when the process has stalled. Most commands of restic 0.14 report no progress, so
-    /// this counts the bytes that the process reads and writes.
-    async fn watch(&self, pid: u32, call: &Call, counters: &Counters) -> Failure {
+    /// Returns the exceeded timeout when the process has stalled. Most commands of restic 0.14 report
+    /// no progress, so this counts the bytes that the process reads and writes.
+    async fn watch(&self, pid: u32, call: &Call, counters: &Counters) -> Duration {
         let (mut last_traffic, mut last_files, mut idle) = (0, 0, Duration::ZERO);
         loop {
             time::sleep(WATCH_INTERVAL).await;
@@ -345,17 +352,9 @@ impl Restic {
                 STALL_TIMEOUT
             };
             if idle > limit {
-                return self.stalled(limit);
+                return limit;
             }
         }
-    }
-
-    fn stalled(&self, limit: Duration) -> Failure {
-        let cause = format!(
-            "timed out after {} seconds without progress",
-            limit.as_secs()
-        );
-        explain(&self.repository, &cause)
     }
 }
 

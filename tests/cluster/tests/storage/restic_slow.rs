@@ -330,7 +330,10 @@ fn connecting_to_an_unresponsive_backup_server_times_out() {
 
     let output = try_shoal(&host, &init_line(&host, "rest:http://127.0.0.1:2222"));
 
-    refused(&output, "timed out after 60 seconds without progress");
+    refused(
+        &output,
+        "timed out after 60 seconds without progress in \"restic cat\"",
+    );
     wait_for_cleanup(&host);
 }
 

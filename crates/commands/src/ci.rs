@@ -17,6 +17,7 @@ use crate::{
     stack::{
         compose::{Outline, Sources},
         purge::unsupported,
+        retry::retry,
     },
     token,
 };
@@ -172,7 +173,7 @@ async fn set_port(api: &Client, port: u16) -> Result<ApiAccess> {
 
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let access = api.api_access().await?;
+        let access = retry(async |_| Ok(api.api_access().await?)).await?;
         let mut up = access.managers.iter().filter(|own| !own.is_down);
         let Some(late) = up.find(|own| own.port != port || !own.error.is_empty()) else {
             for own in access.managers.iter().filter(|own| own.is_down) {

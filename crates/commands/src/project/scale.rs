@@ -16,7 +16,7 @@ use crate::{
     opts::BadValue,
     output::{self, progress::POLL},
     service::WaitFlags,
-    stack::{changes, objects::failed},
+    stack::{changes, objects::failed, retry::retry},
 };
 
 #[derive(Debug, Args)]
@@ -86,10 +86,13 @@ async fn wait_for_surplus(
     }
 
     loop {
-        let (tasks, nodes) = tokio::try_join!(
-            api.tasks(&project.stack().filters()).into_future(),
-            api.nodes(&Filters::default()).into_future(),
-        )?;
+        let (tasks, nodes) = retry(async |_| {
+            Ok(tokio::try_join!(
+                api.tasks(&project.stack().filters()).into_future(),
+                api.nodes(&Filters::default()).into_future(),
+            )?)
+        })
+        .await?;
         let is_stopping = |task: &Task| {
             let is_removed = |count: u64| count == 0 || task.desired_state == TaskState::Remove;
             matches!(task.status.state, TaskState::Starting | TaskState::Running)

@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{ImageCopies, NodeState, TaskState, UpdateState},
+    wire::{ImageCopies, NodeState, Service, Task, TaskState, UpdateState},
 };
 use tokio::time::Instant;
 
@@ -23,7 +23,8 @@ use crate::{
         self, human,
         progress::{Board, POLL},
     },
-    platform::{self, Signal, SignalName},
+    platform::{self, SignalName},
+    stack::retry::retry,
 };
 
 /// A task that is `starting` for longer than this is waiting for a health check, which may come from its image.
@@ -53,10 +54,23 @@ pub(crate) async fn wait(
     let mut board = Board::new(flags.quiet);
     let mut interrupt =
         platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
-    converge(api, service, operation, &mut board, &mut interrupt).await?;
-    // Both branches are cancel-safe.
+    let mut rollout = Rollout::new(operation, Instant::now());
+
+    // All branches only read, so they are cancel-safe.
     tokio::select! {
-        copied = second_copy(api, service, None, &mut board) => copied,
+        converged = converge(api, service, operation, &mut rollout, &mut board) => converged?,
+        _ = interrupt.recv() => {
+            board.leave()?;
+            if !rollout.has_converged() {
+                board.message("Operation continuing in background.")?;
+                board.message(&format!("Use `shoal service ps {service}` to check progress."))?;
+            }
+            return Err(CliError::INTERRUPTED);
+        }
+    }
+
+    tokio::select! {
+        copied = retry(async |_| second_copy(api, service, None, &mut board).await) => copied,
         _ = interrupt.recv() => Err(CliError::INTERRUPTED),
     }
 }
@@ -109,14 +123,13 @@ async fn converge(
     api: &Client,
     service: &str,
     operation: Operation,
+    rollout: &mut Rollout,
     board: &mut Board,
-    interrupt: &mut Signal,
 ) -> Result {
-    let mut rollout = Rollout::new(operation, Instant::now());
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let inspected = api.service(service, false).await?;
+        let (inspected, tasks, active) = retry(async |_| poll(api, service).await).await?;
         if let Some(schedule) = schedule::status(&inspected)
             && !matches!(operation, Operation::Run(_))
         {
@@ -124,11 +137,6 @@ async fn converge(
         }
         let status = inspected.update_status.clone().unwrap_or_default();
         let rolls_back = status.state.is_rollback();
-        let filters = Filters::default()
-            .with("service", &inspected.id)
-            .with("_up-to-date", "true");
-        let tasks = api.tasks(&filters).await?;
-        let active = active_nodes(api).await?;
         let view = view(&inspected, &tasks, &active, rolls_back)?;
         if rolls_back {
             board.show("rollback", &status.message, None)?;
@@ -185,7 +193,7 @@ async fn converge(
             }
             Status::Failed(why) => return Err(CliError::message(why)),
             Status::Aborted(why) => {
-                let reason = last_failure(api, &inspected.id).await?;
+                let reason = retry(async |_| last_failure(api, &inspected.id).await).await?;
                 let hint = if status.state == UpdateState::Paused {
                     format!(
                         "\nUpdate it again, or roll it back with: shoal service rollback {service}"
@@ -196,19 +204,19 @@ async fn converge(
                 return Err(CliError::message(format!("{why}{reason}{hint}")));
             }
         }
-        // Both branches are cancel-safe.
-        tokio::select! {
-            () = tokio::time::sleep(POLL) => {}
-            _ = interrupt.recv() => {
-                board.leave()?;
-                if !rollout.has_converged() {
-                    board.message("Operation continuing in background.")?;
-                    board.message(&format!("Use `shoal service ps {service}` to check progress."))?;
-                }
-                return Err(CliError::INTERRUPTED);
-            }
-        }
+        tokio::time::sleep(POLL).await;
     }
+}
+
+/// Returns the service, its tasks that have the current spec, and the IDs of the active nodes.
+async fn poll(api: &Client, name: &str) -> Result<(Service, Vec<Task>, BTreeSet<String>)> {
+    let service = api.service(name, false).await?;
+    let filters = Filters::default()
+        .with("service", &service.id)
+        .with("_up-to-date", "true");
+    let tasks = api.tasks(&filters).await?;
+
+    Ok((service, tasks, active_nodes(api).await?))
 }
 
 /// Returns `: ERROR` for the task that failed last, because the update status only has its ID.

@@ -1,4 +1,4 @@
-//! Repeats the requests of `shoal deploy` after a broken connection or during an election.
+//! Repeats requests after a broken connection or during an election.
 
 use std::time::Duration;
 

@@ -14,6 +14,7 @@ use crate::{
         progress::{Board, Fraction, POLL},
     },
     session::Session,
+    stack::retry::retry,
 };
 
 /// Settings of the certificate authority.
@@ -159,8 +160,8 @@ async fn await_rotation(session: &Session, quiet: bool) -> Result {
     let mut board = Board::new(quiet);
     let mut has_waited = false;
     loop {
-        let swarm = session.api.swarm().await?;
-        let nodes = session.api.nodes(&Filters::default()).await?;
+        let swarm = retry(async |_| Ok(session.api.swarm().await?)).await?;
+        let nodes = retry(async |_| Ok(session.api.nodes(&Filters::default()).await?)).await?;
         let (mut renewed, mut finished, mut down) = (0, 0, Vec::new());
         for node in &nodes {
             let (own, desired) = (&node.description.tls_info, &swarm.tls_info);

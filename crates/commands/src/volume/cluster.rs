@@ -13,6 +13,7 @@ use crate::{
     },
     service::node_id,
     session::Session,
+    stack::retry::retry,
 };
 
 #[derive(Debug, Args)]
@@ -136,7 +137,7 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
     }
     let mut board = Board::new(args.quiet);
     let volume = loop {
-        let volume = api.swarm_volume(name).await?;
+        let volume = retry(async |_| Ok(api.swarm_volume(name).await?)).await?;
         if volume
             .moving
             .as_ref()

@@ -9,6 +9,7 @@ use crate::{
     output::{self, human, progress::POLL},
     service::node_id,
     session::Session,
+    stack::retry::retry,
 };
 
 #[derive(Debug, Args)]
@@ -80,7 +81,7 @@ fn describe(plan: &VolumeFailover) -> String {
 /// Fails unless the node with the ID `home` turns its replica into the volume.
 pub(super) async fn wait_for_promotion(session: &Session, name: &str, home: &str) -> Result {
     loop {
-        let volume = session.api.swarm_volume(name).await?;
+        let volume = retry(async |_| Ok(session.api.swarm_volume(name).await?)).await?;
         let failed = volume
             .replicas
             .iter()

@@ -16,4 +16,5 @@ mod service_crashes;
 mod slow_disk_slow;
 mod soak_slow;
 mod under_load;
+mod waiting_slow;
 mod year_slow;

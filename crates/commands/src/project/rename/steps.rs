@@ -29,7 +29,9 @@ use crate::{
         convert::Stack,
         desired::DesiredService,
         held::{self, Hold, Phase},
-        pre_start, route_order,
+        pre_start,
+        retry::retry,
+        route_order,
         step::Submission,
         variables::{Uses, find},
     },
@@ -157,8 +159,9 @@ impl<'a> Steps<'a> {
         }
 
         let deadline = Instant::now() + STOP_TIMEOUT;
+        let filters = Stack(&side.name).filters();
         while Instant::now() < deadline {
-            let tasks = self.api.tasks(&Stack(&side.name).filters()).await?;
+            let tasks = retry(async |_| Ok(self.api.tasks(&filters).await?)).await?;
             // A held job has a task that no node accepts.
             if tasks.iter().all(|task| {
                 task.status.state.is_terminal()

@@ -11,6 +11,8 @@ mod program;
 mod run;
 mod sandbox;
 mod target;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeSet,

@@ -4,7 +4,7 @@ use std::{
     fs, io,
     path::PathBuf,
     process::ExitStatus,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -37,6 +37,8 @@ use crate::capabilities::RESTORE_FILES;
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 const WORKING_BYTES: u64 = 1 << 20;
+/// The longest pause in restic's input. An image archive starts only after its layers are compressed.
+const INPUT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Less traffic than this is not progress, because retries and locks cause some too.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,6 +124,8 @@ struct Counters {
     printed: AtomicU64,
     files: AtomicU64,
     traffic: AtomicU64,
+    /// The node has no input for restic yet, so a pause says nothing about the target.
+    is_awaiting_input: AtomicBool,
 }
 
 impl Restic {
@@ -155,7 +159,7 @@ impl Restic {
         let feed = async {
             let mut buffer = vec![0; 64 << 10];
             while let Some(pipe) = stdin.as_mut() {
-                let length = match input.read(&mut buffer).await {
+                let length = match read_input(&mut input, &mut buffer, &counters).await {
                     Ok(length) => length,
                     Err(error) => return local("read the data to back up", &error),
                 };
@@ -341,7 +345,7 @@ impl Restic {
             let files = counters.files.load(Relaxed);
             if traffic >= last_traffic + PROGRESS_BYTES || files != last_files {
                 (last_traffic, last_files, idle) = (traffic, files, Duration::ZERO);
-            } else if !is_runnable(pid) {
+            } else if !counters.is_awaiting_input.load(Relaxed) && !is_runnable(pid) {
                 // On a busy node, deriving the key alone can take a minute.
                 idle += WATCH_INTERVAL;
             }
@@ -356,6 +360,17 @@ impl Restic {
             }
         }
     }
+}
+
+async fn read_input(
+    input: &mut (impl AsyncRead + Unpin),
+    buffer: &mut [u8],
+    counters: &Counters,
+) -> io::Result<usize> {
+    counters.is_awaiting_input.store(true, Relaxed);
+    let read = time::timeout(INPUT_TIMEOUT, input.read(buffer)).await;
+    counters.is_awaiting_input.store(false, Relaxed);
+    read?
 }
 
 async fn relay(stdout: &mut ChildStdout, mut sink: impl AsyncWrite + Unpin) -> io::Result<()> {

@@ -1,0 +1,120 @@
+//! Tests with a real restic and a directory as the target.
+
+use std::time::Duration;
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use shoal_types::wire::backup::Target;
+use tokio::{
+    io::{AsyncWriteExt as _, Sink, duplex},
+    time,
+};
+
+use super::*;
+
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let result = time::timeout(Duration::from_mins(2), wait).await;
+    result.expect(what);
+}
+
+/// Omits the temporary file of a lock that is still being written.
+fn count_locks(directory: &Path) -> usize {
+    let files = fs::read_dir(directory.join("shop/locks")).unwrap();
+    let names = files.map(|file| file.unwrap().file_name());
+    names.filter(|name| name.len() == 64).count()
+}
+
+async fn prepared(directory: &Path) -> Repository {
+    let repository = Repository {
+        target: Target {
+            address: directory.display().to_string(),
+            marker: "0123456789abcdef".to_owned(),
+            ..Target::default()
+        },
+        path: "shop".to_owned(),
+        password: Sensitive("password".to_owned()),
+    };
+    prepare(&repository.target).await.unwrap();
+    repository
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_cancelled_or_killed_backup_leaves_no_lock() {
+    let [directory, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let repository = prepared(directory.path()).await;
+
+    for is_cancelled in [true, false] {
+        let restic = Restic::open(&repository, scratch.path()).await.unwrap();
+        restic.init(None).await.unwrap();
+
+        let (_writer, endless) = duplex(1);
+        let call = Call::writing(&["backup", "--stdin"]);
+        let mut backup = Box::pin(restic.pipe(&call, endless, None::<Sink>));
+        tokio::select! {
+            result = &mut backup => panic!("the backup ended: {:?}", result.err()),
+            () = wait_until("a lock exists", || count_locks(directory.path()) == 1) => {}
+        }
+
+        if is_cancelled {
+            drop(backup);
+        } else {
+            let pid = *restic.lock_owners.lock().first().unwrap();
+            kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL).unwrap();
+            assert!(backup.await.is_err());
+        }
+        drop(restic);
+
+        let is_clean = || fs::read_dir(scratch.path()).unwrap().count() == 0;
+        wait_until("the temporary directory is removed", is_clean).await;
+        assert_eq!(
+            count_locks(directory.path()),
+            0,
+            "cancelled: {is_cancelled}"
+        );
+    }
+}
+
+/// Backs up an input that starts after `delay`, and returns the number of saved bytes.
+async fn back_up_after(delay: Duration) -> Result<u64, Failure> {
+    let [directory, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let repository = prepared(directory.path()).await;
+    let restic = Restic::open(&repository, scratch.path()).await.unwrap();
+    restic.init(None).await.unwrap();
+
+    let (mut writer, reader) = duplex(16);
+    let write = async {
+        wait_until("a lock exists", || count_locks(directory.path()) == 1).await;
+        time::pause();
+        time::sleep(delay).await;
+        time::resume();
+
+        // Both fail if the backup has timed out.
+        let _ = writer.write_all(b"data").await;
+        let _ = writer.shutdown().await;
+    };
+
+    let call = Call::writing(&["backup", "--stdin"]);
+    let backup = Box::pin(restic.pipe(&call, reader, None::<Sink>));
+    let (output, ()) = tokio::join!(backup, write);
+    Ok(output?.input_bytes)
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_backup_waits_an_hour_for_its_input() {
+    assert_eq!(back_up_after(Duration::from_mins(55)).await, Ok(4));
+
+    let failure = back_up_after(Duration::from_mins(65)).await.unwrap_err();
+    assert_eq!(
+        failure.message,
+        "failed to read the data to back up: timed out"
+    );
+}

@@ -1,11 +1,11 @@
-//! A command that waits for an accepted change while the cluster has no leader.
+//! A command that waits for an accepted change while its manager is unavailable.
 
 use std::{
     fs::{self, File},
     process::Child,
 };
 
-use cluster_tests::{Cluster, Host, binary, send, wait_for};
+use cluster_tests::{Host, binary, send, wait_for};
 use nix::sys::signal::Signal;
 
 /// Creates a service, and waits for it for at least 20 seconds. The command's output
@@ -28,17 +28,17 @@ fn wait_for_output(host: &Host, name: &str, text: &str) {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn waiting_for_a_service_survives_a_lost_quorum_and_can_be_interrupted() {
-    let mut cluster = Cluster::formed(2, 0);
+fn waiting_for_a_service_survives_a_daemon_restart_and_can_be_interrupted() {
+    let mut host = Host::local();
     let names = ["completed", "interrupted"];
-    let [mut completed, mut interrupted] = names.map(|name| spawn_create(cluster.host(0), name));
+    let [mut completed, mut interrupted] = names.map(|name| spawn_create(&host, name));
     for name in names {
-        wait_for_output(cluster.host(0), name, "to verify that tasks are stable");
+        wait_for_output(&host, name, "to verify that tasks are stable");
     }
 
-    cluster.host_mut(1).kill_daemon();
+    host.kill_daemon();
     for name in names {
-        wait_for_output(cluster.host(0), name, "Retrying after an error");
+        wait_for_output(&host, name, "Retrying after an error");
     }
 
     send(interrupted.id(), Signal::SIGINT);
@@ -47,7 +47,7 @@ fn waiting_for_a_service_survives_a_lost_quorum_and_can_be_interrupted() {
         Some(130)
     );
 
-    cluster.host_mut(1).start();
-    wait_for_output(cluster.host(0), "completed", "converged");
+    host.start();
+    wait_for_output(&host, "completed", "converged");
     assert!(completed.wait().expect("wait for shoal").success());
 }

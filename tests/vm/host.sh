@@ -516,9 +516,12 @@ if [ ! -e rebooted ]; then
         [ -x "$test" ] || continue
         say "$test"
         # shellcheck disable=SC2046 # a word each
-        if PATH=$PWD/tools:$PATH SHOAL_TEST_PROGRAMS=$PWD/tools "$test" --test-threads 1 --include-ignored $(cat tests); then
+        if PATH=$PWD/tools:$PATH SHOAL_TEST_PROGRAMS=$PWD/tools SHOAL_TEST_TIMEOUT_FACTOR=4 \
+            "$test" --test-threads 1 --include-ignored $(cat tests); then
             pass "$test"
         else
+            # The daemons' logs would be lost with the machine's disk.
+            tail -n 60 /tmp/shoal-*.log
             fail "$test"
         fi
     done

@@ -1,6 +1,7 @@
 //! Polls for a condition, and reports the last value on a timeout.
 
 use std::{
+    env,
     fmt::Debug,
     thread,
     time::{Duration, Instant},
@@ -11,6 +12,14 @@ pub const DEADLINE: Duration = Duration::from_mins(1);
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns `SHOAL_TEST_TIMEOUT_FACTOR`, which extends each wait on an emulated CPU.
+fn timeout_factor() -> u32 {
+    env::var("SHOAL_TEST_TIMEOUT_FACTOR").map_or(1, |text| {
+        text.parse()
+            .expect("SHOAL_TEST_TIMEOUT_FACTOR must be an integer")
+    })
+}
 
 /// Calls `look` until its result satisfies `good`, and returns that result.
 ///
@@ -30,6 +39,7 @@ pub fn wait_up_to<T: Debug>(
     mut look: impl FnMut() -> T,
     good: impl Fn(&T) -> bool,
 ) -> T {
+    let limit = limit * timeout_factor();
     let began = Instant::now();
     loop {
         let seen = look();

@@ -13,7 +13,7 @@
 #   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
-# Needs root, Debian or Ubuntu, and 4 GB of disk. It takes about half an hour, or less with
+# Needs root, Debian or Ubuntu, and 4 GB of disk. It takes 30 to 80 minutes, or less with
 # ACCEL=kvm. The VM has no external network. Every run starts from the same image, which is cached
 # in VM_DIR (~/.cache/shoal-tests/vm).
 set -euo pipefail
@@ -102,7 +102,7 @@ boot() {
     truncate -s %1M "$run/job.tar"
     # Writes go to a temporary copy of the image. With norandmaps, the emulator can reuse its
     # translation of a program at the next start.
-    TMPDIR=$run timeout "${VM_TIMEOUT:-5400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
+    TMPDIR=$run timeout "${VM_TIMEOUT:-10800}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci "$@" \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \

@@ -22,11 +22,11 @@ const GUARDED: [&str; 5] = [
 const OTHER_EPOCHS: &[(&str, &str)] = &[
     ("", "cluster.epoch"),
     ("", "stack.epoch"),
-    ("manager/src/follow/manual.rs", "following.epoch"),
-    ("manager/src/follow/plan.rs", "own.epoch"),
+    ("manager/src/projects/follow/manual.rs", "following.epoch"),
+    ("manager/src/projects/follow/plan.rs", "own.epoch"),
     ("manager/src/recovery/import.rs", "body.following.epoch"),
-    ("manager/src/stacks/mod.rs", "new.body.epoch"),
-    ("manager/src/stacks/run.rs", "body.epoch"),
+    ("manager/src/projects/stacks/mod.rs", "new.body.epoch"),
+    ("manager/src/projects/stacks/run.rs", "body.epoch"),
 ];
 
 /// The code of each file without tests and comments, by its path below `crates`.

@@ -18,7 +18,7 @@ pub struct Revision<'a> {
 
 /// Each call has a time limit. Dropping its future ends its processes and removes its files.
 pub trait FollowIo: Debug + Send + Sync {
-    fn registries(&self) -> &dyn crate::updates::Registries;
+    fn registries(&self) -> &dyn crate::projects::updates::Registries;
 
     fn generate_key(&self) -> BoxFuture<'_, Result<DeployKey, GitError>>;
 

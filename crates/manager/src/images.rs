@@ -46,7 +46,7 @@ fn spec_with<'a>(state: &'a State, id: &str) -> Option<&'a TaskSpec> {
 /// Returns the IDs of the files images of all specs and recorded deployments. They have no origin:
 /// every manager is asked to report them.
 fn file_images(state: &State) -> BTreeSet<&str> {
-    let of_records = crate::deployments::images(state).filter_map(project_files::id_of);
+    let of_records = crate::projects::deployments::images(state).filter_map(project_files::id_of);
     tracked_specs(state)
         .flat_map(TaskSpec::file_images)
         .chain(of_records)
@@ -60,7 +60,7 @@ fn recorded_images(state: &State) -> BTreeMap<&str, &str> {
         return BTreeMap::new();
     }
     let current: BTreeSet<&str> = state.service_images().collect();
-    crate::deployments::images(state)
+    crate::projects::deployments::images(state)
         .filter(|name| !current.contains(name) && project_files::id_of(name).is_none())
         .filter_map(|name| Some((name, digest_of(name)?)))
         .collect()
@@ -227,7 +227,7 @@ impl ImagePlan {
                 });
             }
         }
-        for reference in crate::deployments::images(state) {
+        for reference in crate::projects::deployments::images(state) {
             all.entry(reference.to_owned()).or_insert(ImageRole::Keep);
         }
         let mut arriving: BTreeMap<NodeId, Roles> = BTreeMap::new();

@@ -20,7 +20,7 @@ use shoal_types::{
     spec::{Platform, ServiceSpec, TaskSpec, stack_of},
 };
 
-use crate::{deployments, images::rank, schedule::runs_image};
+use crate::{images::rank, projects::deployments, schedule::runs_image};
 
 /// The number of managers of each platform that keep a copy.
 const COPIES: usize = 2;

@@ -37,10 +37,10 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
                 () = lead(&store, &hub) => {}
                 () = autoscale::run(&store, &hub) => {}
                 () = crate::check_cleanup::run(&store) => {}
-                () = Box::pin(crate::stacks::run(&store, &hub)) => {}
-                () = Box::pin(crate::points::run(&store, &hub)) => {}
-                () = Box::pin(crate::follow::run(&store, &hub)) => {}
-                () = Box::pin(crate::updates::run(&store, &hub)) => {}
+                () = Box::pin(crate::projects::stacks::run(&store, &hub)) => {}
+                () = Box::pin(crate::projects::points::run(&store, &hub)) => {}
+                () = Box::pin(crate::projects::follow::run(&store, &hub)) => {}
+                () = Box::pin(crate::projects::updates::run(&store, &hub)) => {}
             }
             hub.end_term();
             if *leadership.borrow() == now {

@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use shoal_engine_api::{Api, NodeRegistries};
-use shoal_manager::{FollowIo, Revision, updates::Registries};
+use shoal_manager::{FollowIo, Revision, projects::updates::Registries};
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitErrorKind, GitSource, HostKey, Refs},
     object::Grant,

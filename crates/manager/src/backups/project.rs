@@ -13,7 +13,7 @@ use shoal_types::{
 use super::subject::{self, Subject, past};
 use crate::{
     coverage::rules,
-    deployments,
+    projects::deployments,
     volumes::{sets, sources::claimed_at, strength::extended},
 };
 

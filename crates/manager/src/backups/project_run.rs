@@ -23,7 +23,7 @@ use super::{
     run_id::{self, INCOMPLETE, Scope},
     subject::{self, past},
 };
-use crate::{ControlError, points, recovery};
+use crate::{ControlError, projects::points, recovery};
 
 impl Worker<'_> {
     /// Saves `names`. If they include the project's own record, this stores a restore point.

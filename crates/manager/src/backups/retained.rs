@@ -8,7 +8,7 @@ use shoal_types::{Timestamp, spec::stack_of, wire::backup::Backup};
 
 use super::{project, repository, subject};
 use crate::{
-    deployments,
+    projects::deployments,
     volumes::sources::{claimed_at, origin},
 };
 

@@ -97,7 +97,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let node = state.node(&home);
     let copy = node.and_then(|node| node.description.extensions.volumes.get(name));
     if !volume.body.must_exist()
-        || crate::forks::is_in_fork(state, name)
+        || crate::projects::forks::is_in_fork(state, name)
         || volume.extensions.awaits_restore
         || copy.is_some_and(|copy| copy.has_options)
     {

@@ -17,8 +17,8 @@ use super::{
     error::ControlError, network::create_network, routes, service::create_service, validate,
 };
 use crate::{
+    projects::stacks::{self, LifetimeRequest},
     schedule::{Constraint, architecture, has_devices},
-    stacks::{self, LifetimeRequest},
     volumes::groups::{self, GroupForecast},
 };
 

@@ -8,7 +8,7 @@ use super::{
     error::{ControlError, Unavailable},
     handle::Control,
 };
-use crate::deployments::{self, LeaseRequest};
+use crate::projects::deployments::{self, LeaseRequest};
 
 /// A request can lose a race with a renewal, the holder's first write, or a takeover.
 const ATTEMPTS: usize = 5;

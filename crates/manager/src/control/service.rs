@@ -98,7 +98,7 @@ impl Control {
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
         if self.lease.is_none() {
             crate::backups::commit(&self.store, &|state| {
-                Ok(crate::follow::before_removal(state, id))
+                Ok(crate::projects::follow::before_removal(state, id))
             })
             .await?;
         }

@@ -33,7 +33,7 @@ type Checked = Result<(), ControlError>;
 pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
     object_name(state, stack_of(&spec.labels), &spec.name)?;
     if let Some(stack) = stack_of(&spec.labels) {
-        crate::stacks::check_free(state, stack)?;
+        crate::projects::stacks::check_free(state, stack)?;
     }
     size(spec)?;
     mode(spec.mode)?;
@@ -42,9 +42,9 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     if spec.task.updates_files() {
         state.admit(shoal_types::format::FeatureLevel::CHANGES)?;
     }
-    crate::stacks::sealing::check_service(state, spec)?;
-    crate::stacks::check_separation(state, spec)?;
-    crate::deployments::data::check_aliases(state, spec)?;
+    crate::projects::stacks::sealing::check_service(state, spec)?;
+    crate::projects::stacks::check_separation(state, spec)?;
+    crate::projects::deployments::data::check_aliases(state, spec)?;
     dormant_options(state, id, spec)?;
     networks(state, spec)?;
     ingress(state, id, spec)?;
@@ -284,7 +284,7 @@ fn object_name(state: &State, stack: Option<&str>, name: &str) -> Checked {
 
 pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
     object_name(state, stack_of(&spec.labels), &spec.name)?;
-    crate::stacks::sealing::check_network(state, spec)?;
+    crate::projects::stacks::sealing::check_network(state, spec)?;
 
     let is_lan = spec.extensions.lan.is_some();
     if !is_lan && !matches!(spec.driver.as_str(), "" | "overlay" | "bridge") {

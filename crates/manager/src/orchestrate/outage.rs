@@ -12,7 +12,7 @@ use shoal_types::{
 };
 
 use super::{dirty::is_dirty, view::ServiceView};
-use crate::{stacks::is_down, volumes};
+use crate::{projects::stacks::is_down, volumes};
 
 /// Returns whether the task's node is down, and the task could continue if that node returned.
 pub(super) fn may_return(view: &ServiceView<'_>, task: &Task) -> bool {

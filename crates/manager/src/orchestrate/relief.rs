@@ -21,7 +21,7 @@ use super::{
     view::{ServiceView, starts_first},
 };
 use crate::{
-    deployments,
+    projects::deployments,
     schedule::is_healthy,
     volumes::{anonymous, groups::membership},
 };

@@ -19,8 +19,8 @@ use shoal_types::{
 
 use crate::{
     orchestrate::update_order,
+    projects::stacks::is_down,
     schedule::{NodeIndex, Placer},
-    stacks::is_down,
 };
 
 /// The tasks that have a successor. Kept only while tasks are being placed.

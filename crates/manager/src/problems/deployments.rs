@@ -6,7 +6,7 @@ use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
 };
-use crate::deployments::data;
+use crate::projects::deployments::data;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     check_leases(findings);

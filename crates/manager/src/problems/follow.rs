@@ -14,7 +14,7 @@ use super::{
     findings::{Findings, quoted},
     problem::{Problem, ProblemKind},
 };
-use crate::{
+use crate::projects::{
     deployments,
     follow::{self, MAX_QUIET_ERRORS, is_success, results, short_id},
 };

@@ -13,7 +13,7 @@ use super::{
     problem::ProblemKind,
     tasks::is_running,
 };
-use crate::{deployments::records, routing::Releases};
+use crate::{projects::deployments::records, routing::Releases};
 
 /// The newest samples are judged: enough for this many requests, and for every router's report.
 const ENOUGH_REQUESTS: u64 = 10;

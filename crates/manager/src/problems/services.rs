@@ -218,7 +218,7 @@ fn check_replicas(findings: &mut Findings<'_>, service: &Service) {
         wanted += u64::from(
             !task
                 .node
-                .is_some_and(|node| crate::stacks::is_down(state, node)),
+                .is_some_and(|node| crate::projects::stacks::is_down(state, node)),
         );
         running += u64::from(is_running(state, task));
         if task.status.state < TaskState::Running {

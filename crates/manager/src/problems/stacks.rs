@@ -7,7 +7,7 @@ use super::{
     findings::{Findings, quoted},
     problem::{Problem, ProblemKind},
 };
-use crate::{forks, stacks};
+use crate::projects::{forks, stacks};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;

@@ -9,7 +9,7 @@ use super::{
     ProblemKind,
     findings::{Findings, quoted},
 };
-use crate::updates;
+use crate::projects::updates;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;

@@ -38,7 +38,7 @@ pub(crate) async fn back_up(
     point: Option<(&Point, u64)>,
 ) -> Result<(String, u64), String> {
     let cluster = state.cluster().ok_or("there is no cluster")?.id;
-    let state = &crate::forks::without_forks(state);
+    let state = &crate::projects::forks::without_forks(state);
     let (mut files, images) = (content::encode(state)?, content::images(state));
     if let Some((point, _)) = point {
         files.insert(POINT.to_owned(), content::to_json(point)?);

@@ -19,7 +19,7 @@ use shoal_types::{
     spec::{MountKind, RestartCondition},
 };
 
-use crate::{deployments, error_chain, volumes::volumes_without_home};
+use crate::{error_chain, projects::deployments, volumes::volumes_without_home};
 
 const MANIFEST: &str = "backup.json";
 const STATE: &str = "state/";
@@ -54,7 +54,7 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
         state.list::<K>().for_each(|object| object.id.hash(hasher));
     }
 
-    let state = &crate::forks::without_forks(state);
+    let state = &crate::projects::forks::without_forks(state);
     let hasher = &mut DefaultHasher::new();
     state
         .cluster()

@@ -459,7 +459,7 @@ fn a_backup_has_maintenance_but_no_one_off_jobs() {
 #[test]
 fn a_recovery_pauses_automatic_updates_and_a_drill_has_none() {
     let state = recovered(false);
-    let following = crate::follow::of(&state, "shop").unwrap();
-    assert!(crate::follow::pause_of(&state, following).is_some());
-    assert_eq!(crate::follow::of(&recovered(true), "shop"), None);
+    let following = crate::projects::follow::of(&state, "shop").unwrap();
+    assert!(crate::projects::follow::pause_of(&state, following).is_some());
+    assert_eq!(crate::projects::follow::of(&recovered(true), "shop"), None);
 }

@@ -51,7 +51,7 @@ pub(super) fn list(
     }
 
     for stack in state.list::<kind::Follow>().map(|record| &record.name) {
-        warnings.extend(crate::follow::is_followed(state, stack).then(|| {
+        warnings.extend(crate::projects::follow::is_followed(state, stack).then(|| {
             format!("the automatic updates of {stack} are paused until you run: shoal project -p {stack} sync --resume")
         }));
     }

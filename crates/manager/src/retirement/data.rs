@@ -51,7 +51,7 @@ impl Planner<'_> {
         let mut names: BTreeSet<&String> = recorded.map(|own| &own.name).chain(reported).collect();
         names.retain(|name| {
             generation(name).is_some() == are_anonymous
-                && !crate::forks::is_in_fork(state, name)
+                && !crate::projects::forks::is_in_fork(state, name)
                 && !host_path::is_reserved(name)
                 && copy_on(node, name).is_none_or(|copy| !copy.has_options)
         });

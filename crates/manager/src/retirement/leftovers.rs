@@ -30,7 +30,7 @@ pub struct Inventory {
 pub fn unpinned_images(state: &State) -> BTreeSet<&str> {
     let all = state
         .service_images()
-        .chain(crate::deployments::images(state));
+        .chain(crate::projects::deployments::images(state));
     all.filter(|name| {
         digest_of(name).is_none() && shoal_types::project_files::id_of(name).is_none()
     })

@@ -84,7 +84,7 @@ pub fn plan(
         }
     } else {
         // Constraints on the role see the successor as a manager.
-        let mut draft = Draft::new(crate::forks::without_forks(state), now);
+        let mut draft = Draft::new(crate::projects::forks::without_forks(state), now);
         if let Some(successor) = replace_manager(state, node, now, &mut plan)? {
             draft.push(updated(successor, |spec| spec.role = Role::Manager))?;
         }

@@ -1,6 +1,6 @@
 //! What distinguishes the cluster's own deployment of a followed project from a token's.
 
-use shoal_manager::{State, follow, limit_stored_credentials};
+use shoal_manager::{State, limit_stored_credentials, projects::follow};
 use shoal_types::{
     image::repository_of,
     object::Service,

@@ -4,7 +4,7 @@ use http::StatusCode;
 use shoal_manager::{
     State,
     access::{Denial, Object, ObjectKind, Target},
-    deployments::configs,
+    projects::deployments::configs,
 };
 use shoal_types::{
     Allow,

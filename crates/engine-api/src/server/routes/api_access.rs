@@ -1,6 +1,6 @@
 //! The port on which all managers accept tokens.
 
-use shoal_manager::stacks::is_down;
+use shoal_manager::projects::stacks::is_down;
 
 use crate::{
     server::{

@@ -5,7 +5,7 @@
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{ControlError, deployments::configs};
+use shoal_manager::{ControlError, projects::deployments::configs};
 use shoal_types::{
     object::{AnyNamed, Kind, is_deployment_config, kind::Config},
     spec::STACK_LABEL,

@@ -5,7 +5,7 @@
 use shoal_engine::clock::now;
 use shoal_manager::{
     State,
-    deployments::{self, Report},
+    projects::deployments::{self, Report},
 };
 use shoal_types::object::{Deployment, HistoryEntry, HistoryResult, Sensitive, SourceCommit, kind};
 

@@ -1,4 +1,4 @@
-//! The deployments of `shoal deploy` and their leases. See [`shoal_manager::deployments`].
+//! The deployments of `shoal deploy` and their leases. See [`shoal_manager::projects::deployments`].
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use axum::extract::Path;
 use http::StatusCode;
 use shoal_manager::{
     State,
-    deployments::{self, LeaseRequest, Outcome, configs, data},
+    projects::deployments::{self, LeaseRequest, Outcome, configs, data},
 };
 use shoal_types::{
     format::FeatureLevel,
@@ -71,7 +71,8 @@ pub(crate) async fn list(
         .map(|mount| mount.source.clone())
         .collect();
 
-    let follows_git = shoal_manager::follow::of(&state, stack).is_some_and(|own| own.git.is_some());
+    let follows_git =
+        shoal_manager::projects::follow::of(&state, stack).is_some_and(|own| own.git.is_some());
     Ok(Json(wire::Deployments {
         fork: state
             .fork_of(stack)
@@ -87,7 +88,7 @@ pub(crate) async fn list(
         recipe: super::updates::show_recipe(&state, &caller, stack),
         follows_restore: deployments::follows_restore(&state, stack),
         follows_git,
-        has_updates: shoal_manager::follow::is_followed(&state, stack),
+        has_updates: shoal_manager::projects::follow::is_followed(&state, stack),
     }))
 }
 

@@ -8,7 +8,7 @@ mod placement;
 use std::collections::BTreeSet;
 
 use shoal_manager::{
-    DryRun, GroupForecast, State, backup_notes, check_volume_options, points::Coverage,
+    DryRun, GroupForecast, State, backup_notes, check_volume_options, projects::points::Coverage,
     protection_notes, retained_notes, snapshot_volumes,
 };
 use shoal_types::{
@@ -82,9 +82,12 @@ pub(super) async fn check(
         found = problems("Secrets", request.secrets, |spec| {
             let stack = shoal_types::spec::stack_of(&spec.labels).unwrap_or_default();
             if caller.sees(&spec.labels)
-                && shoal_manager::deployments::data::is_retired(&state, stack, &spec.data, |old| {
-                    old.name == spec.name
-                })
+                && shoal_manager::projects::deployments::data::is_retired(
+                    &state,
+                    stack,
+                    &spec.data,
+                    |old| old.name == spec.name,
+                )
             {
                 verdict.reverted_secrets.push(spec.name.clone());
             }

@@ -1,4 +1,4 @@
-//! Projects that follow Git or images. See [`shoal_manager::follow`].
+//! Projects that follow Git or images. See [`shoal_manager::projects::follow`].
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use axum::extract::Path;
 use shoal_engine::clock::now;
 use shoal_manager::{
     Control, State,
-    follow::{self, Consent, short_id},
+    projects::follow::{self, Consent, short_id},
 };
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitLogin, GitSource, Transport},
@@ -297,7 +297,7 @@ async fn show(control: &Control, stack: &str) -> ApiResult<wire::FollowStatus> {
         .candidates
         .iter()
         .filter_map(|(service, new)| {
-            let text = shoal_manager::updates::describe(&following.images, new)?;
+            let text = shoal_manager::projects::updates::describe(&following.images, new)?;
             Some((service.clone(), format!("{} {text}", new.image)))
         });
 

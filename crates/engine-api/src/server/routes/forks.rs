@@ -1,8 +1,8 @@
-//! The isolated copies of projects. See [`shoal_manager::forks`].
+//! The isolated copies of projects. See [`shoal_manager::projects::forks`].
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{ControlError, State, access::forks::check_creation, forks::Request};
+use shoal_manager::{ControlError, State, access::forks::check_creation, projects::forks::Request};
 use shoal_types::object::{Deployer, Fork, ForkPhase, ForkPurpose, Grant, Kind, Service, kind};
 
 use super::{

@@ -1,7 +1,7 @@
-//! The restore points of projects. See [`shoal_manager::points`].
+//! The restore points of projects. See [`shoal_manager::projects::points`].
 
 use axum::{Extension, extract::Path, response::Response};
-use shoal_manager::{
+use shoal_manager::projects::{
     points::{Listed, Request, Selector},
     stacks::is_down,
 };

@@ -1,4 +1,4 @@
-//! The expiry and removal of stacks. See [`shoal_manager::stacks`].
+//! The expiry and removal of stacks. See [`shoal_manager::projects::stacks`].
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use http::StatusCode;
 use shoal_manager::{
     State,
     access::Denial,
-    stacks::{self, Lifetime, LifetimeRequest, Remover},
+    projects::stacks::{self, Lifetime, LifetimeRequest, Remover},
 };
 use shoal_types::{
     object::{Expiry, kind},

@@ -7,9 +7,11 @@ use futures_util::future::BoxFuture;
 use shoal_engine::image::{ImageStore, RegistryAuth};
 use shoal_manager::{
     State,
-    deployments::recipe::{self, Sent},
-    follow,
-    updates::{self, Found, Registries},
+    projects::{
+        deployments::recipe::{self, Sent},
+        follow,
+        updates::{self, Found, Registries},
+    },
 };
 use shoal_types::{
     format::FeatureLevel,

@@ -4,7 +4,7 @@ use http::StatusCode;
 use shoal_manager::{
     State,
     access::forks::check_source,
-    stacks,
+    projects::stacks,
     variables::{self, Action, Decision},
 };
 use shoal_types::{
@@ -194,7 +194,7 @@ fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>)
             secret_name: secret.name.clone(),
             updated_at: convert::updated(&secret.meta),
             is_empty: value.is_empty(),
-            is_reverted: shoal_manager::deployments::data::is_retired(
+            is_reverted: shoal_manager::projects::deployments::data::is_retired(
                 state,
                 stack,
                 &secret.body.data,

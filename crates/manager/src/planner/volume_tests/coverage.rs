@@ -22,7 +22,7 @@ use crate::{
     backup_notes,
     coverage::{request::set_rules, rules::excludes},
     data_without_backup,
-    stacks::{Lifetime, LifetimeRequest, renew},
+    projects::stacks::{Lifetime, LifetimeRequest, renew},
     volumes::{VolumeError, sets},
 };
 

@@ -289,7 +289,7 @@ impl World {
         tasks.retain(|task| {
             !task
                 .node
-                .is_some_and(|node| crate::stacks::is_down(&self.state, node))
+                .is_some_and(|node| crate::projects::stacks::is_down(&self.state, node))
         });
         tasks.sort_by_key(|task| task.slot.clone());
         tasks

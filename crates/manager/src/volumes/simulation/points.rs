@@ -12,7 +12,7 @@ use shoal_types::object::{
 
 use super::{disk::Data, project::STACK, world::World};
 use crate::{
-    points::{self, local, restore::Start},
+    projects::points::{self, local, restore::Start},
     volumes::{lifecycle::Action, sets},
 };
 

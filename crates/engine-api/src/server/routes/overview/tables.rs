@@ -111,7 +111,8 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
     let state = scope.state;
     if state.backup_config().is_none() && !scope.is_narrowed {
         let with_home = state.volumes().filter(|volume| {
-            volume.body.home.is_some() && !shoal_manager::forks::is_in_fork(state, &volume.name)
+            volume.body.home.is_some()
+                && !shoal_manager::projects::forks::is_in_fork(state, &volume.name)
         });
         counts.volumes_without_backups = with_home.count() as u64;
     }
@@ -162,7 +163,7 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
     for record in scope.state.list::<shoal_types::object::kind::StackRecord>() {
         if let Some(row) = by_name.get_mut(record.name.as_str())
             && let Some(expiry) = &record.body.expiry
-            && shoal_manager::stacks::is_current(scope.state, record)
+            && shoal_manager::projects::stacks::is_current(scope.state, record)
         {
             row.expires_at = expiry.counted_at.after(expiry.remaining).into();
             row.fork_of = scope

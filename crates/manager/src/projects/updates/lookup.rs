@@ -13,7 +13,7 @@ use shoal_types::{
 };
 use tokio::time::timeout;
 
-use crate::deployments::recipe;
+use crate::projects::deployments::recipe;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The label with a service's image as its file names it.

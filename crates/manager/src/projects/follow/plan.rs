@@ -16,7 +16,11 @@ use super::{
     attempt::{self, MAX_QUIET_ERRORS, MAX_RUNS},
     record::{edit, of, pause_of},
 };
-use crate::{deployments, forks, stacks, updates, variables, volumes::nodes::is_drained};
+use crate::{
+    projects::{deployments, forks, stacks, updates},
+    variables,
+    volumes::nodes::is_drained,
+};
 
 pub(super) const MAX_DEPLOYMENTS: usize = 4;
 /// Limits the polls that have started within [`BURST`], so hanging ones block no others.

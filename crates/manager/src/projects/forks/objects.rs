@@ -15,9 +15,11 @@ use shoal_types::{
 use super::{Request, sources};
 use crate::{
     ControlError,
-    deployments::{self, data},
     draft::Draft,
-    points::project,
+    projects::{
+        deployments::{self, data},
+        points::project,
+    },
     variables,
 };
 

@@ -9,7 +9,7 @@ use shoal_types::{
 };
 
 use super::record::{check_may_follow, pause_of};
-use crate::updates;
+use crate::projects::updates;
 
 /// A revision fails after this many interruptions, because it may be their cause.
 pub(super) const MAX_RUNS: u32 = 10;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::{local, restore};
-use crate::{hub::Hub, propose, stacks::is_down, transfer::operations::call};
+use crate::{hub::Hub, projects::stacks::is_down, propose, transfer::operations::call};
 
 const RESTORE_INTERVAL: Duration = Duration::from_millis(50);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);

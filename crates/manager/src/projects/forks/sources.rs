@@ -19,7 +19,7 @@ use shoal_types::{
 use super::Request;
 use crate::{
     ControlError, error_chain,
-    points::copies::{Origin, Part},
+    projects::points::copies::{Origin, Part},
     volumes::{
         anonymous,
         lifecycle::{self, Action},
@@ -107,7 +107,7 @@ pub(super) fn empty(state: &State, request: &Request) -> Result<BTreeSet<String>
             }
         }
     }
-    for entry in crate::deployments::data::entries(state, &request.source) {
+    for entry in crate::projects::deployments::data::entries(state, &request.source) {
         if !entry.alias.is_empty() {
             known.insert(entry.alias, entry.source);
         }

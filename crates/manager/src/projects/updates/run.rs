@@ -24,9 +24,11 @@ use super::{
 use crate::{
     ControlError,
     backups::commit,
-    deployments::{self, recipe},
-    follow,
     hub::Hub,
+    projects::{
+        deployments::{self, recipe},
+        follow,
+    },
 };
 
 /// The time between polls outside the schedule. They start the age of a new image.

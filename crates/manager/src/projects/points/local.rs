@@ -15,7 +15,10 @@ use shoal_types::{
     spec::{STACK_LABEL, stack_of},
 };
 
-use crate::{deployments::check_not_restoring, stacks::is_down, volumes::sets};
+use crate::{
+    projects::{deployments::check_not_restoring, stacks::is_down},
+    volumes::sets,
+};
 
 /// The number of a stack's newest points from before deployments that are kept.
 const DEPLOYMENTS_KEPT: usize = 3;

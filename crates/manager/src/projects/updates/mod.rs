@@ -1,7 +1,7 @@
 //! Follows the tags of a project's images.
 //!
 //! `run` asks the registries through `lookup`, and `plan` decides from the answers which images
-//! are due. [`follow`](crate::follow) deploys those, and reports the result.
+//! are due. [`follow`](crate::projects::follow) deploys those, and reports the result.
 
 mod lookup;
 mod plan;
@@ -20,7 +20,7 @@ pub(crate) use self::{
     plan::{due, is_starved, is_withdrawn, reopen, settle},
     run::run,
 };
-use crate::{deployments::recipe, follow};
+use crate::projects::{deployments::recipe, follow};
 
 /// Returns the `x-updates` of a stack. A preview has none, because each update would renew it.
 fn policy<'a>(state: &'a State, stack: &str) -> Option<&'a UpdatePolicy> {

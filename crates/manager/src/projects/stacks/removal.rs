@@ -163,7 +163,7 @@ pub(super) fn start(
         step.remove_all::<kind::Secret>(state, stack);
         step.remove_all::<kind::Config>(state, stack);
     }
-    if let Some(config) = crate::deployments::data::config(state, stack) {
+    if let Some(config) = crate::projects::deployments::data::config(state, stack) {
         let removal = Change::remove_named(shoal_types::object::Kind::Config, config.id.erase());
         step.remove(format!("config {}", config.name), removal);
     }

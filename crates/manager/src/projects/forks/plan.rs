@@ -14,10 +14,12 @@ use super::{objects, sources};
 use crate::{
     ClusterUsage, ControlError,
     confine::{Confinement, marked_user},
-    deployments,
     draft::Draft,
-    points::copies::{self, Measured, Origin, Part},
-    stacks::{self, LifetimeRequest},
+    projects::{
+        deployments,
+        points::copies::{self, Measured, Origin, Part},
+        stacks::{self, LifetimeRequest},
+    },
     volumes::nodes::node_name,
 };
 

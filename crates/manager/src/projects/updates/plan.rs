@@ -17,7 +17,7 @@ use shoal_types::{
 };
 
 use super::{Check, Found};
-use crate::deployments::recipe;
+use crate::projects::deployments::recipe;
 
 const MAX_FAILED_IMAGES: usize = 32;
 const MAX_FAILURES: usize = 16;

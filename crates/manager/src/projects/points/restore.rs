@@ -26,9 +26,11 @@ use shoal_types::{
 use super::{local, project};
 use crate::{
     control::ControlError,
-    deployments,
     draft::Draft,
-    stacks::{self, is_down},
+    projects::{
+        deployments,
+        stacks::{self, is_down},
+    },
     volumes::{self, Restore},
 };
 
@@ -131,7 +133,9 @@ pub(crate) fn start(
         draft.push(Change::remove_named(Kind::ProjectRestore, last.id.erase()))?;
     }
     draft.push(Change::create_named(record))?;
-    for change in crate::follow::pause(&draft.state, stack, shoal_types::object::Pause::Restore) {
+    for change in
+        crate::projects::follow::pause(&draft.state, stack, shoal_types::object::Pause::Restore)
+    {
         draft.push(change)?;
     }
 

@@ -21,7 +21,8 @@ use super::{
 use crate::{
     backups::{self, commit},
     control::{Control, ControlError, Unavailable},
-    deployments, propose,
+    projects::deployments,
+    propose,
     transfer::operations::call,
 };
 

@@ -16,8 +16,8 @@ use shoal_types::{
 
 use crate::{
     control::{ControlError, network::new_network, validate},
-    deployments::{self, data},
     draft::Draft,
+    projects::deployments::{self, data},
     recovery::{finished_task, finished_tasks},
 };
 

@@ -141,7 +141,7 @@ pub(crate) fn early_end(state: &State, stored: &StackRecord, has_job: bool) -> O
     homes
         .find(|home| state.node(home).is_none_or(|node| is_drained(node)))
         .map(|home| format!("its node {} was drained or removed", node_name(state, home)))
-        .or_else(|| crate::points::copies::eviction(state, &stored.name))
+        .or_else(|| crate::projects::points::copies::eviction(state, &stored.name))
 }
 
 /// Returns whether a node still has a copied volume, or one that the fork has created since.

@@ -12,7 +12,7 @@ use super::{
     attempt::{self, is_success, results, short_id},
     record::{edit, epoch, is_followed, of, pause_of},
 };
-use crate::{ControlError, updates};
+use crate::{ControlError, projects::updates};
 
 /// The decisions of `shoal project sync`.
 #[derive(Debug, Clone, Default)]

@@ -19,10 +19,12 @@ use super::{
 };
 use crate::{
     ClusterUsage, ControlError,
-    points::copies::Measured,
     problems::Tracker,
+    projects::{
+        points::copies::Measured,
+        stacks::{self, Lifetime, LifetimeRequest},
+    },
     recovery, retirement,
-    stacks::{self, Lifetime, LifetimeRequest},
     testing::{self, node_id, service_id},
 };
 

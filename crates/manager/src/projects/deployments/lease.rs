@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     control::ControlError,
-    stacks::{self, LifetimeRequest},
+    projects::stacks::{self, LifetimeRequest},
 };
 
 #[derive(Debug, Clone)]
@@ -98,7 +98,7 @@ pub(crate) fn decide(
             for change in &changes {
                 draft.push(change.clone())?;
             }
-            changes.extend(crate::follow::before_lease(
+            changes.extend(crate::projects::follow::before_lease(
                 &draft.state,
                 stack,
                 holder,

@@ -16,7 +16,7 @@ pub fn of<'a>(state: &'a State, stack: &str) -> Option<&'a Following> {
 
 pub fn is_followed(state: &State, stack: &str) -> bool {
     of(state, stack).is_some_and(|own| own.git.is_some())
-        || crate::updates::is_followed(state, stack)
+        || crate::projects::updates::is_followed(state, stack)
 }
 
 pub fn pause_of(state: &State, following: &Following) -> Option<Pause> {
@@ -37,7 +37,7 @@ pub(crate) fn check_may_follow(state: &State, stack: &str) -> Result<(), Control
     } else if state.fork_of(stack).is_some() {
         format!("{stack} is a fork")
     } else {
-        return crate::stacks::check_free(state, stack);
+        return crate::projects::stacks::check_free(state, stack);
     };
     Err(ControlError::precondition(format!(
         "{problem}, so it gets no automatic updates: use shoal deploy"
@@ -88,10 +88,10 @@ pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Followin
     record.body.following = following;
     let mut changes = vec![Change::update_named(stored.meta.version, record.into())];
     changes.extend(is_empty.then(|| Change::remove_named(Kind::Follow, stored.id.erase())));
-    changes.extend(lease.map(|lease| crate::deployments::set_renewal(lease, None)));
+    changes.extend(lease.map(|lease| crate::projects::deployments::set_renewal(lease, None)));
     if is_over && let Some(fork) = own_rehearsal(state, stack) {
         let cause = "its automatic update has ended".to_owned();
-        changes.extend(crate::stacks::abort_fork(state, fork, cause));
+        changes.extend(crate::projects::stacks::abort_fork(state, fork, cause));
     }
     changes
 }

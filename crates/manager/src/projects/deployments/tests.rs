@@ -61,7 +61,7 @@ impl Cluster {
                 holder,
                 restore,
                 entry: self.entry.clone().map(Box::new),
-                lifetime: crate::stacks::LifetimeRequest::default(),
+                lifetime: crate::projects::stacks::LifetimeRequest::default(),
                 data: Vec::new(),
             },
         )?;

@@ -13,7 +13,7 @@ use shoal_types::{
 };
 
 use super::{record, separation::outside_user};
-use crate::deployments;
+use crate::projects::deployments;
 
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
     state.services_in_stack(stack).map(|service| &**service)

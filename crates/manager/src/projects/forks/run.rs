@@ -18,7 +18,10 @@ use super::{
     sources,
 };
 use crate::{
-    Control, ControlError, Unavailable, backups::commit, error_chain, points::copies, stacks,
+    Control, ControlError, Unavailable,
+    backups::commit,
+    error_chain,
+    projects::{points::copies, stacks},
 };
 
 type RecordId = Id<kind::StackRecord>;

@@ -6,29 +6,23 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::TaskLine;
+use crate::{Output, TaskLine, command::run};
 
-/// Runs a command with the network, files and resolver of a task's container, and returns its
-/// output.
+/// Runs a BusyBox command with the network, files and resolver of a task's container, and returns
+/// its output. Fails the test if the command fails.
+#[track_caller]
 pub fn inside(task: &TaskLine, words: &[&str]) -> String {
-    let output = Command::new("nsenter")
-        .args([
-            "--target",
-            &task.pid.to_string(),
-            "--mount",
-            "--net",
-            "--root",
-            "--wd=/",
-            "--",
-        ])
-        .args(words)
-        .stdin(Stdio::null())
-        .output()
-        .expect("run nsenter");
-    // Include errors, so that a failed assertion shows them.
-    let [stdout, stderr] =
-        [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-    stdout + &stderr
+    try_inside(task.pid, words).success(&words.join(" "))
+}
+
+/// Like [`inside`], for the container of the process `pid`. The command may fail.
+pub fn try_inside(pid: u32, words: &[&str]) -> Output {
+    // The caller's `PATH` finds nsenter, but need not name the container's directories.
+    run(Command::new("nsenter")
+        .args(["--target", &pid.to_string()])
+        .args(["--mount", "--net", "--root", "--wd=/", "--"])
+        .args(["/bin/busybox", "env", "PATH=/bin"])
+        .args(words))
 }
 
 /// GETs a URL with the network and the resolver of a task's container; `arguments` go to curl.
@@ -51,7 +45,7 @@ pub fn fetch(task: &TaskLine, url: &str, arguments: &str) -> String {
 
 /// Resolves a name in a task's container, which must contain busybox.
 pub fn addresses(task: &TaskLine, name: &str) -> BTreeSet<String> {
-    let text = inside(task, &["/bin/nslookup", "-type=a", name]);
+    let text = try_inside(task.pid, &["nslookup", "-type=a", name]).stdout;
     // The address before the `Name:` line is that of the DNS server.
     text.lines()
         .skip_while(|line| !line.starts_with("Name:"))

@@ -48,7 +48,7 @@ pub use git::GitServer;
 pub use guarded::GuardedRegistry;
 pub use host::{Host, binary};
 pub use image::{busybox_tar, cache, debian_tar, docker_archive, program_tar};
-pub use inside::{addresses, fetch, field, inside};
+pub use inside::{addresses, fetch, field, inside, try_inside};
 pub use leaks::Inventory;
 pub use ledger::{Ledger, Loss};
 pub use load::{Answers, Connections, Load};

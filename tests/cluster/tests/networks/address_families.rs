@@ -9,9 +9,9 @@ use std::{
 };
 
 use cluster_tests::{
-    Cluster, Host, Network, TaskLine, addresses, another_build, busybox_tar, fetch, field, inside,
+    Cluster, Host, Network, TaskLine, addresses, another_build, busybox_tar, fetch, field,
     line::{contains_all, docker, load_busybox, refused, shoal, try_docker, try_shoal},
-    send, wait_for,
+    send, try_inside, wait_for,
 };
 use nix::sys::signal::Signal;
 
@@ -243,7 +243,7 @@ fn the_routing_mesh_serves_ipv6_clients_on_any_overlay_network() {
             let answer = wait_for(&url, request, |answer| answer.contains("task: web."));
             let client: SocketAddr = field(&answer, "client").unwrap().parse().unwrap();
             assert_eq!(client.ip(), addresses6(probe).pop_first().unwrap());
-            let records = inside(probe, &["/bin/nslookup", "-type=aaaa", name]);
+            let records = try_inside(probe.pid, &["nslookup", "-type=aaaa", name]).stdout;
             contains_all(&records, &[&format!("Address: {addr}\n")]);
         }
     }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_tests::{Cluster, TaskLine, addresses, busybox_tar, fetch, field, inside, wait_for};
+use cluster_tests::{
+    Cluster, TaskLine, addresses, busybox_tar, fetch, field, try_inside, wait_for,
+};
 
 const REPLICAS: usize = 6;
 const NODES: usize = 5;
@@ -103,7 +105,7 @@ fn names_and_virtual_addresses_reach_all_replicas_from_every_node(
         .to_owned();
     for probe in probes {
         let on = &probe.node;
-        let named = || inside(probe, &["/bin/nslookup", "web"]);
+        let named = || try_inside(probe.pid, &["nslookup", "web"]).stdout;
         wait_for(&format!("web on {on}"), named, |named| named.contains(&vip));
         let each = wait_for(
             &format!("tasks.web on {on}"),

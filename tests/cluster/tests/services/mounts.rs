@@ -32,7 +32,8 @@ fn create(host: &Host, name: &str, extra: &[&str]) {
 
 /// Runs a script in a container's mount and PID namespaces.
 fn inside(host: &Host, pid: u32, script: &str) -> cluster_tests::Output {
-    let pid = pid.to_string();
+    // The caller's `PATH` need not name the container's directories.
+    let (pid, script) = (pid.to_string(), &format!("PATH=/bin; {script}"));
     let output = host
         .in_network("nsenter")
         .args(["--target", &pid, "--mount", "--", "/bin/sh", "-c", script])

@@ -1,6 +1,7 @@
 //! Later builds open the data of every release, accept its commands, and replace it in a running cluster.
 //!
-//! `testdata/released` holds a small data root of each release, as `kill -9` left it.
+//! `testdata/released` holds a small data root of each release, as `kill -9` left it. That of
+//! 0.5.0 continues the one of 0.4.0.
 
 mod with_releases;
 
@@ -103,13 +104,35 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
         if !release.ends_with("0.1.0") {
             containers_and_built_images_are_intact(&host);
         }
-        if release.ends_with("0.4.0") {
+        let version = release.file_name().unwrap().to_str().unwrap();
+        if version >= "0.4.0" {
             variables_and_snapshots_are_intact(&host);
         }
-        if release.ends_with("0.3.0") || release.ends_with("0.4.0") {
+        if version >= "0.3.0" {
             project_rolls_back_with_its_data(&host);
         }
+        if version >= "0.5.0" {
+            renamed_volume_and_history_are_intact(&host);
+        }
     }
+}
+
+/// The project's second deployment renamed the volume `old` with `--carry-data`.
+fn renamed_volume_and_history_are_intact(host: &Host) {
+    let read = |path: &str| {
+        let pid = host.wait_running("notes_db", 1)[0];
+        fs::read_to_string(format!("/proc/{pid}/{path}")).unwrap()
+    };
+    assert_eq!(read("root/notes/f"), "note\n");
+    let deployments = host.api("GET", "/swarm/deployments?stack=notes", None);
+    assert!(
+        deployments["Data"].to_string().contains("notes_new"),
+        "{deployments}"
+    );
+
+    shoal(host, "deploy --project-name notes --rollback --yes");
+    assert!(read("environ").contains("V=old\0"));
+    assert_eq!(read("root/notes/f"), "note\n");
 }
 
 fn containers_and_built_images_are_intact(host: &Host) {
@@ -149,5 +172,6 @@ fn project_rolls_back_with_its_data(host: &Host) {
     let read = |path: &str| fs::read_to_string(format!("/proc/{pid}/{path}")).unwrap();
     assert!(read("environ").contains("V=1\0"));
     assert_eq!(read("root/rows/rows"), "row\n");
-    assert_eq!(shoal(host, "config ls --format {{.Name}}"), "web.conf\n");
+    let configs = shoal(host, "config ls --format {{.Name}}");
+    assert_eq!(configs.replace("shoal.data.notes\n", ""), "web.conf\n");
 }

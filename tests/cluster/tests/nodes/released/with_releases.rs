@@ -5,6 +5,7 @@ mod daily_slow;
 mod deployments;
 mod elections;
 mod project_data;
+mod projects;
 mod projects_slow;
 mod route_options;
 mod router_settings;
@@ -107,7 +108,7 @@ impl Standalone {
 #[ignore = "needs SHOAL_RELEASES"]
 fn the_cli_keeps_every_command_and_flag_from_earlier_releases() {
     let current = grammar(&binary(), "");
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
         let programs = tempfile::tempdir().unwrap();
         let released = grammar(&release(version, programs.path()), "");
         assert!(released.contains(" service create --replicas"), "{version}");
@@ -158,6 +159,12 @@ fn upgrading_a_cluster_from_release_0_3_0_does_not_interrupt_services() {
 #[ignore = "needs SHOAL_RELEASES"]
 fn upgrading_a_cluster_from_release_0_4_0_does_not_interrupt_services() {
     upgrade_under_load("0.4.0");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn upgrading_a_cluster_from_release_0_5_0_does_not_interrupt_services() {
+    upgrade_under_load("0.5.0");
 }
 
 fn upgrade_under_load(version: &str) {
@@ -229,7 +236,7 @@ fn upgrade_under_load(version: &str) {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_container_keeps_running_through_an_upgrade() {
-    for version in ["0.2.0", "0.3.0", "0.4.0"] {
+    for version in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
         let programs = tempfile::tempdir().unwrap();
         let mut host = Host::new().unwrap();
         host.set_binary(&release(version, programs.path()));

@@ -1,4 +1,4 @@
-//! The backups of release 0.4.0 after an upgrade.
+//! The backups of earlier releases after an upgrade.
 
 use cluster_tests::{
     Host, S3, Servers, binary, busybox_tar,
@@ -10,9 +10,19 @@ use super::release;
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_backup_of_release_0_4_0_is_restored_after_an_upgrade() {
+    restore_after_an_upgrade("0.4.0");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn a_backup_of_release_0_5_0_is_restored_after_an_upgrade() {
+    restore_after_an_upgrade("0.5.0");
+}
+
+fn restore_after_an_upgrade(version: &str) {
     let programs = tempfile::tempdir().unwrap();
     let mut host = Host::new().unwrap();
-    host.set_binary(&release("0.4.0", programs.path()));
+    host.set_binary(&release(version, programs.path()));
     let mut host = host.into_local();
     load_busybox(&host);
 

@@ -23,6 +23,7 @@ mod one_off;
 mod one_off_slow;
 mod preview_removal;
 mod previews;
+mod random;
 mod rename;
 mod variable_lifetime;
 mod variables;

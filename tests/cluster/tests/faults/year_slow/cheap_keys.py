@@ -33,6 +33,9 @@ def sign(key, nonce, data):
 
 def rewrite(path, passwords):
     file = json.loads(path.read_bytes())
+    if file["N"] == 2:
+        return
+
     data = b64decode(file["data"])
     nonce, sealed, tag = data[:16], data[16:-16], data[-16:]
     keys = ((password, derive(password, file)) for password in passwords)
@@ -50,6 +53,6 @@ def rewrite(path, passwords):
 
 target = Path(sys.argv[1])
 recovery_key = json.loads(Path(sys.argv[2]).read_bytes())["key"].encode()
-for path in list(target.glob("**/keys/*")):
+for path in list(target.glob("**/keys/" + "?" * 64)):
     repository = bytes(path.parent.parent.relative_to(target))
     rewrite(path, [hmac.digest(recovery_key, repository, "sha256").hex().encode(), recovery_key])

@@ -38,7 +38,9 @@ unpack() {
 # The default tier needs only the distribution's packages.
 default_dependencies() {
     install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git openssl bzip2 restic zstd \
-        xz=xz-utils pasta=passt newuidmap=uidmap sysctl=procps ssh-keygen=openssh-client /usr/share/zoneinfo/UTC=tzdata
+        xz=xz-utils newuidmap=uidmap sysctl=procps ssh-keygen=openssh-client /usr/share/zoneinfo/UTC=tzdata
+    # Ubuntu 22.04 has no such package.
+    install_packages pasta=passt || echo "passt cannot be installed, so the rootless tests are skipped"
     # The images have no libraries, and many hosts have the dynamically linked BusyBox.
     [ -x /bin/busybox ] && ! ldd /bin/busybox >/dev/null 2>&1 || install_packages busybox-static
     command -v docker >/dev/null || extract docker /usr/local/bin/docker docker-cli docker.io

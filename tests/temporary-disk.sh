@@ -18,7 +18,8 @@ if [ "$1" != --private ]; then
 fi
 shift
 
-image=$(mktemp /tmp/shoal-disk.XXXXXX)
+# Not in /tmp, which is in memory on many systems.
+image=$(mktemp /var/tmp/shoal-disk.XXXXXX)
 disk=/run/shoal-tests-disk
 truncate --size 128G "$image"
 mke2fs -q -t ext4 -m 0 -E lazy_itable_init,lazy_journal_init "$image"

@@ -65,7 +65,7 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
         (
             !conditions.rootless,
             "containers::rootless::",
-            "this machine has no /dev/net/tun, or forbids user namespaces; see docs/rootless.md",
+            "this machine lacks pasta or /dev/net/tun, or restricts user namespaces; see docs/rootless.md",
         ),
         (
             !conditions.releases,
@@ -89,12 +89,14 @@ pub(crate) fn kernel_has_wireguard() -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// Tries to create namespaces as an ordinary user.
+/// Tries to configure a network namespace as an ordinary user. Ubuntu's AppArmor policy lets that
+/// user create namespaces, but denies all capabilities in them.
 pub(crate) fn allows_rootless() -> bool {
-    let words =
-        "--reuid 65534 --regid 65534 --clear-groups unshare --map-root-user --mount --net true";
+    let words = "--reuid 65534 --regid 65534 --clear-groups unshare --map-root-user --mount --net \
+         ip link set lo up";
     let output = Command::new("setpriv").args(words.split(' ')).output();
     output.is_ok_and(|output| output.status.success())
+        && crate::has("pasta")
         && std::fs::File::open("/dev/net/tun").is_ok()
 }
 

@@ -171,3 +171,37 @@ ansible_program() {
     /usr/bin/python3 -m venv "$directory" &&
         "$directory/bin/pip" install --quiet --disable-pip-version-check --no-compile ansible==12.3.0 docker==7.2.0
 }
+
+slow_dependencies() {
+    install_packages h2load=nghttp2-client chromium certutil=libnss3-tools psql=postgresql-client
+    unpack knot knot
+    unpack nginx nginx
+    unpack wireguard wireguard-go wireguard-tools
+    docker_daemon
+
+    # A missing program fails only the tests that use it.
+    local step
+    for step in "tests/images.sh "{systems,django,node} tests/databases.sh grpc_programs traefik_program ansible_program \
+        newer_docker_daemons oauth2_proxy newest_clients; do
+        $step || echo "failed to prepare the slow tests: $step" >&2
+    done
+}
+
+earlier_releases() {
+    install_packages git zstd
+    SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)}
+    export SHOAL_RELEASES
+}
+
+mdbook_program() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/mdbook
+    install_packages python3
+    [ -x "$prefix/bin/mdbook" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'mdbook=0.5'
+    export PATH=$prefix/bin:$PATH
+}
+
+cargo_deny_program() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/cargo-deny
+    [ -x "$prefix/bin/cargo-deny" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'cargo-deny=0.19'
+    export PATH=$prefix/bin:$PATH
+}

@@ -102,7 +102,7 @@ boot() {
     truncate -s %1M "$run/job.tar"
     # Writes go to a temporary copy of the image. With norandmaps, the emulator can reuse its
     # translation of a program at the next start.
-    TMPDIR=$run timeout "${VM_TIMEOUT:-10800}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
+    TMPDIR=$run timeout --foreground "${VM_TIMEOUT:-10800}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci "$@" \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \

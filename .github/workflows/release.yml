@@ -19,6 +19,9 @@ jobs:
   advisories:
     uses: ./.github/workflows/advisories.yml
 
+  tests:
+    uses: ./.github/workflows/full.yml
+
   programs:
     strategy:
       matrix:
@@ -41,12 +44,12 @@ jobs:
       - run: deploy/release.sh --programs --only ${{ matrix.platform }} --url "$RELEASE_URL"
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.platform }}
+          name: program-${{ matrix.platform }}
           path: target/publish/shoal-*
           if-no-files-found: error
 
   publish:
-    needs: [advisories, programs]
+    needs: [advisories, tests, programs]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -56,6 +59,7 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
+          pattern: program-*
           path: target/programs
           merge-multiple: true
       - name: Install the packaging tools

@@ -67,7 +67,7 @@ install -m 755 "$here/init.sh" "$work/boot/init"
 cp "$here/guest.sh" "$work/boot/"
 { cat "$cache/base.cpio" && pack "$work/boot"; } >"$work/initrd"
 
-timeout "${VM_TIMEOUT:-1800}" "qemu-system-$machine" "${board[@]}" -m 2048 -nodefaults -no-reboot -display none -serial stdio \
+timeout --foreground "${VM_TIMEOUT:-1800}" "qemu-system-$machine" "${board[@]}" -m 2048 -nodefaults -no-reboot -display none -serial stdio \
     -device virtio-rng-pci -drive "file=$work/disk.img,format=raw,if=virtio,cache=unsafe" -kernel "$cache/kernel" -initrd "$work/initrd" \
     -append "console=$console quiet loglevel=3 panic=-1 mitigations=off cryptomgr.notests" </dev/null | tee "$work/console"
 grep -q '^VM-STATUS 0' "$work/console" || die "a check failed on $machine"

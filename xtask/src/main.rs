@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a tool talks to its user")]
 
 mod arrows;
+mod phases;
 mod report;
 mod skips;
 mod stress;
@@ -19,8 +20,9 @@ cargo xtask check          formatting, lints, crate arrows, licences and sources
 cargo xtask test [ARGS]    runs the tests of CI (needs root and cargo-nextest); ARGS go to the runner
                            --unit: only the unit tests that need no root
                            --default: only the tier of tests/run.sh; --rest: all but that tier
-                           --full: also the slow tier
+                           --full: also the slow tier; --slow: only that tier
                            --stress N: repeats the tests N times beside CPU load
+cargo xtask phases [ARGS]  runs the phases of the full tier; call it as .ci/run --full
 cargo xtask fix            formats, and applies the lints' own suggestions";
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -30,6 +32,7 @@ fn main() -> anyhow::Result<ExitCode> {
     match task.as_str() {
         "check" => check(rest.first().is_none_or(|flag| flag != "--without-lints"))?,
         "test" => tiers::run(&rest)?,
+        "phases" => phases::run(&rest)?,
         "fix" => {
             cargo(&[
                 "clippy",
@@ -50,6 +53,7 @@ fn main() -> anyhow::Result<ExitCode> {
 
 fn check(lints: bool) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
+    phases::coverage::check()?;
     arrows::check()?;
     volumes::check()?;
     if lints {

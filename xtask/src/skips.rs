@@ -26,6 +26,9 @@ pub(crate) struct Skip {
     pub(crate) reason: &'static str,
 }
 
+/// Part of the name of each test of the slow tier.
+pub(crate) const SLOW: &str = "_slow::";
+
 const BENCHMARK: &str = "a benchmark; run it with --release";
 const CHILD: &str = "the child process of another test";
 const RECORDER: &str = "records expected results from dockerd";
@@ -47,11 +50,7 @@ const NOT_CHECKS: &[(&str, &str)] = &[
 
 pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
     let conditional = [
-        (
-            !conditions.full,
-            "_slow::",
-            "slow tier; run tests/run.sh --full",
-        ),
+        (!conditions.full, SLOW, "slow tier; run tests/run.sh --slow"),
         (
             !conditions.wireguard,
             "encrypted::with_wireguard",

@@ -31,6 +31,8 @@ enum Tier {
     /// [`Tier::Ci`] without [`Tier::Default`].
     Rest,
     Ci,
+    /// [`Tier::Full`] without [`Tier::Ci`].
+    Slow,
     Full,
 }
 
@@ -51,6 +53,7 @@ impl<'a> Options<'a> {
                 "--default" => tiers.push(Tier::Default),
                 "--rest" => tiers.push(Tier::Rest),
                 "--ci" => tiers.push(Tier::Ci),
+                "--slow" => tiers.push(Tier::Slow),
                 "--full" => tiers.push(Tier::Full),
                 "--stress" => {
                     let count = words.next().and_then(|count| count.parse().ok());
@@ -64,7 +67,7 @@ impl<'a> Options<'a> {
 
         ensure!(
             tiers.len() <= 1,
-            "pass only one of --unit, --default, --rest, --ci and --full"
+            "pass only one of --unit, --default, --rest, --ci, --slow and --full"
         );
         let tier = tiers.pop().unwrap_or(Tier::Ci);
         ensure!(
@@ -97,7 +100,7 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
 
     let releases = skips::releases()?;
     let skips = skips::skips(skips::Conditions {
-        full: tier == Tier::Full,
+        full: matches!(tier, Tier::Slow | Tier::Full),
         wireguard: skips::kernel_has_wireguard(),
         rootless: skips::allows_rootless(),
         releases: releases.is_some(),
@@ -111,8 +114,11 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
         "this tier needs cargo-nextest: run cargo install --locked cargo-nextest"
     );
     let rest = format!("--filterset=not ({})", default_filter());
-    if tier == Tier::Rest {
-        args.insert(0, &rest);
+    let slow = format!("--filterset=test({})", skips::SLOW);
+    match tier {
+        Tier::Rest => args.insert(0, &rest),
+        Tier::Slow => args.insert(0, &slow),
+        _ => {}
     }
     let command = || {
         let mut command = nextest(&[&["--workspace", "--locked"], &args[..]].concat(), &skips);

@@ -13,6 +13,7 @@ pub mod anonymous;
 mod cause;
 pub mod check;
 pub mod coverage;
+pub mod database;
 pub mod extension;
 pub mod firewall;
 pub mod fork;

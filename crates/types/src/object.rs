@@ -15,6 +15,7 @@ mod meta;
 pub(crate) mod named;
 mod operation;
 mod point;
+pub mod project;
 mod recovery;
 mod replication;
 mod retirement;

@@ -1,6 +1,7 @@
 //! The deployments of `shoal deploy` and their leases. Docker lacks these objects.
 
 use serde::{Deserialize, Serialize};
+use shoal_types::object::project::{Action, Activity, Remedy, Rename};
 
 use super::{
     common::{Version, object},
@@ -15,11 +16,13 @@ pub const LEASE_HEADER: &str = "x-shoal-lease";
 object! {
     /// The response of `GET /swarm/deployments?stack=NAME`.
     Deployments {
+        /// Releases before 0.6.0 omit it, and treat every lease as a deployment.
+        activity: Option<ProjectActivity> = "Activity" omitempty;
         /// Set if the stack is a fork.
         fork: Option<super::ForkStatus> = "Fork" omitempty;
         /// The last successful deployments, oldest first.
         records: Vec<DeploymentRecord> = "Records";
-        /// Present while a deployment is running or has not finished.
+        /// Present while a client holds it, or a deployment has not finished.
         lease: Option<Lease> = "Lease" omitempty;
         recipe: Option<super::Recipe> = "Recipe" omitempty;
         /// The commit of the last successful deployment.
@@ -32,6 +35,21 @@ object! {
         /// Whether each existing volume of the stack and its records may have files.
         volumes: Option<std::collections::BTreeMap<String, bool>> = "Volumes";
         data: Vec<DataEntry> = "Data" omitempty;
+    }
+
+    /// What a project is doing.
+    ProjectActivity {
+        /// `idle`, `deploying`, `unfinished`, `restoring`, `partly restored`, `forking`,
+        /// `renaming`, `renamed`, `migrating`, `removing`, `stopped` or `partly stopped`.
+        name: String = "Name";
+        /// The old name in an unfinished rename.
+        from: String = "From" omitempty;
+        /// The new name in a rename.
+        to: String = "To" omitempty;
+        /// How to end an unfinished rename.
+        remedy: Option<Remedy> = "Remedy" omitempty;
+        /// The nodes that a removal waits for, because they are down.
+        down_nodes: Vec<String> = "DownNodes" omitempty;
     }
 
     /// Data that a deployment has detached, or carried over to another name.
@@ -66,6 +84,8 @@ object! {
         /// Changes with each renewal.
         version: Version = "Version";
         holder: String = "Holder";
+        /// The holder's action, unless that is a deployment.
+        action: String = "Action" omitempty;
         /// The stack has been changed since its last finished deployment.
         is_partial: bool = "Partial";
         /// The holder has given up.
@@ -79,6 +99,8 @@ object! {
         /// The name of the stack.
         name: String = "Name";
         user: String = "User" omitempty;
+        /// The default is `deploy`. `restore`, `fork`, `backup` and `remove` take no lease.
+        action: Action = "Action" omitempty;
         /// For a rollback, the ID of the record that it restores.
         restore: String = "Restore" omitempty;
         /// The nanoseconds until the stack is removed with its volumes. 0 renews the current
@@ -104,6 +126,38 @@ object! {
     LeaseReleased {
         /// The number of the recorded deployment, if there is one.
         number: Option<u64> = "Number" omitempty;
+    }
+}
+
+impl From<Activity> for ProjectActivity {
+    fn from(activity: Activity) -> Self {
+        let mut shown = Self {
+            name: activity.as_str().to_owned(),
+            ..Self::default()
+        };
+        match activity {
+            Activity::Renaming(Rename { from, to, remedy }) => {
+                (shown.from, shown.to, shown.remedy) = (from, to, Some(remedy));
+            }
+            Activity::Renamed { to } => shown.to = to,
+            Activity::Removing { down_nodes } => shown.down_nodes = down_nodes,
+            _ => {}
+        }
+        shown
+    }
+}
+
+impl From<ProjectActivity> for Activity {
+    /// An activity of a later release counts as idle. The leader still refuses what it excludes.
+    fn from(shown: ProjectActivity) -> Self {
+        let rename = Rename {
+            from: shown.from,
+            to: shown.to,
+            remedy: shown.remedy.unwrap_or_default(),
+        };
+        let mut all = Self::all(rename, shown.down_nodes).into_iter();
+        all.find(|own| own.as_str() == shown.name)
+            .unwrap_or_default()
     }
 }
 

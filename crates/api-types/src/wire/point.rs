@@ -52,6 +52,8 @@ object! {
         changes: Vec<String> = "Changes";
         /// The IDs of the services that the project has afterwards.
         services: Vec<String> = "Services";
+        /// The services that the restore installs. Releases before 0.6.0 omit them.
+        specs: Vec<super::ServiceSpec> = "Specs" omitempty;
     }
 
     /// The current or last restore of a project.

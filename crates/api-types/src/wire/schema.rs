@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
-use shoal_types::object::Sensitive;
+use shoal_types::object::{
+    Sensitive,
+    project::{Action, Remedy},
+};
 
 use super::{
     AccessRole, CertificateState, Condition, DeploymentOutcome, ErrorBody, ErrorCode, ObjectRef,
@@ -99,7 +102,7 @@ described! {
     f32, f64 => Schema::Number;
     String, Sensitive, ErrorCode => Schema::String;
     Time => Schema::Time;
-    AccessRole, CertificateState, Condition, DeploymentOutcome, RouteState
+    AccessRole, Action, CertificateState, Condition, DeploymentOutcome, Remedy, RouteState
         => Schema::Enum(variants::<Self>);
 
     ErrorBody => Schema::Object {

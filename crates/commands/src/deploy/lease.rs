@@ -50,6 +50,7 @@ impl<'a> Lease<'a> {
             details: Some(details),
             lifetime,
             restore: restored.map(|record| record.id.clone()).unwrap_or_default(),
+            ..LeaseSpec::default()
         };
 
         let id = if history.uses_configs {

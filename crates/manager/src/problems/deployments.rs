@@ -70,7 +70,7 @@ fn check_data(findings: &mut Findings<'_>) {
 
 fn check_leases(findings: &mut Findings<'_>) {
     let leases = findings.state.list::<kind::Lease>();
-    for lease in leases.filter(|lease| lease.body.is_partial()) {
+    for lease in leases.filter(|lease| lease.is_partial()) {
         let expires_at = lease.meta.updated_at.after(LeaseState::EXPIRY);
         if lease.body.renewed_at.is_some() && findings.is_before(expires_at) {
             continue;

@@ -91,7 +91,7 @@ fn advice(findings: &Findings<'_>, service: &Service) -> (String, String) {
                     .all(|old| old.body.services != newest.body.services)
                 && state
                     .get_by_name::<kind::Lease>(stack)
-                    .is_none_or(|lease| !lease.body.is_partial()) =>
+                    .is_none_or(|lease| !lease.is_partial()) =>
         {
             let (stack, number) = (quoted(stack), previous.body.number);
             let command = format!("shoal deploy --rollback {number} --project-name {stack}");

@@ -19,7 +19,7 @@ pub(crate) fn end_orphaned_maintenance(state: &State) -> Vec<Change> {
         let stack = maintenance.name.as_str();
         state
             .get_by_name::<kind::Lease>(stack)
-            .is_none_or(|lease| !lease.body.is_partial())
+            .is_none_or(|lease| !lease.is_partial())
             && state.services_in_stack(stack).next().is_none()
     });
     orphans

@@ -31,7 +31,7 @@ impl<'a> Releases<'a> {
         }
         for lease in state
             .list::<kind::Lease>()
-            .filter(|lease| lease.body.is_partial())
+            .filter(|lease| lease.is_partial())
         {
             stacks.entry(&lease.name).or_default().1 = Some(lease.id);
         }

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::Sensitive;
+use super::{Lease, Sensitive, project::Action};
 use crate::{Confined, ObjectId, ServiceId, Timestamp};
 
 /// The label of a config in which release 0.3.0 records a deployment. Its value is the number.
@@ -61,7 +61,7 @@ impl fmt::Display for Deployer {
     }
 }
 
-/// The body of a [`Lease`](super::Lease).
+/// The body of a [`Lease`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseState {
     pub holder: Deployer,
@@ -86,14 +86,27 @@ impl LeaseState {
     /// Another deployment may take over a lease that has not been renewed for this long.
     pub const EXPIRY: Duration = Duration::from_secs(20);
 
-    /// Returns whether the stack may run a mix of versions if the holder stops now.
-    pub fn is_partial(&self) -> bool {
-        self.has_written || self.follows_unfinished
-    }
-
     /// Returns the marks to restore when an administrator writes `service` under this lease.
     pub fn mark_of(&self, service: &str) -> Option<&Confined> {
         self.restored.as_ref().or_else(|| self.marks.get(service))
+    }
+}
+
+impl Lease {
+    /// The label with the holder's [`Action`], unless that is a deployment. Unlike a field, a label
+    /// needs no feature level.
+    pub const ACTION_LABEL: &str = "shoal-stack.action";
+
+    pub fn action(&self) -> Action {
+        let label = self.labels.get(Self::ACTION_LABEL);
+        label
+            .and_then(|text| Action::parse(text))
+            .unwrap_or_default()
+    }
+
+    /// Returns whether the stack may run a mix of versions if the holder stops now.
+    pub fn is_partial(&self) -> bool {
+        self.body.follows_unfinished || (self.body.has_written && self.action().is_deployment())
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) async fn list(
     let lease = state.get_by_name::<kind::Lease>(stack);
     let mut history = wire::DeploymentHistory {
         entries: shown.collect(),
-        is_partial: lease.is_some_and(|lease| lease.body.is_partial()),
+        is_partial: lease.is_some_and(|lease| lease.is_partial()),
         modified: Vec::new(),
     };
 

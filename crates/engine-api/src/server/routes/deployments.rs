@@ -74,6 +74,7 @@ pub(crate) async fn list(
     let follows_git =
         shoal_manager::projects::follow::of(&state, stack).is_some_and(|own| own.git.is_some());
     Ok(Json(wire::Deployments {
+        activity: None,
         fork: state
             .fork_of(stack)
             .and_then(|_| super::forks::of_stack(&state, stack)),
@@ -115,11 +116,16 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
     }
 
     let lease = state.get_by_name::<kind::Lease>(stack)?;
-    let is_open = lease.body.renewed_at.is_some() || lease.body.is_partial();
+    let is_open = lease.body.renewed_at.is_some() || lease.is_partial();
     is_open.then(|| wire::Lease {
         version: convert::version(&lease.meta),
         holder: lease.body.holder.to_string(),
-        is_partial: lease.body.is_partial(),
+        action: lease
+            .labels
+            .get(Lease::ACTION_LABEL)
+            .cloned()
+            .unwrap_or_default(),
+        is_partial: lease.is_partial(),
         is_released: lease.body.renewed_at.is_none(),
         created: lease.body.created.iter().map(ToString::to_string).collect(),
     })

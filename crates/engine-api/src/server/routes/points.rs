@@ -99,6 +99,7 @@ pub(crate) async fn restore(
         point: show(plan.point),
         changes: plan.lines,
         services: plan.services.iter().map(ToString::to_string).collect(),
+        specs: Vec::new(),
     }))
 }
 

@@ -181,7 +181,7 @@ fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change
         return Err(ControlError::NameConflict { kind, name });
     }
 
-    lease.body.follows_unfinished = old.is_some_and(|old| old.body.is_partial());
+    lease.body.follows_unfinished = old.is_some_and(|old| old.is_partial());
     lease
         .body
         .created
@@ -239,7 +239,7 @@ fn release(
     let is_partial = match outcome {
         Outcome::Deployed(_) => false,
         Outcome::Undone => lease.body.follows_unfinished,
-        Outcome::Unfinished | Outcome::Rehearsed(_) => lease.body.is_partial(),
+        Outcome::Unfinished | Outcome::Rehearsed(_) => lease.is_partial(),
     };
     let mut changes = if is_partial || !entries.is_empty() {
         let mut kept = lease.clone();

@@ -132,7 +132,7 @@ fn a_rehearsal_neither_starts_nor_ends_an_unfinished_deployment() {
     let mut cluster = Cluster::default();
     let is_partial = |cluster: &Cluster| {
         let lease = cluster.state.get_by_name::<kind::Lease>("shop");
-        lease.is_some_and(|lease| lease.body.is_partial())
+        lease.is_some_and(|lease| lease.is_partial())
     };
     cluster.check_out("a");
     cluster.deploy(true, deployed("[1]"));

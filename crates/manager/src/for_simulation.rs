@@ -9,8 +9,9 @@ pub use crate::{
     control::{network::create_network, service::create_service},
     dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,
+    pace::Pace,
     planner::{Plan, Planner},
-    reconcile::{DEBOUNCE, Pace, RESYNC, RETRY, observe},
+    reconcile::{DEBOUNCE, RESYNC, RETRY, observe},
     root_rotation::{advance as advance_rotation, required_roots},
     routing::IdleServices,
     volumes::{

@@ -37,6 +37,7 @@ mod liveness;
 mod manager;
 mod one_off;
 mod orchestrate;
+mod pace;
 mod planner;
 mod private_images;
 mod problems;

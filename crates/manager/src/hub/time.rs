@@ -6,7 +6,7 @@ use shoal_transport::clock;
 use shoal_types::Timestamp;
 use tokio::sync::watch;
 
-use crate::{clock::Clock, reconcile::Pace};
+use crate::{clock::Clock, pace::Pace};
 
 #[derive(Default)]
 pub(crate) struct ClusterTime {

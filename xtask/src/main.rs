@@ -3,9 +3,11 @@
 #![expect(clippy::print_stdout, reason = "a tool talks to its user")]
 
 mod arrows;
+mod cycles;
 mod phases;
 mod report;
 mod skips;
+mod sources;
 mod stress;
 mod tiers;
 mod volumes;
@@ -55,6 +57,7 @@ fn check(lints: bool) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
     phases::coverage::check()?;
     arrows::check()?;
+    cycles::check()?;
     volumes::check()?;
     if lints {
         cargo(&[

@@ -8,7 +8,10 @@ use super::{
     error::{ControlError, Unavailable},
     handle::Control,
 };
-use crate::projects::deployments::{self, LeaseRequest};
+use crate::projects::{
+    deployments,
+    lease::{self, LeaseRequest},
+};
 
 /// A request can lose a race with a renewal, the holder's first write, or a takeover.
 const ATTEMPTS: usize = 5;
@@ -30,7 +33,7 @@ impl Control {
     ) -> Result<(), ControlError> {
         for _ in 0..ATTEMPTS {
             let state = self.state().await?;
-            let changes = deployments::decide(&state, id, &request, clock::now())?;
+            let changes = lease::decide(&state, id, &request, clock::now())?;
             match self.send(changes).await {
                 Err(ProposeError::Rejected(
                     Rejection::OutOfSequence { .. } | Rejection::NotFound { .. },

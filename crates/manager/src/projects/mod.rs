@@ -2,7 +2,10 @@
 
 pub mod deployments;
 pub mod follow;
+mod following;
 pub mod forks;
+pub mod lease;
 pub mod points;
+mod stack_record;
 pub mod stacks;
 pub mod updates;

@@ -6,7 +6,10 @@ use axum::extract::Path;
 use http::StatusCode;
 use shoal_manager::{
     State,
-    projects::deployments::{self, LeaseRequest, Outcome, configs, data},
+    projects::{
+        deployments::{self, Outcome, configs, data},
+        lease::LeaseRequest,
+    },
 };
 use shoal_types::{
     format::FeatureLevel,

@@ -6,13 +6,10 @@
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
-    object::{HistoryEntry, HistoryResult, Lease, LeaseState, Sensitive, kind},
+    object::{DeploymentState, HistoryEntry, HistoryResult, Lease, LeaseState, Sensitive, kind},
 };
 
-use super::{
-    Outcome,
-    records::{KEPT, records},
-};
+use super::records::{KEPT, records};
 
 const MAX_ENTRIES: usize = 100;
 /// The bytes of changes, errors and output in a record.
@@ -24,6 +21,17 @@ pub(super) const LEASE_BUDGET: usize = 64 << 10;
 const VARIABLE_CAUSE: &str = "env ";
 /// The start of the cause of a restore, which the ID of its point follows.
 pub(crate) const RESTORE_CAUSE: &str = "restore ";
+
+/// How a deployment ended.
+#[derive(Debug, Clone)]
+pub enum Outcome {
+    /// Holds the result of [`record_of`](super::record_of), unless it is too large to store.
+    Deployed(Option<Box<DeploymentState>>),
+    Undone,
+    Unfinished,
+    /// The lease only adds the result of a rehearsal to the history.
+    Rehearsed(HistoryResult),
+}
 
 /// What the client reports at the end of a deployment.
 #[derive(Debug, Clone, Default)]

@@ -5,124 +5,24 @@ use std::collections::BTreeMap;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
-    object::{
-        Deployer, Deployment, DeploymentState, HistoryEntry, HistoryResult, Kind, Lease, LeaseId,
-        LeaseState, kind,
-    },
+    object::{Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind},
     spec::STACK_LABEL,
 };
 
 use super::{
     configs,
-    history::{self, LEASE_BUDGET, RECORD_BUDGET, Report},
+    history::{self, LEASE_BUDGET, Outcome, RECORD_BUDGET, Report},
     records::{records, union},
 };
-use crate::{
-    control::ControlError,
-    projects::stacks::{self, LifetimeRequest},
-};
-
-#[derive(Debug, Clone)]
-pub enum LeaseRequest {
-    Acquire {
-        stack: String,
-        holder: Deployer,
-        /// For a rollback, the ID of the record that it restores.
-        restore: Option<String>,
-        /// The client's part of the entry in the history. Older clients send none.
-        entry: Option<Box<HistoryEntry>>,
-        lifetime: LifetimeRequest,
-        /// Stored before the first change, so that a killed client cannot hide detached data.
-        data: Vec<super::data::Entry>,
-    },
-    Renew,
-    Release(Outcome, Report),
-}
-
-/// How a deployment ended.
-#[derive(Debug, Clone)]
-pub enum Outcome {
-    /// Holds the result of [`record_of`](super::record_of), unless it is too large to store.
-    Deployed(Option<Box<DeploymentState>>),
-    Undone,
-    Unfinished,
-    /// The lease only adds the result of a rehearsal to the history.
-    Rehearsed(HistoryResult),
-}
-
-/// Returns the command for a request about the lease `id`.
-pub(crate) fn decide(
-    state: &State,
-    id: LeaseId,
-    request: &LeaseRequest,
-    now: Timestamp,
-) -> Result<Vec<Change>, ControlError> {
-    let held = || {
-        let lease = state
-            .get(id)
-            .filter(|lease| lease.body.renewed_at.is_some());
-        lease.ok_or_else(|| ControlError::not_found(Kind::Lease, id))
-    };
-    match request {
-        LeaseRequest::Acquire {
-            stack,
-            holder,
-            restore,
-            entry,
-            lifetime,
-            data,
-        } => {
-            let body = LeaseState {
-                holder: holder.clone(),
-                renewed_at: Some(now),
-                ..marks(state, stack, restore.as_deref())?
-            };
-            let mut lease = Lease::new(id, stack, body);
-
-            let old = state.get_by_name::<kind::Lease>(stack);
-            let mut entries = old.map(|old| history::abandoned(old)).unwrap_or_default();
-            if let Some(entry) = entry.as_deref().cloned() {
-                entries.push(history::begin(
-                    state,
-                    &lease,
-                    entry,
-                    restore.as_deref(),
-                    now,
-                ));
-            }
-            lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
-
-            let mut changes = acquire(state, lease, now)?;
-            // The old lease is already removed, so a pause must not revoke it.
-            let mut draft = crate::draft::Draft::new(state.clone(), now);
-            for change in &changes {
-                draft.push(change.clone())?;
-            }
-            changes.extend(crate::projects::follow::before_lease(
-                &draft.state,
-                stack,
-                holder,
-                restore.is_some(),
-                entry.as_deref(),
-            )?);
-            changes.extend(super::data::update(state, stack, data, id.erase().into()));
-            changes.extend(stacks::renew(
-                state,
-                stack,
-                id.erase().into(),
-                *lifetime,
-                now,
-            )?);
-            Ok(changes)
-        }
-        LeaseRequest::Renew => Ok(vec![set_renewal(held()?, Some(now))]),
-        LeaseRequest::Release(outcome, report) => Ok(release(state, held()?, outcome, report, now)),
-    }
-}
+use crate::ControlError;
 
 /// Returns a lease with only its marks. They are copied now, because a token could later remove
 /// the service or the record that has them.
-fn marks(state: &State, stack: &str, restore: Option<&str>) -> Result<LeaseState, ControlError> {
+pub(crate) fn marks(
+    state: &State,
+    stack: &str,
+    restore: Option<&str>,
+) -> Result<LeaseState, ControlError> {
     let specs = state.services_in_stack(stack).map(|service| &service.spec);
     let marks: BTreeMap<_, _> = specs
         .filter_map(|spec| Some((spec.name.clone(), spec.extensions.confined.clone()?)))
@@ -172,7 +72,14 @@ pub(crate) fn check_not_restoring(state: &State, stack: &str) -> Result<(), Cont
     )))
 }
 
-fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change>, ControlError> {
+/// Returns the changes that store `lease` in the place of the stack's last one.
+pub(crate) fn acquire(
+    state: &State,
+    mut lease: Lease,
+    entry: Option<&HistoryEntry>,
+    restore: Option<&str>,
+    now: Timestamp,
+) -> Result<Vec<Change>, ControlError> {
     check_not_restoring(state, &lease.name)?;
     let old = state.get_by_name::<kind::Lease>(&lease.name);
     let config = configs::lease(state, &lease.name);
@@ -180,6 +87,10 @@ fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change
         let (kind, name) = (Kind::Lease, lease.name);
         return Err(ControlError::NameConflict { kind, name });
     }
+
+    let mut entries = old.map(|old| history::abandoned(old)).unwrap_or_default();
+    entries.extend(entry.map(|entry| history::begin(state, &lease, entry.clone(), restore, now)));
+    lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
 
     lease.body.follows_unfinished = old.is_some_and(|old| old.is_partial());
     lease
@@ -195,7 +106,7 @@ fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change
     Ok(changes)
 }
 
-fn release(
+pub(crate) fn release(
     state: &State,
     lease: &Lease,
     outcome: &Outcome,

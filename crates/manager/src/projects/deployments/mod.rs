@@ -14,16 +14,19 @@ mod history;
 mod lease;
 pub mod recipe;
 mod records;
+mod retention;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::{
     history::RESTORE_CAUSE,
-    lease::{check_not_restoring, decide, is_running, record_restore, set_renewal},
-    records::{images, maintenance},
+    lease::{
+        acquire, check_not_restoring, is_running, marks, record_restore, release, set_renewal,
+    },
+    records::images,
+    retention::maintenance,
 };
 pub use self::{
-    history::{Report, follows_restore, history},
-    lease::{LeaseRequest, Outcome},
+    history::{Outcome, Report, follows_restore, history},
     records::{record_of, records},
 };

@@ -11,7 +11,11 @@ use shoal_types::{
 };
 
 use super::*;
-use crate::{control::ControlError, testing};
+use crate::{
+    control::ControlError,
+    projects::lease::{LeaseRequest, decide},
+    testing,
+};
 
 #[derive(Default)]
 struct Cluster {

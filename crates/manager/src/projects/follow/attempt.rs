@@ -8,8 +8,10 @@ use shoal_types::{
     unattended::{Job, Outcome, Report},
 };
 
-use super::record::{check_may_follow, pause_of};
-use crate::projects::updates;
+use crate::projects::{
+    following::{check_may_follow, pause_of},
+    updates,
+};
 
 /// A revision fails after this many interruptions, because it may be their cause.
 pub(super) const MAX_RUNS: u32 = 10;

@@ -8,11 +8,15 @@ use shoal_types::{
     unattended::{Outcome, caller_name},
 };
 
-use super::{
-    attempt::{self, is_success, results, short_id},
-    record::{edit, epoch, is_followed, of, pause_of},
+use super::attempt::{self, is_success, results, short_id};
+use crate::{
+    ControlError,
+    projects::{
+        following::{edit, is_followed, of, pause, pause_of},
+        stack_record::epoch,
+        updates,
+    },
 };
-use crate::{ControlError, projects::updates};
 
 /// The decisions of `shoal project sync`.
 #[derive(Debug, Clone, Default)]
@@ -23,16 +27,6 @@ pub struct Consent {
     pub accept: Vec<String>,
     pub carry_data: bool,
     pub skips_rehearsal: bool,
-}
-
-/// Returns the command that pauses the updates of `stack`, and cancels a running one.
-pub(crate) fn pause(state: &State, stack: &str, reason: Pause) -> Vec<Change> {
-    if !is_followed(state, stack) {
-        return Vec::new();
-    }
-    edit(state, stack, |following| {
-        (following.pause, following.attempt) = (Some(reason), None);
-    })
 }
 
 /// The services may differ from any commit now, so the head is deployed even if it has been tried.

@@ -9,7 +9,6 @@
 mod attempt;
 mod manual;
 mod plan;
-mod record;
 mod requests;
 mod run;
 #[cfg(test)]
@@ -17,12 +16,12 @@ mod tests;
 
 pub(crate) use self::{
     attempt::MAX_QUIET_ERRORS,
-    manual::{before_lease, before_removal, pause},
-    record::{check_may_follow, edit, own_lease},
+    manual::{before_lease, before_removal},
     run::{Shared, run},
 };
 pub use self::{
     attempt::{is_success, next, results, short_id},
     manual::Consent,
-    record::{is_followed, of, pause_of},
 };
+pub(crate) use super::following::own_lease;
+pub use super::following::{is_followed, of, pause_of};

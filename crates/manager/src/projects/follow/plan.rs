@@ -12,12 +12,13 @@ use shoal_types::{
     unattended::{Job, Outcome, Report, caller_name},
 };
 
-use super::{
-    attempt::{self, MAX_QUIET_ERRORS, MAX_RUNS},
-    record::{edit, of, pause_of},
-};
+use super::attempt::{self, MAX_QUIET_ERRORS, MAX_RUNS};
 use crate::{
-    projects::{deployments, forks, stacks, updates},
+    projects::{
+        deployments,
+        following::{self, edit, of, pause_of},
+        forks, stacks,
+    },
     variables,
     volumes::nodes::is_drained,
 };
@@ -294,7 +295,7 @@ fn next_run(state: &State, stack: &str, following: &Following, now: Timestamp) -
     Some(Run {
         started_at: now,
         job: attempt::job(stack, following, &attempt)?,
-        grant: grant.or_else(|| updates::grant(state, stack))?,
+        grant: grant.or_else(|| following::grant(state, stack))?,
         git: git.filter(|_| matches!(attempt.revision, Revision::Commit(_))),
         attempt,
     })

@@ -12,10 +12,13 @@ use super::{
     attempt,
     manual::{self, Consent},
     plan::Poll,
-    record::{check_may_follow, edit, is_followed, of},
     run,
 };
-use crate::{Control, ControlError, FollowIo, backups::commit};
+use crate::{
+    Control, ControlError, FollowIo,
+    backups::commit,
+    projects::following::{check_may_follow, edit, is_followed, of},
+};
 
 const MAX_RECORDS: usize = 500;
 

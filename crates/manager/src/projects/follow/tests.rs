@@ -18,7 +18,7 @@ use super::{
     of, pause_of,
     plan::{Action, MAX_DEPLOYMENTS, Now, Planner, Poll, Run, store_poll, store_report},
 };
-use crate::{ClusterUsage, ControlError, Problem, problems::Tracker, testing};
+use crate::{ClusterUsage, ControlError, Problem, problems::Tracker, projects::following, testing};
 
 const URL: &str = "git@git.example:apps.git";
 const HAZARD: &str = "detach:data";
@@ -242,7 +242,7 @@ fn after_random_pushes_faults_and_elections_the_newest_commit_is_live_or_reporte
                 (3, _) => world.is_down = rng.random_bool(0.3),
                 (4, _) if !is_calm && interruptions.next().is_some() => world.elect(),
                 (5, _) if !is_calm => {
-                    world.apply(manual::pause(&world.state, stack, Pause::Deployment));
+                    world.apply(following::pause(&world.state, stack, Pause::Deployment));
                     world.live.remove(stack);
                 }
                 (6, _) => world.sync(stack, &resume()).unwrap(),
@@ -487,7 +487,7 @@ fn the_recipe_of_a_token_never_runs_with_the_grant_of_the_repository() {
         world.apply(vec![Change::create_named(record)]);
 
         let attempt = super::attempt::new(Revision::Images(BTreeMap::new()), world.now().wall);
-        world.apply(super::edit(&world.state, "shop", |own| {
+        world.apply(following::edit(&world.state, "shop", |own| {
             own.attempt = Some(attempt);
         }));
         world.tick();

@@ -10,10 +10,11 @@
 mod exclusion;
 mod objects;
 mod plan;
+mod request;
 mod run;
 mod sources;
 #[cfg(test)]
 mod tests;
 
-pub use self::{exclusion::is_in_fork, plan::Request};
+pub use self::{exclusion::is_in_fork, request::Request};
 pub(crate) use self::{exclusion::without_forks, run::Jobs, sources::waits_for_node};

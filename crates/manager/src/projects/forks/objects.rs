@@ -12,7 +12,7 @@ use shoal_types::{
     spec::{RestartCondition, ServiceMode, stack_of},
 };
 
-use super::{Request, sources};
+use super::{request::Request, sources};
 use crate::{
     ControlError,
     draft::Draft,

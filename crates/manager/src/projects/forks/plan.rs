@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Allow, Id, NodeId, Timestamp,
-    object::{Deployer, Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, Service, kind},
+    Id, NodeId, Timestamp,
+    object::{Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, kind},
     spec::{check_stack_name, stack_of},
 };
 
-use super::{objects, sources};
+use super::{exclusion::is_in_fork, objects, request::Request, sources};
 use crate::{
     ClusterUsage, ControlError,
     confine::{Confinement, marked_user},
@@ -18,30 +18,13 @@ use crate::{
     projects::{
         deployments,
         points::copies::{self, Measured, Origin, Part},
-        stacks::{self, LifetimeRequest},
+        stacks,
     },
     volumes::nodes::node_name,
 };
 
 /// The most forks of one project. Its rehearsal is not counted, so previews never block an update.
 const MAX_FORKS: usize = 20;
-
-#[derive(Debug, Clone)]
-pub struct Request {
-    pub name: String,
-    pub source: String,
-    pub purpose: ForkPurpose,
-    pub lifetime: LifetimeRequest,
-    pub creator: Deployer,
-    /// The volumes and host paths that start without data. Names may lack the stack's prefix.
-    pub empty: Vec<String>,
-    /// The volumes and host paths to copy although no service mounts them.
-    pub extra: Vec<String>,
-    /// The exceptions of the creator, if that is a deploy token.
-    pub allow: Option<Vec<Allow>>,
-    /// Returns the specs as the record of a deployment has them, in the API's format.
-    pub to_json: fn(&State, &[&Service]) -> String,
-}
 
 pub(super) struct Plan {
     pub(super) id: Id<kind::StackRecord>,
@@ -307,7 +290,7 @@ fn check_name(state: &State, request: &Request, now: Timestamp) -> Result<(), Co
         && (state.list_in_stack::<kind::Secret>(name).next().is_some()
             || state.list_in_stack::<kind::Config>(name).next().is_some());
 
-    let owner = if super::is_in_fork(state, &prefix) {
+    let owner = if is_in_fork(state, &prefix) {
         "another fork has"
     } else if deployments::is_running(state, name, now)
         || services

@@ -14,7 +14,8 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use tracing::{debug, warn};
 
 use super::{
-    plan::{self, Plan, Request},
+    plan::{self, Plan},
+    request::Request,
     sources,
 };
 use crate::{

@@ -16,7 +16,7 @@ use shoal_types::{
     template::{self, Scope},
 };
 
-use super::Request;
+use super::request::Request;
 use crate::{
     ControlError, error_chain,
     projects::points::copies::{Origin, Part},

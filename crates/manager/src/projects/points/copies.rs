@@ -11,7 +11,7 @@ use shoal_transport::session;
 use shoal_types::{
     NodeId, Timestamp, anonymous,
     object::{Point, kind},
-    spec::{STACK_LABEL, stack_of},
+    spec::STACK_LABEL,
     wire::{
         Open,
         capture::{CopySizes, ForkTargets, Proceed, Request, Space, Target},
@@ -273,21 +273,6 @@ pub(crate) fn claims(
         })
         .map(|part| volumes::found_volume(state, &part.name, part.node, BTreeMap::new(), now, rng))
         .collect()
-}
-
-/// Returns why the fork must end, if a node has killed its containers.
-pub(crate) fn eviction(state: &State, fork: &str) -> Option<String> {
-    // The report of a node without such tasks is about an earlier fork of this name.
-    let node = state.nodes().find(|node| {
-        node.description.extensions.evicted_forks.contains(fork)
-            && state
-                .tasks_on(node.id)
-                .any(|task| stack_of(&task.service_labels) == Some(fork))
-    })?;
-    Some(format!(
-        "the disk of node {} was nearly full, so the copy was removed: free some space, and try again",
-        node.description.hostname
-    ))
 }
 
 fn by_node(parts: &[Part]) -> BTreeMap<NodeId, Vec<&Part>> {

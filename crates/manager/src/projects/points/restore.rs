@@ -134,7 +134,7 @@ pub(crate) fn start(
     }
     draft.push(Change::create_named(record))?;
     for change in
-        crate::projects::follow::pause(&draft.state, stack, shoal_types::object::Pause::Restore)
+        crate::projects::following::pause(&draft.state, stack, shoal_types::object::Pause::Restore)
     {
         draft.push(change)?;
     }

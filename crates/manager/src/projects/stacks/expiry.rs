@@ -10,29 +10,18 @@ use shoal_types::{
 };
 
 use super::{
-    check_free, check_room, forget, forks, inventory, is_current, record, replace, update,
+    forks, inventory,
+    removal::check_free,
+    request::{Lifetime, LifetimeRequest, as_flag},
 };
-use crate::ControlError;
+use crate::{
+    ControlError,
+    projects::stack_record::{check_room, forget, is_current, record, replace, update},
+};
 
 /// The bounds of the time between two writes of a countdown. A new leader loses at most that time.
 const MIN_CHECKPOINT: Duration = Duration::from_secs(5);
 const MAX_CHECKPOINT: Duration = Duration::from_mins(10);
-
-/// The lifetime that a deployment asks for.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Lifetime {
-    #[default]
-    Unchanged,
-    Unlimited,
-    Limited(Duration),
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub struct LifetimeRequest {
-    pub wanted: Lifetime,
-    /// The default and the maximum of the caller's token.
-    pub limit: Option<Duration>,
-}
 
 /// Returns the lifetime of `stack` after a deployment, or `None` if it will not expire.
 pub fn lifetime(
@@ -82,15 +71,6 @@ pub fn lifetime(
         }
     }
     Ok(Some(lifetime))
-}
-
-pub(super) fn as_flag(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
-    let (size, unit) = units
-        .find(|(size, _)| seconds.is_multiple_of(*size))
-        .unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / size)
 }
 
 /// Returns the changes that accompany a new lease. The expiry thus precedes the first service, and

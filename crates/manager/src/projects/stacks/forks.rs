@@ -6,14 +6,16 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp,
     object::{Expiry, Fork, ForkPhase, ForkPurpose, StackRecord, StackState, kind},
+    spec::stack_of,
 };
 
 use super::{
-    Lifetime, LifetimeRequest, check_room, expiry::as_flag, inventory, is_current, record, removal,
-    replace,
+    removal::{self, being_removed},
+    request::{Lifetime, LifetimeRequest, as_flag},
 };
 use crate::{
     ControlError,
+    projects::stack_record::{check_room, is_current, record, replace},
     volumes::nodes::{is_drained, node_name},
 };
 
@@ -90,12 +92,6 @@ fn countdown<'a>(
         .ok_or_else(|| being_removed(stack))
 }
 
-pub(super) fn being_removed(stack: &str) -> ControlError {
-    ControlError::precondition(format!(
-        "the fork {stack} is being removed: finish that with shoal stack rm {stack}, or use another name"
-    ))
-}
-
 /// Fails unless services may be deployed to the fork.
 pub(super) fn check_ready<'a>(
     state: &'a State,
@@ -141,14 +137,20 @@ pub(crate) fn early_end(state: &State, stored: &StackRecord, has_job: bool) -> O
     homes
         .find(|home| state.node(home).is_none_or(|node| is_drained(node)))
         .map(|home| format!("its node {} was drained or removed", node_name(state, home)))
-        .or_else(|| crate::projects::points::copies::eviction(state, &stored.name))
+        .or_else(|| eviction(state, &stored.name))
 }
 
-/// Returns whether a node still has a copied volume, or one that the fork has created since.
-pub(super) fn has_data(state: &State, stack: &str, fork: &Fork) -> bool {
-    let (mut copies, known) = (fork.volumes.keys(), inventory::known_volumes(state, stack));
-    copies.any(|name| !inventory::holders(state, name).is_empty())
-        || known
-            .iter()
-            .any(|name| state.volume_copies(name).next().is_some())
+/// Returns why the fork must end, if a node has killed its containers.
+fn eviction(state: &State, fork: &str) -> Option<String> {
+    // The report of a node without such tasks is about an earlier fork of this name.
+    let node = state.nodes().find(|node| {
+        node.description.extensions.evicted_forks.contains(fork)
+            && state
+                .tasks_on(node.id)
+                .any(|task| stack_of(&task.service_labels) == Some(fork))
+    })?;
+    Some(format!(
+        "the disk of node {} was nearly full, so the copy was removed: free some space, and try again",
+        node.description.hostname
+    ))
 }

@@ -7,13 +7,15 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     image::digest_of,
-    object::{NodeState, PurgeRequest, Service, StackData},
+    object::{Fork, PurgeRequest, Service, StackData},
     spec::{Mount, MountKind, stack_of},
     template,
 };
 
-use super::{record, separation::outside_user};
-use crate::projects::deployments;
+use crate::projects::{
+    deployments,
+    stack_record::{is_current, record},
+};
 
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
     state.services_in_stack(stack).map(|service| &**service)
@@ -21,12 +23,6 @@ pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<It
 
 pub(super) fn has_services(state: &State, stack: &str) -> bool {
     services(state, stack).next().is_some()
-}
-
-pub fn is_down(state: &State, node: NodeId) -> bool {
-    state
-        .node(&node)
-        .is_none_or(|node| node.status.state == NodeState::Down)
 }
 
 /// Returns whether `name` has the prefix of `stack`, and not that of a stack with a longer name.
@@ -143,7 +139,7 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
             data.images.clear();
             data.declared.extend(fork.volumes.keys().cloned());
             data.is_fork = true;
-            data.is_restored_fork = !super::is_current(state, stored);
+            data.is_restored_fork = !is_current(state, stored);
         }
         if let Some(expiry) = &stored.body.expiry {
             data.external.extend(expiry.earlier_volumes.iter().cloned());
@@ -203,4 +199,22 @@ pub fn forecast(state: &State, stack: &str) -> BTreeMap<String, Option<&'static 
         (name, obstacle)
     });
     judged.collect()
+}
+
+/// Returns a service outside `stack` that has used the volume `name`. It may have been removed.
+pub(super) fn outside_user<'a>(state: &'a State, stack: &str, name: &str) -> Option<&'a String> {
+    let mut users = state.volume(name)?.body.users.keys();
+    users.find(|user| match state.service_named(user) {
+        Some(service) => stack_of(&service.spec.labels) != Some(stack),
+        None => !is_named_after(state, user, stack),
+    })
+}
+
+/// Returns whether a node still has a copied volume, or one that the fork has created since.
+pub(super) fn has_data(state: &State, stack: &str, fork: &Fork) -> bool {
+    let (mut copies, known) = (fork.volumes.keys(), known_volumes(state, stack));
+    copies.any(|name| !holders(state, name).is_empty())
+        || known
+            .iter()
+            .any(|name| state.volume_copies(name).next().is_some())
 }

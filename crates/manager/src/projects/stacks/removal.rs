@@ -12,11 +12,12 @@ use shoal_types::{
     spec::stack_of,
 };
 
-use super::{
-    check_room, forget, forks, inventory, is_current, is_down, record, replace,
-    separation::expires, update,
+use super::inventory;
+use crate::{
+    ControlError,
+    draft::Draft,
+    projects::stack_record::{check_room, expires, forget, in_progress, is_down, replace, update},
 };
-use crate::{ControlError, draft::Draft};
 
 /// How long clients can read the result of a removal.
 const RESULT_KEPT: Duration = Duration::from_mins(10);
@@ -76,21 +77,12 @@ fn doomed_volumes(state: &State, stack: &str) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn in_progress<'a>(
-    state: &'a State,
-    stack: &str,
-) -> Option<(&'a StackRecord, &'a StackRemoval)> {
-    let stored = record(state, stack).filter(|stored| is_current(state, stored))?;
-    let removal = stored.body.removal.as_ref()?;
-    (!removal.is_finished && !inventory::has_services(state, stack)).then_some((stored, removal))
-}
-
 /// Fails while a new stack of this name could get the old one's data, or lose its own.
 pub(crate) fn check_free(state: &State, stack: &str) -> Result<(), ControlError> {
     let Some((_, removal)) = in_progress(state, stack) else {
         let has_ended = state.fork_of(stack).is_some() && !expires(state, stack);
         return if has_ended {
-            Err(forks::being_removed(stack))
+            Err(being_removed(stack))
         } else {
             Ok(())
         };
@@ -248,7 +240,7 @@ pub(super) fn advance(
         step.removal.is_finished = pending.is_empty();
         step.forget_homes(state, stack);
         step.frees_name = state.fork_of(stack).is_some_and(|fork| {
-            removal.data.is_restored_fork || !forks::has_data(&step.draft.state, stack, fork)
+            removal.data.is_restored_fork || !inventory::has_data(&step.draft.state, stack, fork)
         });
     }
     step.into_changes(stored)
@@ -411,4 +403,10 @@ impl Step {
         }
         changes
     }
+}
+
+pub(super) fn being_removed(stack: &str) -> ControlError {
+    ControlError::precondition(format!(
+        "the fork {stack} is being removed: finish that with shoal stack rm {stack}, or use another name"
+    ))
 }

@@ -14,9 +14,16 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Remover, check_remover, expiry, forget, forks, inventory, is_current, is_down, removal, update,
+    expiry, forks, inventory,
+    removal::{self, Remover, check_remover},
 };
-use crate::{Control, ControlError, backups::commit, hub::Hub, propose};
+use crate::{
+    Control, ControlError,
+    backups::commit,
+    hub::Hub,
+    projects::stack_record::{forget, is_current, is_down, update},
+    propose,
+};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_secs(3);

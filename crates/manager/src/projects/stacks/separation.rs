@@ -8,11 +8,8 @@ use shoal_types::{
     spec::{Mount, MountKind, ServiceSpec, stack_of},
 };
 
-use super::{
-    inventory::{self, is_named_after},
-    is_current, record,
-};
-use crate::{ControlError, volumes::groups::is_data};
+use super::inventory::{self, is_named_after, outside_user};
+use crate::{ControlError, projects::stack_record::expires, volumes::groups::is_data};
 
 /// A place that holds data.
 #[derive(Debug, PartialEq, Eq)]
@@ -85,11 +82,6 @@ fn writes(mount: &Mount) -> bool {
         || inventory::named_volume(mount).is_some_and(|(_, labels)| {
             labels.contains_key(shoal_types::project_files::UPDATE_LABEL)
         })
-}
-
-pub(super) fn expires(state: &State, stack: &str) -> bool {
-    record(state, stack)
-        .is_some_and(|stored| stored.body.expiry.is_some() && is_current(state, stored))
 }
 
 /// Fails if `spec` would make an expiring stack and another one write to the same data.
@@ -177,15 +169,6 @@ fn former_user(state: &State, stack: &str, place: &Place<'_>) -> Option<String> 
         .volume_copies(name)
         .any(|(_, copy)| copy.has_task_data && !copy.is_empty);
     (was_used && !is_own).then(|| "an earlier service".to_owned())
-}
-
-/// Returns a service outside `stack` that has used the volume `name`. It may have been removed.
-pub(super) fn outside_user<'a>(state: &'a State, stack: &str, name: &str) -> Option<&'a String> {
-    let mut users = state.volume(name)?.body.users.keys();
-    users.find(|user| match state.service_named(user) {
-        Some(service) => stack_of(&service.spec.labels) != Some(stack),
-        None => !is_named_after(state, user, stack),
-    })
 }
 
 /// Returns an expiring stack that writes to `place`, unless the name shows whose volume it is.

@@ -1,15 +1,19 @@
 use std::time::Duration;
 
-use shoal_raft_store::Command;
+use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    Timestamp, Version,
+    Id, Timestamp, Version,
     format::FeatureLevel,
     object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, VolumeCopy},
-    spec::{Bind, Mount, MountKind, ServiceMode, ServiceSpec},
+    spec::{Bind, Mount, MountKind, STACK_LABEL, ServiceMode, ServiceSpec},
 };
 
 use super::*;
-use crate::testing::{cluster_changes, node, node_id, service_id, service_spec};
+use crate::{
+    ControlError,
+    projects::stack_record::record,
+    testing::{cluster_changes, node, node_id, service_id, service_spec},
+};
 
 const DAY: Duration = Duration::from_hours(24);
 

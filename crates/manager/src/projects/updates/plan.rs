@@ -16,8 +16,8 @@ use shoal_types::{
     unattended::{Outcome, Report},
 };
 
-use super::{Check, Found};
-use crate::projects::deployments::recipe;
+use super::lookup::{Check, Found};
+use crate::projects::{deployments::recipe, following};
 
 const MAX_FAILED_IMAGES: usize = 32;
 const MAX_FAILURES: usize = 16;
@@ -209,7 +209,7 @@ pub(crate) fn due(state: &State, stack: &str, following: &Following) -> Option<I
         .candidates
         .values()
         .find(|new| new.stage == Stage::Due)?;
-    super::grant(state, stack)?;
+    following::grant(state, stack)?;
 
     // A deployment since the last poll may have changed the policy, a tag or a label.
     let checks = super::lookup::questions(state, stack);
@@ -222,7 +222,7 @@ pub(crate) fn due(state: &State, stack: &str, following: &Following) -> Option<I
         })
     };
     let images = next(watch, recipe::of(state, stack)?)?;
-    (watch.policy.as_ref() == super::policy(state, stack) && images.iter().all(is_followed))
+    (watch.policy.as_ref() == following::policy(state, stack) && images.iter().all(is_followed))
         .then_some(images)
 }
 

@@ -17,8 +17,7 @@ use shoal_types::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Check, Found, Registries,
-    lookup::{self, Answers, Questions},
+    lookup::{self, Answers, Check, Found, Questions, Registries},
     plan::{self, Poll},
 };
 use crate::{
@@ -27,7 +26,7 @@ use crate::{
     hub::Hub,
     projects::{
         deployments::{self, recipe},
-        follow,
+        following,
     },
 };
 
@@ -52,7 +51,7 @@ struct Inputs {
 
 impl Inputs {
     fn of(state: &State, stack: &str, now: Timestamp) -> Self {
-        let Some(policy) = super::policy(state, stack) else {
+        let Some(policy) = following::policy(state, stack) else {
             return Self::default();
         };
 
@@ -68,8 +67,8 @@ impl Inputs {
         questions.retain(|(check, _)| !check.is_excluded);
         Self {
             policy: Some(policy.clone()),
-            is_paused: follow::of(state, stack)
-                .is_some_and(|following| follow::pause_of(state, following).is_some()),
+            is_paused: following::of(state, stack)
+                .is_some_and(|following| following::pause_of(state, following).is_some()),
             lacks_token: !token.is_none_or(is_valid),
             questions,
         }
@@ -157,7 +156,7 @@ impl Poller {
             if is_outdated(state) {
                 return Ok(Vec::new());
             }
-            Ok(follow::edit(state, stack, |following| {
+            Ok(following::edit(state, stack, |following| {
                 self.record(following, state, stack, &inputs, &checks, now);
             }))
         };
@@ -177,7 +176,7 @@ impl Poller {
         self.answered_at
             .extend(answered.map(|check| (check.service, now)));
 
-        let mut candidates = follow::of(&state, stack)
+        let mut candidates = following::of(&state, stack)
             .into_iter()
             .flat_map(|following| following.images.candidates.values());
         let is_urgent = (1..=MAX_ERRORS).contains(&self.errors)
@@ -234,7 +233,7 @@ impl Poller {
             now,
         };
         poll.apply(following);
-        if follow::own_lease(state, stack).is_none() {
+        if following::own_lease(state, stack).is_none() {
             plan::cancel_withdrawn(following);
         }
 

@@ -3,11 +3,16 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id,
-    object::{Follow, FollowState, Following, Kind, Lease, Pause, kind},
+    object::{Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind},
     spec::STACK_LABEL,
     unattended::caller_name,
 };
 
+use super::{
+    deployments::{self, recipe},
+    stack_record::epoch,
+    stacks,
+};
 use crate::ControlError;
 
 pub fn of<'a>(state: &'a State, stack: &str) -> Option<&'a Following> {
@@ -15,8 +20,7 @@ pub fn of<'a>(state: &'a State, stack: &str) -> Option<&'a Following> {
 }
 
 pub fn is_followed(state: &State, stack: &str) -> bool {
-    of(state, stack).is_some_and(|own| own.git.is_some())
-        || crate::projects::updates::is_followed(state, stack)
+    of(state, stack).is_some_and(|own| own.git.is_some()) || policy(state, stack).is_some()
 }
 
 pub fn pause_of(state: &State, following: &Following) -> Option<Pause> {
@@ -27,17 +31,13 @@ pub fn pause_of(state: &State, following: &Following) -> Option<Pause> {
     }
 }
 
-pub(super) fn epoch(state: &State) -> Option<u16> {
-    state.cluster().map(|cluster| cluster.epoch)
-}
-
 pub(crate) fn check_may_follow(state: &State, stack: &str) -> Result<(), ControlError> {
     let problem = if state.is_drill() {
         "this cluster is a drill".to_owned()
     } else if state.fork_of(stack).is_some() {
         format!("{stack} is a fork")
     } else {
-        return crate::projects::stacks::check_free(state, stack);
+        return stacks::check_free(state, stack);
     };
     Err(ControlError::precondition(format!(
         "{problem}, so it gets no automatic updates: use shoal deploy"
@@ -88,10 +88,10 @@ pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Followin
     record.body.following = following;
     let mut changes = vec![Change::update_named(stored.meta.version, record.into())];
     changes.extend(is_empty.then(|| Change::remove_named(Kind::Follow, stored.id.erase())));
-    changes.extend(lease.map(|lease| crate::projects::deployments::set_renewal(lease, None)));
+    changes.extend(lease.map(|lease| deployments::set_renewal(lease, None)));
     if is_over && let Some(fork) = own_rehearsal(state, stack) {
         let cause = "its automatic update has ended".to_owned();
-        changes.extend(crate::projects::stacks::abort_fork(state, fork, cause));
+        changes.extend(stacks::abort_fork(state, fork, cause));
     }
     changes
 }
@@ -105,4 +105,29 @@ fn own_rehearsal<'a>(state: &'a State, stack: &str) -> Option<&'a str> {
             && record.is_some_and(|record| record.body.removal.is_none())
     });
     found.map(|(name, _)| name)
+}
+
+/// Returns the `x-updates` of a stack. A preview has none, because each update would renew it.
+pub(super) fn policy<'a>(state: &'a State, stack: &str) -> Option<&'a UpdatePolicy> {
+    let policy = recipe::of(state, stack)?.policy.as_ref()?;
+    let record = state.get_by_name::<kind::StackRecord>(stack);
+    let expires = record.is_some_and(|record| record.body.expiry.is_some());
+    (!expires && check_may_follow(state, stack).is_ok()).then_some(policy)
+}
+
+/// Returns the grant with which the images of `stack` are updated, unless its token was removed.
+pub(super) fn grant(state: &State, stack: &str) -> Option<Grant> {
+    let recipe = recipe::of(state, stack)?;
+    let is_valid = recipe.token.is_none_or(|id| state.get(id).is_some());
+    is_valid.then(|| recipe.grant.clone().unwrap_or(Grant::ADMIN))
+}
+
+/// Returns the command that pauses the updates of `stack`, and cancels a running one.
+pub(crate) fn pause(state: &State, stack: &str, reason: Pause) -> Vec<Change> {
+    if !is_followed(state, stack) {
+        return Vec::new();
+    }
+    edit(state, stack, |following| {
+        (following.pause, following.attempt) = (Some(reason), None);
+    })
 }

@@ -81,13 +81,11 @@ pub(crate) async fn answer(
         },
         Open::Replica(request) => match dial_back(&dialer, ticket).await {
             Ok(stream) => engine.serve_replica(request, stream).await,
-            Err(error) => {
-                let error = error_chain(&error);
-                debug!(
-                    error,
-                    "failed to connect to the manager for a volume's replication"
-                );
-            }
+            Err(error) => debug!(%error, "failed to connect to the manager for a replication"),
+        },
+        Open::SnapshotTransfer(request) => match dial_back(&dialer, ticket).await {
+            Ok(stream) => engine.serve_snapshot_transfer(request, stream).await,
+            Err(error) => debug!(%error, "failed to connect to the manager for a restore"),
         },
         Open::Snapshot(request) => {
             let served = async {

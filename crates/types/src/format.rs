@@ -75,8 +75,10 @@ impl FeatureLevel {
     pub const WORKFLOWS: Self = Self(9);
     /// Nodes pass anonymous volumes to a renamed service, and keep writes to shipped files.
     pub const CHANGES: Self = Self(10);
+    /// Nodes send snapshots to each other.
+    pub const LIFECYCLE: Self = Self(11);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::CHANGES;
+    pub const CURRENT: Self = Self::LIFECYCLE;
 }
 
 impl fmt::Display for FeatureLevel {

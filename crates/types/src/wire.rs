@@ -48,7 +48,10 @@ pub use self::{
         RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate,
         RouterRemovals, RouterStatus,
     },
-    snapshot::{SnapshotEvent, SnapshotKind, SnapshotRequest, VolumeSnapshot, check_snapshot_name},
+    snapshot::{
+        SnapshotEvent, SnapshotKind, SnapshotRequest, SnapshotTransfer, VolumeSnapshot,
+        check_snapshot_name,
+    },
     traffic::{Responses, TrafficReport, TrafficTotals},
     usage::{
         History, HistoryPoint, MachineUsage, NodeUsage, Period, RequestRates, Sample, TaskUsage,
@@ -224,6 +227,8 @@ pub enum Open {
     Capture(capture::Request),
     /// One [`capture::CopySizes`] for these volumes or host paths. Needs feature level `CHANGES`.
     CopySizes(Vec<String>),
+    /// [`VolumeFrame`]s. Sent only to nodes that support feature level `LIFECYCLE`.
+    SnapshotTransfer(SnapshotTransfer),
 }
 
 /// Selects the records of a task's output.

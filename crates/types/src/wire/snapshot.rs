@@ -59,6 +59,20 @@ pub enum SnapshotRequest {
     },
 }
 
+/// One side of a [`SnapshotRequest::Stage`] whose snapshot is on another node. It may be repeated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotTransfer {
+    Send {
+        volume: String,
+        snapshot: String,
+    },
+    Stage {
+        volume: String,
+        epoch: u64,
+        is_image: bool,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotEvent {
     /// Sent every few seconds, so that the leader keeps the stream open.

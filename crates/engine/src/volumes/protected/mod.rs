@@ -9,6 +9,7 @@ mod capture;
 mod directories;
 mod maintenance;
 mod points;
+mod remote;
 pub(super) mod replication;
 mod requests;
 mod returning;

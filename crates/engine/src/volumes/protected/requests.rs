@@ -6,7 +6,7 @@ use shoal_storage::btrfs::{self, Image};
 use shoal_types::{
     object::FirstUse,
     text::error_chain,
-    wire::{SnapshotEvent, SnapshotKind, SnapshotRequest, VolumeFrame, VolumeSnapshot},
+    wire::{SnapshotEvent, SnapshotRequest, VolumeFrame, VolumeSnapshot},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -186,16 +186,7 @@ impl Engine {
                 .map_err(in_image(name));
         }
 
-        let replaced = Image::at(&stored.path);
-        let files = if stored.image.is_some() {
-            stored.path.clone()
-        } else if replaced.exists() || SnapshotKind::of(&stored.name) == SnapshotKind::Damaged {
-            // Without its image file, a damaged copy has only an empty mount point.
-            replaced.mount().map_err(in_image(name))?;
-            replaced.live()
-        } else {
-            stored.path.join("_data")
-        };
+        let files = stored.files().map_err(in_image(name))?;
 
         // A sparse file's length says nothing about its space, so the image grows during the copy.
         let staging = volumes.begin_staging(name, epoch, is_image, 0)?;

@@ -41,6 +41,20 @@ impl Stored {
     fn is(&self, kind: SnapshotKind) -> bool {
         SnapshotKind::of(&self.name) == kind
     }
+
+    /// Returns the directory with the snapshot's files, and mounts it if needed.
+    pub(super) fn files(&self) -> io::Result<PathBuf> {
+        let replaced = Image::at(&self.path);
+        if self.image.is_some() {
+            Ok(self.path.clone())
+        } else if replaced.exists() || self.is(SnapshotKind::Damaged) {
+            // Without its image file, a damaged copy has only an empty mount point.
+            replaced.mount()?;
+            Ok(replaced.live())
+        } else {
+            Ok(self.path.join("_data"))
+        }
+    }
 }
 
 impl Volumes {

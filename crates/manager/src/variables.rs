@@ -353,7 +353,7 @@ pub(crate) fn validate(
 /// Returns whether a running deployment may still restore this replaced value.
 pub(crate) fn is_restorable(state: &State, secret: &Secret) -> bool {
     let stack = stack_of(&secret.labels).filter(|_| secret.extensions.variable.is_some());
-    let lease = stack.and_then(|stack| state.get_by_name::<kind::Lease>(stack));
+    let lease = stack.and_then(|stack| crate::projects::deployments::lease_of(state, stack));
     lease.is_some_and(|lease| lease.body.renewed_at.is_some())
 }
 

@@ -43,3 +43,6 @@ pub use self::{
     status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
     verify::Verification,
 };
+
+#[cfg(test)]
+pub(crate) use self::project::must_wait;

@@ -6,14 +6,17 @@ use shoal_raft_store::{State, StoredObject};
 use shoal_types::{
     Timestamp,
     format::FeatureLevel,
-    object::{AnyNamed, LeaseState, PROJECT_BACKUP, kind},
+    object::{
+        AnyNamed, PROJECT_BACKUP, kind,
+        project::{Action, Activity, Verdict},
+    },
     spec::{BackupTimes, check_stack_name, stack_of},
 };
 
 use super::subject::{self, Subject, past};
 use crate::{
     coverage::rules,
-    projects::deployments,
+    projects::{activity, deployments},
     volumes::{sets, sources::claimed_at, strength::extended},
 };
 
@@ -69,14 +72,10 @@ pub(super) fn all(state: &State) -> impl Iterator<Item = Subject<'_>> {
 
 /// Returns the subject of a project that has something to lose. `base` has the cluster's settings.
 pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> Option<Subject<'a>> {
-    let stored = state
-        .get_by_name::<kind::StackRecord>(stack)
-        .map(|record| &record.body);
-    let removal = stored.and_then(|stored| stored.removal.as_ref());
-    if !is_supported(state, stack)
-        || state.fork_of(stack).is_some()
-        || removal.is_some_and(|removal| !removal.is_finished)
-    {
+    // A partly restored project stays, so that its runs fail with that reason.
+    let is_removed =
+        activity::of_records(state, stack).any(|own| matches!(own, Activity::Removing { .. }));
+    if !is_supported(state, stack) || state.fork_of(stack).is_some() || is_removed {
         return None;
     }
 
@@ -187,17 +186,24 @@ pub(super) fn max_wait(is_requested: bool) -> Duration {
 }
 
 /// Returns whether a run waits, because the project is between two states.
-pub(super) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Timestamp) -> bool {
+pub(crate) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Timestamp) -> bool {
     let age = |time: Timestamp| now.since(past(time, now));
-    let lease = state.get_by_name::<kind::Lease>(stack).filter(|lease| {
-        lease
-            .body
-            .renewed_at
-            .is_some_and(|at| age(at) < LeaseState::EXPIRY)
-    });
-    let restore = state
-        .get_by_name::<kind::ProjectRestore>(stack)
-        .filter(|own| own.body.progress.is_active());
+    // No activity that labels record delays a backup, so the services need not be read.
+    let leased = deployments::is_running(state, stack, now).then_some(Activity::Deploying);
+    let awaited = activity::of_records(state, stack)
+        .chain(leased)
+        .filter(|own| own.verdict(stack, Action::Backup) == Verdict::Wait)
+        .filter_map(|own| {
+            Some(match own {
+                Activity::Restoring => {
+                    state
+                        .get_by_name::<kind::ProjectRestore>(stack)?
+                        .meta
+                        .updated_at
+                }
+                _ => state.get_by_name::<kind::Lease>(stack)?.meta.created_at,
+            })
+        });
     let members = of_stack(state, stack)
         .and_then(|own| own.project)
         .into_iter()
@@ -205,8 +211,7 @@ pub(super) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Tim
     let held = members.filter_map(|member| member.volume.filter(|_| member.is_held(now)));
 
     held.map(|volume| volume.meta.updated_at)
-        .chain(lease.map(|lease| lease.meta.created_at))
-        .chain(restore.map(|restore| restore.meta.updated_at))
+        .chain(awaited)
         .any(|since| age(since) < max_wait(is_requested))
 }
 

@@ -6,11 +6,15 @@ use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
     object::{RunStep, UpdateState, UpdateStatus},
-    spec::ServiceSpec,
+    spec::{ServiceSpec, stack_of},
 };
 
 use super::{error::ControlError, handle::Control, validate};
-use crate::{allocate, confine::inherit_mark};
+use crate::{
+    allocate,
+    confine::inherit_mark,
+    projects::{activity, follow},
+};
 
 impl Control {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
@@ -96,12 +100,19 @@ impl Control {
     }
 
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
-        if self.lease.is_none() {
-            crate::backups::commit(&self.store, &|state| {
-                Ok(crate::projects::follow::before_removal(state, id))
-            })
-            .await?;
-        }
+        crate::backups::commit(&self.store, &|state| {
+            let stack = state
+                .service(&id)
+                .and_then(|own| stack_of(&own.spec.labels));
+            let mut changes = stack
+                .map(|own| activity::before_removal(state, own))
+                .unwrap_or_default();
+            if self.lease.is_none() {
+                changes.extend(follow::before_removal(state, id));
+            }
+            Ok(changes)
+        })
+        .await?;
 
         // Its one-off commands would keep the stack's networks and secrets in use.
         let state = self.store.state();

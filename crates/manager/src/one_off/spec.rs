@@ -5,6 +5,7 @@ use std::path::Path;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, OneOff, ServiceId,
+    database::Database,
     object::Service,
     project_files::MODES_LABEL,
     spec::{
@@ -26,11 +27,6 @@ use crate::{
 const MAX_JOBS: usize = 64;
 /// Leaves room for the suffix in a name of 63 characters.
 const MAX_STEM: usize = 50;
-/// The programs that serve a database's files.
-const SERVERS: &str = "clickhouse-server etcd mariadbd mariadbd-safe mongod mysqld mysqld_safe \
-    postgres postmaster rabbitmq-server redis-server valkey-server";
-/// The images whose entrypoint starts the server if the first argument is a flag.
-const SERVER_IMAGES: &str = "mariadb mongo mysql pgvector postgis postgres redis valkey";
 
 /// The settings in which a one-off command differs from its service. Empty ones are not set.
 #[derive(Clone, Default)]
@@ -234,25 +230,10 @@ fn words(container: &ContainerSpec) -> impl Iterator<Item = &String> {
     container.command.iter().chain(&container.args)
 }
 
-/// Recognizes servers by name, because a manager does not know an image's default command.
+/// The image's default command is compared with the service's instead.
 fn starts_database(container: &ContainerSpec) -> bool {
-    let is_among = |names: &str, path: &str| {
-        let last = path.rsplit('/').next().unwrap_or_default();
-        let name = last.split([':', '@']).next().unwrap_or_default();
-        names.split(' ').any(|known| known == name)
-    };
-    let only_prints =
-        words(container).any(|word| matches!(word.as_str(), "--help" | "--version" | "-V"));
-
-    let program = words(container).find(|word| !word.contains("entrypoint"));
-    !only_prints
-        && program.is_some_and(|word| {
-            if word.starts_with('-') {
-                is_among(SERVER_IMAGES, &container.image)
-            } else {
-                is_among(SERVERS, word)
-            }
-        })
+    let words: Vec<_> = words(container).map(String::as_str).collect();
+    !words.is_empty() && Database::served_by(&container.image, &words).is_some()
 }
 
 /// Removes everything that would bring traffic to the task, restart it or keep its output.

@@ -6,6 +6,7 @@
 mod anonymous;
 mod backups;
 mod cluster;
+mod databases;
 mod deployments;
 mod failures;
 mod faults;
@@ -16,6 +17,7 @@ mod hosts;
 mod limits;
 mod memory;
 pub(crate) mod problem;
+mod projects;
 mod protection;
 mod responses;
 mod restore;

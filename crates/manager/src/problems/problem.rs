@@ -41,6 +41,10 @@ kinds! {
     HostBlocked: "host_blocked", "node", critical true;
     RouterFailed: "router_failed", "node", critical true;
     PortTaken: "port_taken", "service", critical true;
+    DatabaseShared: "database_shared", "service", critical true;
+    RenameUnfinished: "rename_unfinished", "stack", critical true;
+    MigrationUnfinished: "migration_unfinished", "stack", critical true;
+    PartlyStopped: "partly_stopped", "stack", critical true;
     RestoreUnfinished: "restore_unfinished", "stack", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
     VolumeOutdated: "volume_outdated", "volume", critical true;

@@ -74,6 +74,7 @@ impl Tracker {
         groups::check(&mut findings);
         super::spread::check(&mut findings);
         deployments::check(&mut findings);
+        let resting = super::projects::check(&mut findings);
         super::stacks::check(&mut findings);
         super::tokens::check(&mut findings);
         super::updates::check(&mut findings);
@@ -84,6 +85,12 @@ impl Tracker {
             services::check(&mut findings, &mut self.failures, service);
         }
         super::follow::check(&mut findings);
+
+        findings
+            .found
+            .retain(|_, own| !super::projects::is_intended(state, &resting, &own.problem));
+        // Neither an update nor a stop excuses a second server.
+        super::databases::check(&mut findings);
 
         let mut found = std::mem::take(&mut findings.found);
         found.retain(|_, finding| !super::stacks::is_of_fork(state, &finding.problem));

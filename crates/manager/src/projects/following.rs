@@ -3,12 +3,16 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id,
-    object::{Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind},
+    object::{
+        Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind,
+        project::Action,
+    },
     spec::STACK_LABEL,
     unattended::caller_name,
 };
 
 use super::{
+    activity,
     deployments::{self, recipe},
     stack_record::epoch,
     stacks,
@@ -42,6 +46,12 @@ pub(crate) fn check_may_follow(state: &State, stack: &str) -> Result<(), Control
     Err(ControlError::precondition(format!(
         "{problem}, so it gets no automatic updates: use shoal deploy"
     )))
+}
+
+/// Fails while updates are held back, as in a stopped project. They continue by themselves.
+pub(super) fn check_may_update(state: &State, stack: &str) -> Result<(), ControlError> {
+    check_may_follow(state, stack)?;
+    activity::check_apart_from_lease(state, stack, Action::Update)
 }
 
 /// Returns the lease of `stack`, if an automatic update has acquired it.

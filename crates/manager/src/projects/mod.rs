@@ -1,11 +1,15 @@
 //! The leader's side of projects: their deployments, restore points, forks, updates and removal.
 
+pub mod activity;
 pub mod deployments;
 pub mod follow;
 mod following;
 pub mod forks;
+pub(crate) mod held;
 pub mod lease;
 pub mod points;
 mod stack_record;
 pub mod stacks;
+#[cfg(test)]
+mod tests;
 pub mod updates;

@@ -14,6 +14,7 @@ mod forks_slow;
 mod history;
 mod image_updates;
 mod image_updates_slow;
+mod life_cycle;
 mod logs;
 mod logs_slow;
 mod maintenance;

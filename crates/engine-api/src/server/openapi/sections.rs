@@ -200,7 +200,7 @@ fn deployments() -> Vec<Operation> {
             .returns(200, json::<wire::Map>()),
         Operation::new("GET /swarm/deployments", "listDeployments")
             .doc(
-                "Returns a stack's recorded deployments and its lease. The status is 501 while a \
+                "Returns a stack's activity, deployments and lease. The status is 501 while a \
                  node is too old to store them.",
             )
             .required::<String>("stack", "The name of the stack.")
@@ -210,7 +210,10 @@ fn deployments() -> Vec<Operation> {
             .required::<String>("stack", "The name of the stack.")
             .returns(200, json::<wire::DeploymentHistory>()),
         Operation::new("POST /swarm/leases/create", "createLease")
-            .doc("Acquires a stack's lease. The status is 409 while the lease is held.")
+            .doc(
+                "Acquires a stack's lease. The status is 409 while the lease is held, and 400 if \
+                 the project's activity excludes the action.",
+            )
             .accepts(json::<wire::LeaseSpec>())
             .returns(201, json::<wire::Created>()),
         Operation::new("POST /swarm/leases/{id}/renew", "renewLease")

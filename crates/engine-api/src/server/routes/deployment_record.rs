@@ -88,6 +88,7 @@ pub(super) fn restored(
 fn check(state: &State, confinement: Confinement<'_>, data: &[u8]) -> ApiResult<Vec<Confined>> {
     let mut marks = Vec::new();
     for spec in json::from_slice::<Vec<wire::ServiceSpec>>(data)? {
+        super::stopped::check(state, Some(confinement), &spec)?;
         let mut spec = convert::service_spec(spec, None, &Resolve(state))?;
         route_labels::apply(state, None, &mut spec)?;
         confinement.service(state, &spec)?;

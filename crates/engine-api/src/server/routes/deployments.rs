@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use axum::extract::Path;
 use http::StatusCode;
+use shoal_engine::clock::now;
 use shoal_manager::{
     State,
     projects::{
+        activity,
         deployments::{self, Outcome, configs, data},
-        lease::LeaseRequest,
+        lease::{Acquisition, LeaseRequest},
     },
 };
 use shoal_types::{
@@ -77,7 +79,7 @@ pub(crate) async fn list(
     let follows_git =
         shoal_manager::projects::follow::of(&state, stack).is_some_and(|own| own.git.is_some());
     Ok(Json(wire::Deployments {
-        activity: None,
+        activity: Some(activity::of(&state, stack, now()).into()),
         fork: state
             .fork_of(stack)
             .and_then(|_| super::forks::of_stack(&state, stack)),
@@ -119,17 +121,20 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
     }
 
     let lease = state.get_by_name::<kind::Lease>(stack)?;
-    let is_open = lease.body.renewed_at.is_some() || lease.is_partial();
-    is_open.then(|| wire::Lease {
+    // Unlike a deployment, another action leaves nothing behind when its client disappears.
+    let is_held = lease.body.renewed_at.is_some()
+        && (lease.action().is_deployment() || deployments::is_running(state, stack, now()));
+    let action = lease.labels.get(Lease::ACTION_LABEL).filter(|_| is_held);
+    (is_held || lease.is_partial()).then(|| wire::Lease {
         version: convert::version(&lease.meta),
-        holder: lease.body.holder.to_string(),
-        action: lease
-            .labels
-            .get(Lease::ACTION_LABEL)
-            .cloned()
-            .unwrap_or_default(),
+        holder: if is_held {
+            lease.body.holder.to_string()
+        } else {
+            deployments::deployer(lease).to_string()
+        },
+        action: action.cloned().unwrap_or_default(),
         is_partial: lease.is_partial(),
-        is_released: lease.body.renewed_at.is_none(),
+        is_released: !is_held,
         created: lease.body.created.iter().map(ToString::to_string).collect(),
     })
 }
@@ -144,7 +149,9 @@ pub(crate) async fn acquire(
 
     let id = LeaseId::from_random(rand::random());
     let state = backend.manager()?.basis().await?;
-    let request = LeaseRequest::Acquire {
+    let request = LeaseRequest::Acquire(Acquisition {
+        action: spec.action,
+        is_admin: caller.is_admin(),
         lifetime: super::stacks::lifetime_request(&state, &caller, spec.lifetime)?,
         data: data_entries(&state, &caller, &spec)?,
         stack: spec.name,
@@ -154,7 +161,7 @@ pub(crate) async fn acquire(
         },
         restore: Some(spec.restore).filter(|id| !id.is_empty()),
         entry: spec.details.map(deployment_history::entry).map(Box::new),
-    };
+    });
     backend.manager()?.change_lease(id, request).await?;
     let id = id.to_string();
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
@@ -237,7 +244,7 @@ pub(crate) async fn release(
     };
     let mut report = deployment_history::report(&body);
     report.recipe = super::updates::sent_recipe(&state, &caller, body.recipe.take())?;
-    let is_recorded = matches!(outcome, Outcome::Deployed(Some(_)));
+    let is_recorded = lease.action().is_recorded() && matches!(outcome, Outcome::Deployed(Some(_)));
     manager
         .change_lease(lease.id, LeaseRequest::Release(outcome, report))
         .await?;

@@ -37,6 +37,7 @@ mod route_status;
 mod secrets;
 mod services;
 mod stacks;
+mod stopped;
 mod swarm;
 mod swarm_force;
 mod swarm_input;

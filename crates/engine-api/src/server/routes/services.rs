@@ -193,6 +193,7 @@ pub(crate) async fn create(
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let mut warnings = convert::service_warnings(&spec);
+    super::stopped::check(&state, caller.confinement(), &spec)?;
     let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name = names::random();
@@ -306,6 +307,7 @@ pub(crate) async fn update(
             .entry(key.clone())
             .or_insert_with(|| prefix.clone());
     }
+    super::stopped::check(&state, caller.confinement(), &spec)?;
     let mut spec = convert::service_spec(spec, auth, &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name.clone_from(&service.spec.name);

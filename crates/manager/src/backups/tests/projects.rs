@@ -366,3 +366,32 @@ fn a_later_project_of_the_same_name_neither_expires_nor_hides_earlier_backups() 
     let error = check_latest(&world.state, "media", &backups, world.now).unwrap_err();
     assert!(error.contains("--from earlier"), "{error}");
 }
+
+#[test]
+fn the_backups_of_a_stopped_project_have_all_its_volumes() {
+    let mut world = World::shop(BackupTimes::Daily);
+    for (number, hold) in [
+        (1, "{}"),
+        (2, r#"{"mounts":[{"Type":"volume","Source":"media"}]}"#),
+    ] {
+        let service = world.state.service(&service_id(number)).unwrap();
+        let (id, version, mut spec) = (
+            service.id,
+            service.meta.version,
+            Box::new(service.spec.clone()),
+        );
+        spec.mode = ServiceMode::Replicated { replicas: 0 };
+        spec.labels.insert(
+            shoal_types::object::project::STOPPED_LABEL.into(),
+            hold.into(),
+        );
+        spec.task.container.mounts.retain(|_| hold == "{}");
+        world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
+    }
+
+    let runs = world.runs(26 * 60, &[]);
+    assert!(
+        runs.len() > 1 && runs.iter().all(|run| run == WHOLE),
+        "{runs:?}"
+    );
+}

@@ -18,7 +18,7 @@ pub(super) const RECORD_BUDGET: usize = 256 << 10;
 pub(super) const LEASE_BUDGET: usize = 64 << 10;
 
 /// The start of the cause that `shoal project env` reports.
-const VARIABLE_CAUSE: &str = "env ";
+pub(crate) const VARIABLE_CAUSE: &str = "env ";
 /// The start of the cause of a restore, which the ID of its point follows.
 pub(crate) const RESTORE_CAUSE: &str = "restore ";
 
@@ -47,7 +47,10 @@ pub struct Report {
 pub fn history(state: &State, stack: &str, now: Timestamp) -> Vec<HistoryEntry> {
     let mut entries = recorded(state, stack);
     if let Some(lease) = state.get_by_name::<kind::Lease>(stack) {
-        let renewed_at = lease.body.renewed_at;
+        let renewed_at = lease
+            .body
+            .renewed_at
+            .filter(|_| lease.action().is_deployment());
         if renewed_at.is_some_and(|at| now.since(at) < LeaseState::EXPIRY) {
             entries.extend_from_slice(&lease.extensions.history);
         } else {
@@ -111,6 +114,9 @@ pub(super) fn last_releases(entries: &[HistoryEntry]) -> Vec<u64> {
 /// Returns the entries of a lease whose holder has gone.
 pub(super) fn abandoned(lease: &Lease) -> Vec<HistoryEntry> {
     let mut entries = lease.extensions.history.clone();
+    // A rename or a migration enters the history only when it succeeds.
+    entries
+        .retain(|entry| entry.result != HistoryResult::Running || lease.action().is_deployment());
     for entry in &mut entries {
         if entry.result == HistoryResult::Running {
             entry.result = HistoryResult::Interrupted;

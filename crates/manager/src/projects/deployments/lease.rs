@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
-    object::{Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind},
+    object::{
+        Deployer, Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind,
+    },
     spec::STACK_LABEL,
 };
 
@@ -15,6 +17,9 @@ use super::{
     records::{records, union},
 };
 use crate::ControlError;
+
+/// While a lease serves another action, this label has the holder of the unfinished deployment.
+const DEPLOYER_LABEL: &str = "shoal-stack.deployer";
 
 /// Returns a lease with only its marks. They are copied now, because a token could later remove
 /// the service or the record that has them.
@@ -44,8 +49,8 @@ pub(crate) fn marks(
     })
 }
 
-/// Returns whether a deployment holds the lease of `stack`.
-pub(crate) fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
+/// Returns whether a client holds the lease of `stack`.
+pub fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
     let lease = state.get_by_name::<kind::Lease>(stack);
     let renewals = [
         lease.and_then(|lease| lease.body.renewed_at),
@@ -58,20 +63,6 @@ pub(crate) fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
     renewals.into_iter().flatten().any(is_recent)
 }
 
-/// Fails while the data of `stack` is being replaced, or is from different moments.
-pub(crate) fn check_not_restoring(state: &State, stack: &str) -> Result<(), ControlError> {
-    let problem = match state.restore_of(stack) {
-        Some(restore) if restore.is_active() => "is being restored: try again when that has ended",
-        Some(restore) if restore.is_mixed => {
-            "is partly restored: finish or undo that first with shoal project restore"
-        }
-        _ => return Ok(()),
-    };
-    Err(ControlError::precondition(format!(
-        "project {stack} {problem}"
-    )))
-}
-
 /// Returns the changes that store `lease` in the place of the stack's last one.
 pub(crate) fn acquire(
     state: &State,
@@ -79,34 +70,67 @@ pub(crate) fn acquire(
     entry: Option<&HistoryEntry>,
     restore: Option<&str>,
     now: Timestamp,
-) -> Result<Vec<Change>, ControlError> {
-    check_not_restoring(state, &lease.name)?;
+) -> Vec<Change> {
     let old = state.get_by_name::<kind::Lease>(&lease.name);
     let config = configs::lease(state, &lease.name);
-    if is_running(state, &lease.name, now) {
-        let (kind, name) = (Kind::Lease, lease.name);
-        return Err(ControlError::NameConflict { kind, name });
-    }
 
     let mut entries = old.map(|old| history::abandoned(old)).unwrap_or_default();
     entries.extend(entry.map(|entry| history::begin(state, &lease, entry.clone(), restore, now)));
     lease.extensions.history = history::trimmed(entries, LEASE_BUDGET);
 
-    lease.body.follows_unfinished = old.is_some_and(|old| old.is_partial());
-    lease
-        .body
-        .created
-        .extend(old.iter().flat_map(|old| &old.body.created));
+    if let Some(old) = old.filter(|old| old.is_partial()) {
+        lease.body.follows_unfinished = true;
+        lease.body.created.clone_from(&old.body.created);
+        if !lease.action().is_deployment() {
+            let deployer = serde_json::json!(deployer(old)).to_string();
+            lease.labels.insert(DEPLOYER_LABEL.to_owned(), deployer);
+        }
+    }
+
     lease
         .labels
         .insert(STACK_LABEL.to_owned(), lease.name.clone());
     let mut changes = old.map(|old| remove(old)).unwrap_or_default();
     changes.extend(config.map(|config| Change::remove_named(Kind::Config, config.id.erase())));
     changes.push(Change::create_named(lease));
-    Ok(changes)
+    changes
+}
+
+/// Returns the lease of `stack`, unless it was taken for another action than a deployment.
+pub(crate) fn lease_of<'a>(state: &'a State, stack: &str) -> Option<&'a Lease> {
+    let lease = state.get_by_name::<kind::Lease>(stack)?;
+    lease.action().is_deployment().then_some(lease.as_ref())
+}
+
+/// Returns who has started the running or unfinished deployment.
+pub fn deployer(lease: &Lease) -> Deployer {
+    let label = lease.labels.get(DEPLOYER_LABEL);
+    label
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_else(|| lease.body.holder.clone())
 }
 
 pub(crate) fn release(
+    state: &State,
+    lease: &Lease,
+    outcome: &Outcome,
+    report: &Report,
+    now: Timestamp,
+) -> Vec<Change> {
+    let (action, mut plain) = (lease.action(), lease.clone());
+    plain.labels.remove(Lease::ACTION_LABEL);
+    plain.labels.remove(DEPLOYER_LABEL);
+    if action.is_deployment() || (action.is_recorded() && matches!(outcome, Outcome::Deployed(_))) {
+        return end(state, &plain, outcome, report, now);
+    }
+
+    // Only what the lease has taken over from earlier deployments remains.
+    (plain.body.holder, plain.body.has_written) = (deployer(lease), false);
+    plain.extensions.history = history::abandoned(lease);
+    end(state, &plain, &Outcome::Undone, report, now)
+}
+
+fn end(
     state: &State,
     lease: &Lease,
     outcome: &Outcome,

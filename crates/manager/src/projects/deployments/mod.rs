@@ -6,7 +6,8 @@
 //! 3. The client releases the lease. A successful deployment replaces it with a record.
 //!
 //! If the client gives up or disappears after a write, its lease stays. It is listed as a problem
-//! until another deployment finishes.
+//! until another deployment finishes. A lease for another action, such as a restart, only
+//! excludes other clients.
 
 pub mod configs;
 pub mod data;
@@ -18,15 +19,14 @@ mod retention;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::{
-    history::RESTORE_CAUSE,
-    lease::{
-        acquire, check_not_restoring, is_running, marks, record_restore, release, set_renewal,
-    },
-    records::images,
-    retention::maintenance,
-};
 pub use self::{
     history::{Outcome, Report, follows_restore, history},
+    lease::{deployer, is_running},
     records::{record_of, records},
+};
+pub(crate) use self::{
+    history::{RESTORE_CAUSE, VARIABLE_CAUSE},
+    lease::{acquire, lease_of, marks, record_restore, release, set_renewal},
+    records::images,
+    retention::maintenance,
 };

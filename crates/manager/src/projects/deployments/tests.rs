@@ -13,7 +13,7 @@ use shoal_types::{
 use super::*;
 use crate::{
     control::ControlError,
-    projects::lease::{LeaseRequest, decide},
+    projects::lease::{Acquisition, LeaseRequest, decide},
     testing,
 };
 
@@ -60,14 +60,13 @@ impl Cluster {
         };
         self.request(
             id,
-            LeaseRequest::Acquire {
+            LeaseRequest::Acquire(Acquisition {
                 stack,
                 holder,
                 restore,
                 entry: self.entry.clone().map(Box::new),
-                lifetime: crate::projects::stacks::LifetimeRequest::default(),
-                data: Vec::new(),
-            },
+                ..Acquisition::default()
+            }),
         )?;
         Ok(id)
     }

@@ -233,6 +233,7 @@ impl Planner {
             following.attempt.as_ref()?;
             return Some(Action::Commit(edit(state, stack, |own| own.attempt = None)));
         };
+        following::check_may_update(state, stack).ok()?;
         if run.attempt.runs >= MAX_RUNS {
             let error = format!(
                 "the deployment was interrupted {MAX_RUNS} times: check the memory and the logs of the managers"
@@ -381,6 +382,14 @@ pub(super) fn store_report(
         });
     if report.outcome == Outcome::Inconclusive
         && (is_disturbed || forks::waits_for_node(state, stack))
+    {
+        report.outcome = Outcome::Transient;
+    }
+    // The revision is not at fault if the project was stopped during the run.
+    if matches!(
+        report.outcome,
+        Outcome::Failed | Outcome::RehearsalFailed | Outcome::Inconclusive
+    ) && following::check_may_update(state, stack).is_err()
     {
         report.outcome = Outcome::Transient;
     }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Control, ControlError, FollowIo,
     backups::commit,
-    projects::following::{check_may_follow, edit, is_followed, of},
+    projects::following::{check_may_update, edit, is_followed, of},
 };
 
 const MAX_RECORDS: usize = 500;
@@ -40,7 +40,7 @@ impl Control {
         git: &mut FollowedGit,
     ) -> Result<String, ControlError> {
         let state = self.state().await?;
-        check_may_follow(&state, stack)?;
+        check_may_update(&state, stack)?;
         if of(&state, stack).is_none() && state.list::<kind::Follow>().count() >= MAX_RECORDS {
             return Err(ControlError::precondition(format!(
                 "{MAX_RECORDS} projects get automatic updates, which is the limit: unfollow some"
@@ -111,7 +111,7 @@ impl Control {
         };
 
         commit(&self.store, &|state| {
-            check_may_follow(state, stack)?;
+            check_may_update(state, stack)?;
             Ok(manual::follow(state, stack, git, &head))
         })
         .await
@@ -125,7 +125,7 @@ impl Control {
     /// Polls now, and applies `consent`. The leader's loop then deploys what is due.
     pub async fn sync(&self, stack: &str, consent: &Consent) -> Result<(), ControlError> {
         let mut state = self.state().await?;
-        check_may_follow(&state, stack)?;
+        check_may_update(&state, stack)?;
         if !is_followed(&state, stack) {
             return Err(ControlError::precondition(format!(
                 "{stack} follows nothing: run shoal project follow URL"

@@ -494,3 +494,34 @@ fn the_recipe_of_a_token_never_runs_with_the_grant_of_the_repository() {
         assert_eq!(world.runs.is_empty(), token.is_some());
     }
 }
+
+#[test]
+fn a_stopped_project_gets_its_update_after_the_start() {
+    let mut world = World::new(&["shop"]);
+    world.push("shop", "good");
+    world.start_run();
+
+    let id = testing::service_id(1);
+    let mut spec = Box::new(testing::service_spec(
+        "shop_web",
+        ServiceMode::Replicated { replicas: 0 },
+    ));
+    spec.labels.insert(STACK_LABEL.into(), "shop".into());
+    let mut stopped = spec.clone();
+    stopped.labels.insert(
+        shoal_types::object::project::STOPPED_LABEL.into(),
+        "{}".into(),
+    );
+    world.apply(vec![Change::CreateService { id, spec: stopped }]);
+    world.end_run(0, Some(Outcome::Failed));
+    world.settle();
+    assert_eq!(
+        (world.live.get("shop"), world.problems()),
+        (None, Vec::new())
+    );
+
+    let version = world.state.service(&id).unwrap().meta.version;
+    world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
+    world.settle();
+    assert_eq!(world.live, world.files);
+}

@@ -18,3 +18,6 @@ mod tests;
 
 pub use self::{exclusion::is_in_fork, request::Request};
 pub(crate) use self::{exclusion::without_forks, run::Jobs, sources::waits_for_node};
+
+#[cfg(test)]
+pub(crate) use self::plan::plan;

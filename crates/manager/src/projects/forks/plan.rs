@@ -6,7 +6,10 @@ use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Timestamp,
-    object::{Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, kind},
+    object::{
+        Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, kind,
+        project::{Action, Activity},
+    },
     spec::{check_stack_name, stack_of},
 };
 
@@ -16,7 +19,7 @@ use crate::{
     confine::{Confinement, marked_user},
     draft::Draft,
     projects::{
-        deployments,
+        activity::{self, busy},
         points::copies::{self, Measured, Origin, Part},
         stacks,
     },
@@ -26,7 +29,7 @@ use crate::{
 /// The most forks of one project. Its rehearsal is not counted, so previews never block an update.
 const MAX_FORKS: usize = 20;
 
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub(super) id: Id<kind::StackRecord>,
     pub(super) request: Request,
     pub(super) fork: Fork,
@@ -36,7 +39,7 @@ pub(super) struct Plan {
 }
 
 /// Fails if the cluster would refuse a later step.
-pub(super) fn plan(
+pub(crate) fn plan(
     state: &State,
     request: Request,
     now: Timestamp,
@@ -233,19 +236,8 @@ impl Plan {
     }
 }
 
-/// The error for a source that another deployment or rehearsal occupies.
-fn busy(source: &str) -> ControlError {
-    ControlError::NameConflict {
-        kind: Kind::Lease,
-        name: source.to_owned(),
-    }
-}
-
 fn check_source(state: &State, source: &str, now: Timestamp) -> Result<(), ControlError> {
-    deployments::check_not_restoring(state, source)?;
-    if deployments::is_running(state, source, now) {
-        return Err(busy(source));
-    }
+    activity::check(state, source, Action::Fork, now)?;
 
     let problem = if let Some(fork) = state.fork_of(source) {
         format!("is itself a fork: copy {} instead", fork.source)
@@ -269,7 +261,6 @@ fn check_name(state: &State, request: &Request, now: Timestamp) -> Result<(), Co
     };
     check_stack_name(name).map_err(|error| invalid(error.to_string()))?;
     stacks::check_free(state, name)?;
-    deployments::check_not_restoring(state, name)?;
 
     let prefix = format!("{name}_");
     let services = state
@@ -292,10 +283,12 @@ fn check_name(state: &State, request: &Request, now: Timestamp) -> Result<(), Co
 
     let owner = if is_in_fork(state, &prefix) {
         "another fork has"
-    } else if deployments::is_running(state, name, now)
-        || services
-            .chain(networks)
-            .any(|(own, labels)| own.starts_with(&prefix) || stack_of(labels) == Some(name))
+    } else if !matches!(
+        activity::of(state, name, now),
+        Activity::Idle | Activity::Unfinished
+    ) || services
+        .chain(networks)
+        .any(|(own, labels)| own.starts_with(&prefix) || stack_of(labels) == Some(name))
     {
         "services or networks have"
     } else if volumes.any(|own| own.starts_with(&prefix)) {

@@ -16,7 +16,7 @@ use shoal_types::{
 };
 
 use crate::{
-    projects::{deployments::check_not_restoring, stacks::is_down},
+    projects::{activity, stacks::is_down},
     volumes::sets,
 };
 
@@ -150,7 +150,7 @@ pub(super) fn expired(state: &State, now: Timestamp) -> Vec<&LocalPoint> {
             .or_default()
             .push(record);
     }
-    stacks.retain(|stack, _| check_not_restoring(state, stack).is_ok());
+    stacks.retain(|stack, _| activity::restore(state, stack).is_none());
     stacks
         .into_values()
         .flat_map(|points| expired_of_stack(points, now))

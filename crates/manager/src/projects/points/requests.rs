@@ -7,7 +7,9 @@ use shoal_transport::clock;
 use shoal_types::{
     Id, NodeId, ServiceId,
     format::FeatureLevel,
-    object::{Deployer, Point, PointCause, PointSource, PointState, SavedProject, kind},
+    object::{
+        Deployer, Point, PointCause, PointSource, PointState, SavedProject, kind, project::Action,
+    },
     wire::{SnapshotKind, SnapshotRequest, backup::Repository},
 };
 
@@ -21,7 +23,7 @@ use super::{
 use crate::{
     backups::{self, commit},
     control::{Control, ControlError, Unavailable},
-    projects::deployments,
+    projects::{activity, deployments},
     propose,
     transfer::operations::call,
 };
@@ -71,7 +73,7 @@ impl Control {
             tokio::time::sleep(CAPTURE_RETRY * attempt).await;
             let state = self.state().await?;
             state.admit(FeatureLevel::CHANGES)?;
-            deployments::check_not_restoring(&state, stack)?;
+            activity::check_apart_from_lease(&state, stack, Action::Deploy)?;
             let Coverage { captured, omitted } = Coverage::of(&state, stack, copies_all);
             if captured.is_empty() {
                 return Ok(None);

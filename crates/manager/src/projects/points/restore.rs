@@ -17,7 +17,7 @@ use shoal_types::{
     object::{
         Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
         PointCause, PointSource, PointState, ProjectRestore, RestorePhase, RestoreProgress,
-        RestoreState, RestoredVolume, SavedProject, Volume, VolumeState, kind,
+        RestoreState, RestoredVolume, SavedProject, Volume, VolumeState, kind, project::Action,
     },
     spec::{STACK_LABEL, stack_of},
     wire::SnapshotKind,
@@ -27,10 +27,7 @@ use super::{local, project};
 use crate::{
     control::ControlError,
     draft::Draft,
-    projects::{
-        deployments,
-        stacks::{self, is_down},
-    },
+    projects::{activity, deployments, stacks::is_down},
     volumes::{self, Restore},
 };
 
@@ -149,20 +146,12 @@ pub(crate) fn start(
 }
 
 fn check_idle(state: &State, stack: &str, now: Timestamp) -> Result<(), ControlError> {
-    stacks::check_free(state, stack)?;
-    let problem = match state.restore_of(stack) {
-        Some(other) if other.is_active() => format!(
-            "restored to point {}: wait for that, or pass --cancel",
-            other.point
-        ),
-        _ if deployments::is_running(state, stack, now) => {
-            "deployed: try again when that has ended".to_owned()
-        }
-        _ => return Ok(()),
-    };
-    Err(ControlError::precondition(format!(
-        "project {stack} is being {problem}"
-    )))
+    activity::check(state, stack, Action::Restore, now).map_err(|error| match error {
+        ControlError::NameConflict { .. } => ControlError::precondition(format!(
+            "project {stack} is being deployed: try again when that has ended"
+        )),
+        error => error,
+    })
 }
 
 fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {

@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     ControlError,
-    projects::stack_record::{check_room, forget, is_current, record, replace, update},
+    projects::{
+        deployments,
+        stack_record::{check_room, forget, is_current, record, replace, update},
+    },
 };
 
 /// The bounds of the time between two writes of a countdown. A new leader loses at most that time.
@@ -31,7 +34,7 @@ pub fn lifetime(
 ) -> Result<Option<Duration>, ControlError> {
     check_free(state, stack)?;
     if let Some(fork) = state.fork_of(stack) {
-        let current = forks::check_ready(state, stack, fork)?;
+        let current = forks::check_ready(state, stack)?;
         return forks::fork_lifetime(fork.purpose, current.lifetime, request).map(Some);
     }
 
@@ -121,8 +124,8 @@ pub(super) fn before_service(
     stack: &str,
     must_expire: bool,
 ) -> Result<Vec<Change>, ControlError> {
-    if let Some(fork) = state.fork_of(stack) {
-        return forks::check_ready(state, stack, fork).map(|_| Vec::new());
+    if state.fork_of(stack).is_some() {
+        return forks::check_ready(state, stack).map(|_| Vec::new());
     }
 
     match record(state, stack).filter(|stored| stored.body.expiry.is_some()) {
@@ -138,7 +141,7 @@ pub(super) fn before_service(
 
 /// Returns whether the stack has expired. Its record and lease have not changed for `idle`.
 pub(super) fn is_due(state: &State, stack: &str, expiry: &Expiry, idle: Duration) -> bool {
-    let lease = state.get_by_name::<kind::Lease>(stack);
+    let lease = deployments::lease_of(state, stack);
     let is_held = lease.is_some_and(|lease| lease.body.renewed_at.is_some());
     idle >= expiry.remaining && !(is_held && idle < LeaseState::EXPIRY)
 }

@@ -5,17 +5,22 @@ use std::time::Duration;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp,
-    object::{Expiry, Fork, ForkPhase, ForkPurpose, StackRecord, StackState, kind},
+    object::{
+        Expiry, Fork, ForkPhase, ForkPurpose, StackRecord, StackState, kind, project::Action,
+    },
     spec::stack_of,
 };
 
 use super::{
-    removal::{self, being_removed},
+    removal,
     request::{Lifetime, LifetimeRequest, as_flag},
 };
 use crate::{
     ControlError,
-    projects::stack_record::{check_room, is_current, record, replace},
+    projects::{
+        activity,
+        stack_record::{check_room, is_current, record, replace},
+    },
     volumes::nodes::{is_drained, node_name},
 };
 
@@ -93,18 +98,9 @@ fn countdown<'a>(
 }
 
 /// Fails unless services may be deployed to the fork.
-pub(super) fn check_ready<'a>(
-    state: &'a State,
-    stack: &str,
-    fork: &Fork,
-) -> Result<&'a Expiry, ControlError> {
-    let (_, expiry) = countdown(state, stack)?;
-    if fork.phase == ForkPhase::Ready {
-        return Ok(expiry);
-    }
-    Err(ControlError::precondition(format!(
-        "the fork {stack} is being copied: try again when that has ended"
-    )))
+pub(super) fn check_ready<'a>(state: &'a State, stack: &str) -> Result<&'a Expiry, ControlError> {
+    activity::require(activity::of_records(state, stack), stack, Action::Deploy)?;
+    Ok(countdown(state, stack)?.1)
 }
 
 /// Starts to remove a fork, unless that has begun. Its client gets `cause` as the error.
@@ -152,5 +148,11 @@ fn eviction(state: &State, fork: &str) -> Option<String> {
     Some(format!(
         "the disk of node {} was nearly full, so the copy was removed: free some space, and try again",
         node.description.hostname
+    ))
+}
+
+fn being_removed(stack: &str) -> ControlError {
+    ControlError::precondition(format!(
+        "the fork {stack} is being removed: finish that with shoal stack rm {stack}, or use another name"
     ))
 }

@@ -13,7 +13,7 @@ use shoal_types::{
 };
 
 use crate::projects::{
-    deployments,
+    deployments, held,
     stack_record::{is_current, record},
 };
 
@@ -171,6 +171,7 @@ pub(super) fn request(state: &State, stack: &str, data: StackData) -> PurgeReque
         for (name, _) in mounts.filter_map(named_volume) {
             shared.extend(expansions(state, service, name));
         }
+        shared.extend(held::stopped_mounts(&service.spec, "volume"));
     }
     // No other service may mount a fork's volume, although the start of its template may match.
     shared.retain(|name| !data.is_fork || !name.contains("{{"));

@@ -6,8 +6,8 @@ use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     Id, NodeId,
     object::{
-        ForkPhase, Homes, Kind, NamedKind, PurgeReport, PurgeRequest, RestoreProgress, StackRecord,
-        StackRemoval, StackState, Volume, kind,
+        ForkPhase, Homes, Kind, NamedKind, PurgeReport, PurgeRequest, StackRecord, StackRemoval,
+        StackState, Volume, kind, project::Action,
     },
     spec::stack_of,
 };
@@ -16,7 +16,10 @@ use super::inventory;
 use crate::{
     ControlError,
     draft::Draft,
-    projects::stack_record::{check_room, expires, forget, in_progress, is_down, replace, update},
+    projects::{
+        activity,
+        stack_record::{check_room, expires, forget, in_progress, is_down, replace, update},
+    },
 };
 
 /// How long clients can read the result of a removal.
@@ -36,14 +39,7 @@ pub enum Remover {
 
 /// Fails unless `remover` may delete the data of `stack`.
 pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(), ControlError> {
-    if state
-        .restore_of(stack)
-        .is_some_and(RestoreProgress::is_active)
-    {
-        return Err(ControlError::precondition(format!(
-            "stack {stack} is being restored: wait for that, or run shoal project -p {stack} restore --cancel"
-        )));
-    }
+    activity::check_apart_from_lease(state, stack, Action::Remove)?;
 
     // The stack may have become permanent after the backup from which its record was restored.
     if remover == Remover::Admin || expires(state, stack) || in_progress(state, stack).is_some() {
@@ -79,34 +75,7 @@ fn doomed_volumes(state: &State, stack: &str) -> Vec<String> {
 
 /// Fails while a new stack of this name could get the old one's data, or lose its own.
 pub(crate) fn check_free(state: &State, stack: &str) -> Result<(), ControlError> {
-    let Some((_, removal)) = in_progress(state, stack) else {
-        let has_ended = state.fork_of(stack).is_some() && !expires(state, stack);
-        return if has_ended {
-            Err(being_removed(stack))
-        } else {
-            Ok(())
-        };
-    };
-    if removal.sweep == 0 || removal.pending.keys().any(|node| !is_down(state, *node)) {
-        return Err(ControlError::precondition(format!(
-            "stack {stack} is being removed: wait for that with shoal stack rm --volumes {stack}, and try again"
-        )));
-    }
-
-    let waiting = removal
-        .pending
-        .keys()
-        .filter(|node| removal.holders.contains(*node));
-    let names: Vec<&str> = waiting
-        .filter_map(|node| Some(state.node(node)?.description.hostname.as_str()))
-        .collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    Err(ControlError::precondition(format!(
-        "the removed stack {stack} still has volumes on a node that is down ({}): start the node, remove it with shoal node rm, or use another name",
-        names.join(", ")
-    )))
+    activity::require(activity::removal(state, stack), stack, Action::Deploy)
 }
 
 /// Returns the command that starts a removal. For one in progress, it clears the nodes' errors.
@@ -169,6 +138,7 @@ pub(super) fn start(
         ..StackState::default()
     };
     let mut changes = replace(state, stack, id, body, fork);
+    changes.extend(activity::before_removal(state, stack));
     changes.extend(step.draft.into_changes());
     if expires(state, stack) {
         changes.extend(crate::certify::previews::mark(state, stack));
@@ -403,10 +373,4 @@ impl Step {
         }
         changes
     }
-}
-
-pub(super) fn being_removed(stack: &str) -> ControlError {
-    ControlError::precondition(format!(
-        "the fork {stack} is being removed: finish that with shoal stack rm {stack}, or use another name"
-    ))
 }

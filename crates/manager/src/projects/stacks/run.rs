@@ -7,7 +7,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_transport::{clock, session};
 use shoal_types::{
     Id, NodeId, Version,
-    object::{PurgeReport, PurgeRequest, RestoreProgress, StackRecord, kind},
+    object::{PurgeReport, PurgeRequest, StackRecord, kind, project::Action},
     wire::Open,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +21,10 @@ use crate::{
     Control, ControlError,
     backups::commit,
     hub::Hub,
-    projects::stack_record::{forget, is_current, is_down, update},
+    projects::{
+        activity, deployments,
+        stack_record::{forget, is_current, is_down, update},
+    },
     propose,
 };
 
@@ -66,7 +69,11 @@ impl Control {
         must_expire: bool,
     ) -> BoxFuture<'a, Result<(), ControlError>> {
         Box::pin(async move {
-            if self.lease.is_some() && !must_expire {
+            // The lease of a deployment has already settled the stack's expiry.
+            let action = self
+                .lease
+                .and_then(|id| Some(self.store.state().get(id)?.action()));
+            if self.lease.is_some() && action.is_none_or(Action::is_deployment) && !must_expire {
                 return Ok(());
             }
             commit(&self.store, &|state| {
@@ -105,7 +112,7 @@ pub(crate) async fn run(store: &Store, hub: &Arc<Hub>) {
             let Some(record) = state.get(id) else {
                 continue;
             };
-            let lease = state.get_by_name::<kind::Lease>(&record.name);
+            let lease = deployments::lease_of(&state, &record.name);
             let versions = (record.meta.version, lease.map(|lease| lease.meta.version));
             let last = seen.entry(id).or_insert_with(|| (versions, Instant::now()));
             if last.0 != versions {
@@ -151,9 +158,12 @@ pub(crate) fn plan(state: &State, record: &StackRecord, idle: Duration) -> Vec<C
         (None, None) => forget(record),
         (None, Some(_)) if !is_current(state, record) => Vec::new(),
         (None, Some(_))
-            if state
-                .restore_of(&record.name)
-                .is_some_and(RestoreProgress::is_active) =>
+            if activity::require(
+                activity::of_records(state, &record.name),
+                &record.name,
+                Action::Remove,
+            )
+            .is_err() =>
         {
             Vec::new()
         }

@@ -29,6 +29,7 @@ use self::{
     members::{Member, ServiceGroup},
 };
 use super::{directories, mounts, nodes::copy_on};
+use crate::projects::held;
 
 /// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
 pub(crate) fn of_tasks<'a>(state: &'a State, volume: &'a Volume) -> VolumeSet<'a> {
@@ -102,7 +103,10 @@ fn may_use(service: &Service, volume: &str) -> bool {
     mounts.any(|mount| match &mount.kind {
         MountKind::Volume { name, .. } => name == volume || name.contains("{{"),
         _ => false,
-    }) || host_path::is_reserved(volume)
+    }) || held::stopped_mounts(&service.spec, "volume")
+        .iter()
+        .any(|name| name == volume)
+        || host_path::is_reserved(volume)
         || (generation(volume).is_some() && volume.starts_with(&service.anonymous_prefix()))
 }
 
@@ -113,6 +117,7 @@ fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
 
     let named = Member::new(state, service).volumes(state).into_keys();
     named
+        .chain(held::stopped_mounts(&service.spec, "volume"))
         .chain(newest_anonymous(state, service))
         .chain(directories::of_service(state, service).map(|(volume, _)| volume.name.clone()))
         .filter(|name| state.volume(name).is_some_and(|v| v.body.must_exist()))

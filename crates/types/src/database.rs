@@ -51,6 +51,16 @@ fn is_among(names: &str, path: &str) -> bool {
     names.split_whitespace().any(|known| known == name)
 }
 
+/// The options and variables that select a data directory.
+const SETTINGS: [&str; 6] = [
+    "-D",
+    "--datadir",
+    "--data-dir",
+    "--dbpath",
+    "--dir",
+    "PGDATA",
+];
+
 impl Database {
     /// Finds the database of an image's reference or name.
     pub fn of_image(image: &str) -> Option<&'static Self> {
@@ -94,6 +104,14 @@ impl Database {
             return Self::of_image(image);
         }
         DATABASES.iter().find(|own| is_among(own.servers, program))
+    }
+
+    /// Returns the data directory that the command or the environment names, if its value is known.
+    pub fn chosen_directory<'a>(words: &[&'a str], env: &'a [String]) -> Option<&'a str> {
+        let all = words.iter().copied().chain(env.iter().map(String::as_str));
+        let parts = all.flat_map(|word| word.split([' ', '=', '\n', ';']));
+        let value = parts.skip_while(|part| !SETTINGS.contains(part)).nth(1);
+        value.filter(|path| path.starts_with('/'))
     }
 
     /// Returns the directories in which its images keep the data by default.

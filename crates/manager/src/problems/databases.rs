@@ -20,16 +20,6 @@ use super::{
     problem::ProblemKind,
 };
 
-/// The options and variables that select a data directory.
-const SETTINGS: [&str; 6] = [
-    "-D",
-    "--datadir",
-    "--data-dir",
-    "--dbpath",
-    "--dir",
-    "PGDATA",
-];
-
 /// A data directory: its node unless all nodes share it, and its path in a volume or on the host.
 type Place = (Option<NodeId>, PathBuf);
 
@@ -120,7 +110,7 @@ fn server<'a>(state: &State, service: &'a Service, task: &Task) -> Option<(Place
     let base = service.spec.labels.get(BASE_LABEL);
     let database = Database::served_by(base.unwrap_or(&container.image), &words)?;
 
-    let place = match chosen_directory(&words, &container.env) {
+    let place = match Database::chosen_directory(&words, &container.env) {
         Some(directory) => locate(state, task, directory),
         None => database
             .directories()
@@ -134,14 +124,6 @@ fn server<'a>(state: &State, service: &'a Service, task: &Task) -> Option<(Place
             is_presumed,
         },
     ))
-}
-
-/// Returns the data directory that the command or the environment names, if its value is known.
-fn chosen_directory<'a>(words: &[&'a str], env: &'a [String]) -> Option<&'a str> {
-    let all = words.iter().copied().chain(env.iter().map(String::as_str));
-    let parts = all.flat_map(|word| word.split([' ', '=', '\n', ';']));
-    let value = parts.skip_while(|part| !SETTINGS.contains(part)).nth(1);
-    value.filter(|path| path.starts_with('/'))
 }
 
 /// Returns where the task writes `directory`, unless no other task can reach it.

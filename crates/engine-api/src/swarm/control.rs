@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_manager::{
     ClusterUsage, Commits, NoQuorum, ObjectChange, Problems, ServiceHistory, State, StoreStats,
-    projects::deployments::LeaseRequest,
+    projects::lease::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,

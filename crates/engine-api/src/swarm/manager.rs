@@ -9,7 +9,7 @@ use futures_util::{
 };
 use shoal_manager::{
     ClusterUsage, Commits, NoQuorum, Problems, RecvError, ServiceHistory, State, StoreStats,
-    projects::deployments::LeaseRequest,
+    projects::lease::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,

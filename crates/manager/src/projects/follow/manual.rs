@@ -12,7 +12,7 @@ use super::attempt::{self, is_success, results, short_id};
 use crate::{
     ControlError,
     projects::{
-        following::{edit, is_followed, of, pause, pause_of},
+        following::{edit, of, pause, pause_of},
         stack_record::epoch,
         updates,
     },

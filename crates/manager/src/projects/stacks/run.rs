@@ -23,7 +23,7 @@ use crate::{
     hub::Hub,
     projects::{
         activity, deployments,
-        stack_record::{forget, is_current, is_down, update},
+        stack_record::{forget, in_progress, is_current, is_down, update},
     },
     propose,
 };
@@ -187,7 +187,7 @@ pub(crate) fn has_node_ahead(state: &State) -> bool {
 }
 
 fn nodes_to_ask(state: &State, stack: &str) -> Vec<NodeId> {
-    let removals = removal::in_progress(state, stack).into_iter();
+    let removals = in_progress(state, stack).into_iter();
     let pending = removals.flat_map(|(_, removal)| removal.pending.keys().copied());
     pending.filter(|node| !is_down(state, *node)).collect()
 }
@@ -198,9 +198,7 @@ async fn purge(store: Store, hub: Arc<Hub>, id: RecordId, node: NodeId) {
     let Ok(state) = store.read().await else {
         return;
     };
-    let Some((record, removal)) = state
-        .get(id)
-        .and_then(|own| removal::in_progress(&state, &own.name))
+    let Some((record, removal)) = state.get(id).and_then(|own| in_progress(&state, &own.name))
     else {
         return;
     };

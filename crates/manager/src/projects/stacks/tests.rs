@@ -4,14 +4,14 @@ use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Id, Timestamp, Version,
     format::FeatureLevel,
-    object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, VolumeCopy},
+    object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, StackState, VolumeCopy},
     spec::{Bind, Mount, MountKind, STACK_LABEL, ServiceMode, ServiceSpec},
 };
 
 use super::*;
 use crate::{
     ControlError,
-    projects::stack_record::record,
+    projects::stack_record::{record, replace},
     testing::{cluster_changes, node, node_id, service_id, service_spec},
 };
 

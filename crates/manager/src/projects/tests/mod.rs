@@ -80,11 +80,11 @@ impl World {
         edit(&mut spec);
 
         self.wait(1);
-        let id = self.id();
+        let id = ServiceId::from_random(rand::random());
         self.apply([Change::CreateService { id, spec }]);
         for slot in 1..=replicas {
-            let mut task = Box::new(testing::task(1, 1));
-            (task.id, task.service, task.node) = (self.id(), id, Some(testing::node_id(1)));
+            let mut task = Box::new(testing::task(1, rand::random()));
+            (task.service, task.node) = (id, Some(testing::node_id(1)));
             task.slot = shoal_types::object::TaskSlot::Slot(shoal_types::Slot(slot));
             task.spec = self.state.service(&id).unwrap().spec.task.clone();
             task.status.state = TaskState::Running;

@@ -26,9 +26,13 @@ export PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
 const SUPERVISOR: &str = r#"
 : >"$3"
 env --default-signal timeout --kill-after 1m "$2" bash -euo pipefail -c "$1" >>"$3" 2>&1 &
-trap 'kill $!' INT TERM HUP
-tail --lines +1 --follow --sleep-interval 0.2 --pid $! "$3"
-wait $!
+phase=$!
+trap 'kill $phase' INT TERM HUP
+tail --lines +1 --follow --sleep-interval 0.2 --pid $phase "$3" &
+wait $phase
+status=$?
+wait
+exit $status
 "#;
 
 const PASSED: &str = "passed";

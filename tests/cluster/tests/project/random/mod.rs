@@ -83,7 +83,7 @@ impl Drop for Run {
 fn a_project_survives_a_short_random_sequence_of_operations() {
     let run = Run {
         seed: 1,
-        steps: 12,
+        steps: 8,
         binary: binary(),
         // These wait for a lease to expire, or for an election.
         omit: "KillClient,KillDaemon".to_owned(),

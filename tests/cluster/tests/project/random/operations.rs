@@ -102,7 +102,7 @@ impl User<'_> {
                 self.commit("httpd");
                 self.repair();
             }
-            Operation::Rollback => self.try_change("deploy --rollback --yes --no-check"),
+            Operation::Rollback => self.roll_back(),
             Operation::RollbackWithData => {
                 if self.pick(&[true, false]) {
                     self.site.with_visitor(|| self.deploy());
@@ -188,6 +188,14 @@ impl User<'_> {
             self.check();
             self.deploy();
         }
+    }
+
+    fn roll_back(&mut self) {
+        // After a restore or a rename, only a new deployment gives the rollback a target.
+        if !self.is_second() && !self.site.query("deploy --rollback --plan").is_ok {
+            self.deploy();
+        }
+        self.try_change("deploy --rollback --yes --no-check");
     }
 
     fn set_variable(&mut self) {

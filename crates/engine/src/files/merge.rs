@@ -90,13 +90,18 @@ impl Engine {
 
         blocking(move || {
             let work = |staging: &Path| {
+                let pin = volumes.pin(&volume).map_err(EngineError::failed)?;
                 unpack_volume(staging, &mut archive)?;
+
+                pin.check_for_writing().map_err(EngineError::failed)?;
                 if !is_dry_run {
                     volumes
                         .mark_changed(&volume.name)
                         .map_err(EngineError::failed)?;
                 }
-                merge_trees(staging, &volume.files(), is_dry_run).map_err(EngineError::failed)
+                let report = merge_trees(staging, &volume.files(), is_dry_run);
+                pin.check_for_writing().map_err(EngineError::failed)?;
+                report.map_err(EngineError::failed)
             };
             let merged = if volume.is_image && !is_dry_run {
                 volumes.with_staging_inside(&volume, work)
@@ -122,7 +127,7 @@ impl Engine {
         let kept = blocking(move || {
             let is_idle = || !engine.runs_with_volume(&volume.name);
             let has_digest = || {
-                digest_of(|out| pack_volume(&volume.files(), out))
+                digest_of(|out| pack_volume(&volume.files(), &[], out))
                     .is_ok_and(|found| found.to_string() == digest)
             };
             engine

@@ -35,7 +35,7 @@ use tokio::{
 
 use self::{
     access::{Claim, Priority, Watchdog},
-    pack::{Form, pack},
+    pack::{Form, pack_pinned},
     root::{Root, kind, open},
     stat::stat,
     stream::{Blocking, packed},
@@ -48,6 +48,7 @@ use crate::{
     snapshot::Snapshot,
     spawn::{blocking, to_completion},
     standalone::entry::Entry,
+    volumes::pin::Pin,
 };
 
 pub(crate) use self::tree::{pack_layer, remove_empty};
@@ -99,6 +100,7 @@ pub struct Files {
 /// An open file tree. If it was mounted only for this operation, the lock delays the container's next start or removal.
 struct Opened {
     root: Root,
+    pins: Vec<Pin>,
     _lock: Option<OwnedMutexGuard<()>>,
     _volumes: Vec<crate::volumes::mounted::Hold>,
 }
@@ -106,7 +108,7 @@ struct Opened {
 impl Opened {
     /// Takes `self`: a closure that only named `root` would drop the lock at once.
     fn pack(self, path: &[u8], name: Option<&[u8]>, out: &mut dyn Write) -> std::io::Result<()> {
-        pack(&self.root, path, name, Form::Tree, out)
+        pack_pinned(&self.root, path, name, Form::Tree, &self.pins, out)
     }
 }
 
@@ -208,6 +210,11 @@ impl Files {
                 }
             }
             unpacked?;
+            opened
+                .pins
+                .iter()
+                .try_for_each(Pin::check)
+                .map_err(EngineError::failed)?;
             flush(root, layer).map_err(|error| {
                 EngineError::Failed(format!("failed to flush the copied files: {error}"))
             })
@@ -251,6 +258,7 @@ impl Files {
         let runs = self.runs().await;
         let opened = Opened {
             root,
+            pins: Vec::new(),
             _lock: lock.filter(|_| !runs),
             _volumes: Vec::new(),
         };

@@ -75,6 +75,14 @@ impl Files {
             .remap_of(&self.container.desired.blueprint)
             .cloned();
         let covered = blocking(move || {
+            // A volume that is missing here has no files to lose.
+            let pins: Vec<_> = mounts
+                .iter()
+                .filter_map(|(mount, ..)| volumes.get(mount.volume_name()?).ok())
+                .filter(|volume| !volume.has_file_system())
+                .filter_map(|volume| volumes.pin(&volume).ok())
+                .collect();
+
             // A directory that cannot be created fails only the operations that need it.
             for (mount, path, mounted) in mounts {
                 let source = if runs {
@@ -91,14 +99,18 @@ impl Files {
                     root.remap_last_mount(ids);
                 }
             }
+            if runs {
+                root.keep_mounts();
+            }
             let _ = root.create_directories(workdir.as_bytes());
-            Ok(root)
+            Ok((root, pins))
         });
-        let root = covered.await.map_err(|error: io::Error| {
+        let (root, pins) = covered.await.map_err(|error: io::Error| {
             EngineError::Failed(format!("failed to open the container's volumes: {error}"))
         })?;
         Ok(Opened {
             root,
+            pins,
             _lock: lock.filter(|_| !runs),
             _volumes: holds,
         })

@@ -18,6 +18,7 @@ use super::{
     remap,
     root::{Root, by_number, join, kind, names, reopen},
 };
+use crate::volumes::pin::Pin;
 
 /// The kernel file systems that are mounted in every container and hold none of its files: proc, sysfs, cgroup, cgroup2, devpts
 /// and mqueue (`include/uapi/linux/magic.h`).
@@ -59,6 +60,19 @@ pub(super) fn pack(
     form: Form,
     out: &mut dyn Write,
 ) -> io::Result<()> {
+    pack_pinned(root, from, name, form, &[], out)
+}
+
+/// Like [`pack`], for a tree with volumes. If one was displaced, the archive gets no end marker, so
+/// that no import accepts it.
+pub(super) fn pack_pinned(
+    root: &Root,
+    from: &[u8],
+    name: Option<&[u8]>,
+    form: Form,
+    pins: &[Pin],
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let mut packer = Packer {
         root,
         form,
@@ -88,6 +102,10 @@ pub(super) fn pack(
             pending.push((join(&path, &child), Some(name)));
         }
     }
+
+    pins.iter()
+        .try_for_each(Pin::check)
+        .map_err(io::Error::other)?;
     // The end-of-archive marker.
     packer.out.write_all(&[0; 1024])
 }

@@ -75,6 +75,15 @@ impl Root {
         Ok(())
     }
 
+    /// Opens the mounts of a running container. When it stops, the kernel detaches them from its
+    /// root, and their files would seem to have been deleted.
+    pub(super) fn keep_mounts(&mut self) {
+        for mount in &mut self.mounts {
+            mount.source = open_beneath(&self.directory, &mount.at).ok();
+            mount.remap.clone_from(&self.remap);
+        }
+    }
+
     /// Declares that the source of the latest mount is a host directory, which the container sees through `ids`.
     pub(super) fn remap_last_mount(&mut self, ids: &IdMap) {
         if let Some(mount) = self.mounts.last_mut() {

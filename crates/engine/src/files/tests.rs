@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use rustix::fs::{CWD, Mode, XattrFlags};
 use shoal_types::text::error_chain;
 
-use super::{root::tests::open, stat::base, *};
+use super::{pack::pack, root::tests::open, stat::base, *};
 
 fn packed_tree(path: &Path, name: Option<&str>, form: Form) -> Vec<u8> {
     let mut archive = Vec::new();

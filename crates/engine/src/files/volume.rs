@@ -14,14 +14,21 @@ use tokio::{io::AsyncRead, sync::mpsc, time::timeout};
 use super::{
     access::Watchdog,
     long_paths::{self, MAX_PATH_BYTES},
-    pack::{Form, pack},
+    pack::{Form, pack_pinned},
     root::{Root, open},
     stream::{Archive, Blocking, packed},
     unpack::{Rules, unpack},
 };
 use crate::{
-    blueprint::MountPoint, containers::Selection, engine::Engine, error::EngineError,
-    owner::Command, snapshot::Snapshot, spawn::blocking, standalone::Status, volumes::Volume,
+    blueprint::MountPoint,
+    containers::Selection,
+    engine::Engine,
+    error::EngineError,
+    owner::Command,
+    snapshot::Snapshot,
+    spawn::blocking,
+    standalone::Status,
+    volumes::{Volume, pin::Pin},
 };
 
 /// How long a client may stop reading while containers are paused for its export.
@@ -52,7 +59,7 @@ impl Engine {
         }
 
         if !pause {
-            let archive = archive_of(&volume).inspect_err(move |error| {
+            let archive = self.archive_of(&volume).inspect_err(move |error| {
                 tracing::warn!(volume.name = %volume.name, ?error, "failed to export a volume");
             });
             return Ok(archive.boxed());
@@ -104,6 +111,14 @@ impl Engine {
         .await
     }
 
+    fn archive_of(&self, volume: &Volume) -> Archive {
+        let (volumes, volume) = (self.volumes().clone(), volume.clone());
+        packed(Watchdog::default(), move |out| {
+            let pin = volumes.pin(&volume).map_err(io::Error::other)?;
+            pack_volume(&volume.files(), &[pin], out)
+        })
+    }
+
     /// Returns the running and paused containers that mount a volume writable.
     async fn writers(&self, name: &str) -> Result<Vec<Snapshot>, EngineError> {
         let uses = self.volumes().mount_test(name);
@@ -133,7 +148,7 @@ impl Engine {
             pausing.inspect_err(|_| records.release(&id))?;
             paused.push(id);
         }
-        let mut archive = archive_of(volume);
+        let mut archive = self.archive_of(volume);
         // The last chunk has the end marker. It is sent after the check, so that an inconsistent archive cannot be imported.
         let mut last = None;
         while let Some(chunk) = archive.next().await {
@@ -178,15 +193,10 @@ async fn send(sender: &Sender, chunk: Option<Bytes>) -> Result<(), EngineError> 
     }
 }
 
-fn archive_of(volume: &Volume) -> Archive {
-    let directory = volume.files();
-    packed(Watchdog::default(), move |out| pack_volume(&directory, out))
-}
-
 /// The entry `./` holds the owner and mode of the directory itself, which databases check.
-pub(super) fn pack_volume(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn pack_volume(directory: &Path, pins: &[Pin], out: &mut dyn Write) -> io::Result<()> {
     let root = Root::new(open(directory)?);
-    pack(&root, b"", Some(b"."), Form::Volume, out)
+    pack_pinned(&root, b"", Some(b"."), Form::Volume, pins, out)
 }
 
 pub(super) fn unpack_volume(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
@@ -227,7 +237,7 @@ mod tests {
             symlink("/etc/passwd", source.join("soft")).unwrap();
             fs::set_permissions(&source, fs::Permissions::from_mode(0o700)).unwrap();
             let mut archive = Vec::new();
-            pack_volume(&source, &mut archive).unwrap();
+            pack_volume(&source, &[], &mut archive).unwrap();
             Self {
                 volumes: Volumes::open(directory.path().join("volumes")).unwrap(),
                 directory,
@@ -268,6 +278,23 @@ mod tests {
         assert!(fixture.volumes.list().unwrap().is_empty());
         let staging = fixture.directory.path().join("volumes/.making");
         assert_eq!(fs::read_dir(staging).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn an_import_fails_if_a_move_sends_the_volume_meanwhile() {
+        let (fixture, none) = (Fixture::new(), BTreeMap::new());
+        let volume = fixture.volumes.ensure("data", &none, &none, None).unwrap();
+        let write = |directory: &Path| {
+            fixture.volumes.mark_untouched("data").unwrap();
+            unpack_volume(directory, &fixture.archive[..])
+        };
+
+        let result = fixture.volumes.import("data", None, || false, write);
+        assert!(
+            matches!(result, Err(EngineError::Conflict(_))),
+            "{result:?}"
+        );
+        assert!(volume.is_empty());
     }
 
     #[test]
@@ -323,7 +350,7 @@ mod tests {
             .unwrap();
         }
         fixture.archive.clear();
-        pack_volume(&source, &mut fixture.archive).unwrap();
+        pack_volume(&source, &[], &mut fixture.archive).unwrap();
 
         let data = fixture.import(fixture.archive.len(), false).unwrap();
         let read = |path, name| {

@@ -55,6 +55,8 @@ pub enum VolumeError {
     Occupied { name: String },
     #[error("volume {name} is in use on this node; stop the containers that mount it")]
     Busy { name: String },
+    #[error("volume {name} was moved, replaced or removed during the transfer; try again")]
+    Displaced { name: String },
     #[error(
         "a container has used this copy of volume {name} since it was moved; remove it with \"shoal volume rm {name}\""
     )]

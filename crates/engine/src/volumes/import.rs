@@ -107,6 +107,8 @@ impl Volumes {
             "it is not empty"
         } else if is_used() {
             "a container uses it"
+        } else if self.was_sent(name) {
+            "a move has sent this copy to another node"
         } else {
             return Ok(());
         };

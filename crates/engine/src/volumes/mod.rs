@@ -21,6 +21,7 @@ pub(crate) mod moves;
 mod name_locks;
 mod parts;
 mod pause;
+pub(crate) mod pin;
 mod plugin;
 pub(crate) mod plugin_client;
 #[cfg(test)]

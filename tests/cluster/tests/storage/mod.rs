@@ -29,6 +29,7 @@ mod project_restore;
 mod project_restore_slow;
 mod protect;
 mod protect_status;
+mod readers;
 mod recover_faults_slow;
 mod recover_slow;
 mod replicas;

@@ -142,6 +142,9 @@ impl Volumes {
         let _changing = self.changing.lock();
         let volume = self.get(name)?;
         refuse_busy(name, !volume.is_empty() || is_used())?;
+        if self.was_sent(name) {
+            return Err(VolumeError::Displaced { name: volume.name });
+        }
         self.mark_touched(name)?;
         fs::rename(&staged.0, next_live(&image, volume.epoch)).map_err(in_image(name))?;
         self.mount_locked(name)?;

@@ -247,13 +247,17 @@ impl TaskNames<'_> {
         let node = self
             .resolve(node, async { Ok(api.node(node).await?.name().to_owned()) })
             .await;
-        let slot = api.task(task).await?.slot;
+        let slot = match api.task(task).await {
+            // The task has left the history since the daemon read its log.
+            Err(error) if error.is_not_found() => "?".to_owned(),
+            found => found?.slot.to_string(),
+        };
         let mut name = format!("{service}.{slot}");
         if !self.args.no_task_ids {
             name.push('.');
             name.push_str(&human::id(task, !self.args.no_trunc));
         }
-        let padding = self.digits.saturating_sub(slot.to_string().len());
+        let padding = self.digits.saturating_sub(slot.len());
         Ok(format!("{name}@{node}{}", " ".repeat(padding)))
     }
 

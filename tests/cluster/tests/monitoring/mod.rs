@@ -8,6 +8,7 @@ mod log_drivers;
 mod logs;
 mod metrics;
 mod problems;
+mod removed_tasks;
 mod sick_nodes;
 mod task_events_slow;
 mod usage;

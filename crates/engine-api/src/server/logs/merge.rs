@@ -79,7 +79,8 @@ impl Merge {
         let origin = details::of_task(task, node);
         let asked_at = now();
         let opened = self.source.open(task.id, self.request).await;
-        if opened.is_err() && !has_container {
+        // In a crash loop, the oldest task may have left the history since it was listed.
+        if matches!(opened, Err(SwarmError::Missing(_))) || (opened.is_err() && !has_container) {
             return None;
         }
 

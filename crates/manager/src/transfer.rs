@@ -132,10 +132,12 @@ async fn copy_volumes(hub: &Hub, transfer: &Transfer) -> Result<(), Failure> {
     let (moving, is_final) = (transfer.moving, transfer.is_final());
     let phase = moving.phase.as_str();
     for volume in transfer.volumes.iter().filter(|v| !v.is_replicated) {
-        let request = |epoch, action| VolumeRequest {
-            name: volume.name.clone(),
-            epoch,
-            action,
+        let request = |epoch, action| {
+            Open::Volume(VolumeRequest {
+                name: volume.name.clone(),
+                epoch,
+                action,
+            })
         };
         let (first_use, first_epoch) = (volume.first_use, volume.first_epoch);
         let send = request(
@@ -156,11 +158,11 @@ async fn copy_volumes(hub: &Hub, transfer: &Transfer) -> Result<(), Failure> {
         let copied = relay::copy(hub, (moving.from, &send), (moving.to, &receive)).await;
         let bytes = copied.inspect_err(|failure| {
             let error = error_chain(&failure.problem);
-            warn!(volume.name = send.name, node.id = %failure.node, phase, error, "failed to copy a volume");
+            warn!(volume.name = volume.name, node.id = %failure.node, phase, error, "failed to copy a volume");
         })?;
         let elapsed_ms = began.elapsed().as_millis();
         info!(
-            volume.name = send.name,
+            volume.name = volume.name,
             phase, bytes, elapsed_ms, "copied a volume"
         );
     }

@@ -7,7 +7,7 @@ use shoal_transport::clock;
 use shoal_types::{
     NodeId,
     object::{FirstUse, OperationPhase, OperationSource},
-    wire::{Open, SnapshotEvent, SnapshotRequest, VolumeSnapshot, backup},
+    wire::{Open, SnapshotEvent, SnapshotRequest, SnapshotTransfer, VolumeSnapshot, backup},
 };
 use tokio::{task::JoinSet, time};
 use tokio_util::task::AbortOnDropHandle;
@@ -173,13 +173,32 @@ async fn execute(store: &Store, hub: &Hub, job: &Job) -> Result<(), Failure> {
         OperationSource::Snapshot {
             volume: source,
             snapshot,
-        } => SnapshotRequest::Stage {
-            volume,
-            epoch,
-            is_image: operation.is_image,
-            source: source.clone(),
-            snapshot: snapshot.clone(),
-        },
+        } => {
+            let (source, snapshot, is_image) =
+                (source.clone(), snapshot.clone(), operation.is_image);
+            let sender = job.sender(&store.state());
+            if let Some(sender) = sender {
+                let send = SnapshotTransfer::Send {
+                    volume: source,
+                    snapshot,
+                };
+                let stage = SnapshotTransfer::Stage {
+                    volume,
+                    epoch,
+                    is_image,
+                };
+                let [send, stage] = [send, stage].map(Open::SnapshotTransfer);
+                let copied = relay::copy(hub, (sender, &send), (operation.node, &stage));
+                return Box::pin(copied).await.map(drop);
+            }
+            SnapshotRequest::Stage {
+                volume,
+                epoch,
+                is_image,
+                source,
+                snapshot,
+            }
+        }
         OperationSource::Backup {
             volume: source,
             snapshot,

@@ -11,7 +11,7 @@ use shoal_raft_store::State;
 use shoal_transport::stream::Stream;
 use shoal_types::{
     NodeId,
-    wire::{Open, VolumeFrame, VolumeRequest},
+    wire::{Open, VolumeFrame},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
@@ -71,11 +71,11 @@ fn at<P: Into<Problem>>(node: NodeId) -> impl FnOnce(P) -> Failure {
 /// Runs one pass from `source` to `target`, and returns the number of bytes relayed. Only the target can report success.
 pub(crate) async fn copy(
     hub: &Hub,
-    source: (NodeId, &VolumeRequest),
-    target: (NodeId, &VolumeRequest),
+    source: (NodeId, &Open),
+    target: (NodeId, &Open),
 ) -> Result<usize, Failure> {
-    let [send, receive] = [source.1, target.1].map(|request| Open::Volume(request.clone()));
-    let (from, to) = tokio::try_join!(open(hub, source.0, &send), open(hub, target.0, &receive))?;
+    let (from, to) =
+        tokio::try_join!(open(hub, source.0, source.1), open(hub, target.0, target.1))?;
     join((source.0, from), (target.0, to)).await
 }
 

@@ -23,6 +23,7 @@ mod images;
 mod installer;
 mod installer_slow;
 mod journal;
+mod local_points;
 mod maintenance_slow;
 mod oracle;
 mod project_restore;

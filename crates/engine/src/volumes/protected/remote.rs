@@ -1,6 +1,6 @@
 //! Stages a restore from a snapshot that has stayed on the volume's former home.
 
-use std::{fs, sync::Arc};
+use std::sync::Arc;
 
 use shoal_types::wire::SnapshotTransfer;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -9,10 +9,9 @@ use tokio_util::sync::CancellationToken;
 use super::in_image;
 use crate::{
     engine::Engine,
-    json_file::failed,
     spawn::blocking,
     volumes::{
-        VolumeError, Volumes,
+        Volumes,
         transfer::{self, Channel, TransferError},
     },
 };
@@ -45,13 +44,7 @@ fn execute(
         SnapshotTransfer::Send { volume, snapshot } => {
             let stored = volumes.stored_snapshot(volume, snapshot)?;
             let files = stored.files().map_err(in_image(volume))?;
-
-            // The copy of a snapshot that was removed meanwhile may lack files.
-            transfer::send(channel, &files, true, || {
-                let found = fs::metadata(&files).map_err(failed("read", &files));
-                found.map_err(VolumeError::from)?;
-                Ok(())
-            })
+            transfer::send(channel, &files, true, || Ok(()))
         }
         SnapshotTransfer::Stage {
             volume,

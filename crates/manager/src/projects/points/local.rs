@@ -17,7 +17,10 @@ use shoal_types::{
 
 use crate::{
     projects::{activity, stacks::is_down},
-    volumes::sets,
+    volumes::{
+        operations::{can_send_snapshot, lost_node},
+        sets,
+    },
 };
 
 /// The number of a stack's newest points from before deployments that are kept.
@@ -112,15 +115,20 @@ pub(crate) fn usable(state: &State, point: &Point) -> Point {
         let PointSource::Snapshot { node, .. } = source else {
             continue;
         };
-        let reason = match state.node(node).map(|node| &node.description.hostname) {
-            None => "the node with its snapshot was removed".to_owned(),
-            Some(name) if is_down(state, *node) => {
+        let holder = state.node(node).map(|node| &node.description.hostname);
+        let reason = match (holder, home.filter(|home| home != node)) {
+            (None, _) => "the node with its snapshot was removed".to_owned(),
+            (Some(name), _) if is_down(state, *node) => {
                 format!("its snapshot is on {name}, which is down")
             }
-            Some(name) if home.is_some_and(|home| home != *node) => {
-                format!("its snapshot is on {name}; return it there with shoal volume move")
-            }
-            Some(_) => continue,
+            (Some(_), None) => continue,
+            (Some(name), Some(home)) => match lost_node(state, home) {
+                Some(problem) => format!("it has moved, and {problem}"),
+                None if can_send_snapshot(state, *node, home) => continue,
+                None => format!(
+                    "its snapshot is on {name}; upgrade all nodes, or return it there with shoal volume move"
+                ),
+            },
         };
 
         usable.volumes.remove(volume);
@@ -129,8 +137,27 @@ pub(crate) fn usable(state: &State, point: &Point) -> Point {
     usable
 }
 
+/// Describes what a point has lost since it was taken, if `usable` is the rest of its data.
+pub(super) fn defect(state: &State, taken: &PointState, usable: Point) -> Option<String> {
+    if !has_files(state, &taken.project) {
+        return Some("a secret or config of it was removed".to_owned());
+    }
+
+    let mut lost = usable.missing;
+    lost.retain(|volume, _| taken.point.volumes.contains_key(volume));
+    (!lost.is_empty()).then(|| format!("it lacks {}", lacks(&lost)))
+}
+
+pub(super) fn lacks(missing: &BTreeMap<String, String>) -> String {
+    let parts: Vec<_> = missing
+        .iter()
+        .map(|(name, reason)| format!("volume {name} ({reason})"))
+        .collect();
+    parts.join(" and ")
+}
+
 /// Returns whether the secrets and configs of the saved services still exist. A user can remove them.
-pub(super) fn has_files(state: &State, project: &SavedProject) -> bool {
+fn has_files(state: &State, project: &SavedProject) -> bool {
     let mut containers = project
         .services
         .iter()

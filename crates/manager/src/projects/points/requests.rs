@@ -1,7 +1,8 @@
 //! The requests that take, list and restore the points of a project.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
@@ -15,7 +16,7 @@ use shoal_types::{
 
 use super::{
     capture, describe,
-    local::{self, Coverage},
+    local::{self, Coverage, lacks},
     project,
     restore::{self, Start},
     select::{self, Listed, Selector, View},
@@ -250,26 +251,48 @@ impl Control {
             Selector::Id(id) => local::find(state, stack, id).is_some(),
             Selector::Newest | Selector::At(_) => false,
         };
-        let (points, error) = if is_local {
+        let (mut points, error) = if is_local {
             (select::list(state, stack, Vec::new()), None)
         } else {
             self.list_points(state, stack).await
         };
 
-        let view = View {
-            points: &points,
-            history: &deployments::history(state, stack, now),
-            allows_partial: request.allows_partial,
-            now,
+        let history = deployments::history(state, stack, now);
+        let select = |points: &[Listed]| {
+            let view = View {
+                points,
+                history: &history,
+                allows_partial: request.allows_partial,
+                now,
+            };
+            view.select(&request.selector).cloned()
         };
-        let selected = view
-            .select(&request.selector)
-            .map_err(|problem| format!("project {stack} {problem}"));
-        error.map_or(selected, Err).cloned().map_err(|error| {
+        if select(&points).is_err() {
+            self.find_defects(state, stack, &mut points).await;
+        }
+
+        let selected = select(&points).map_err(|problem| format!("project {stack} {problem}"));
+        error.map_or(selected, Err).map_err(|error| {
             ControlError::precondition(format!(
                 "{error}. List its points with: shoal project -p {stack} restore --list"
             ))
         })
+    }
+
+    /// Asks the nodes about the points that an error may suggest. Only they know their snapshots.
+    async fn find_defects(&self, state: &State, stack: &str, points: &mut [Listed]) {
+        let checks = points.iter_mut().map(|listed| async move {
+            if listed.defect.is_none()
+                && listed.cause != PointCause::Restore
+                && let Some(record) = local::find(state, stack, &listed.id)
+            {
+                listed.defect = match self.verified(state, record.body.point.clone()).await {
+                    Ok(usable) => local::defect(state, &record.body, usable),
+                    Err(error) => Some(error.to_string()),
+                };
+            }
+        });
+        join_all(checks).await;
     }
 
     async fn load_point(
@@ -347,14 +370,6 @@ impl Control {
             backups::points::project_repository(&settings.target, &settings.key, stack);
         Some((self.hub.backups.node()?, repository))
     }
-}
-
-fn lacks(missing: &BTreeMap<String, String>) -> String {
-    let parts: Vec<_> = missing
-        .iter()
-        .map(|(name, reason)| format!("volume {name} ({reason})"))
-        .collect();
-    parts.join(" and ")
 }
 
 fn unreadable(point: &Listed, error: &str) -> ControlError {

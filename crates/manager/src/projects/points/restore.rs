@@ -175,6 +175,13 @@ fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {
         .map(|(other, ..)| other.as_str())
         .fold(name, Ord::max)
         .to_owned();
+
+    // The volume stays on its home, so the snapshot's node may be drained.
+    let home = state.volume(&name).and_then(|record| record.body.home);
+    let node = node.map(|holder| {
+        home.filter(|home| volumes::operations::can_send_snapshot(state, holder, *home))
+            .unwrap_or(holder)
+    });
     Restore { name, source, node }
 }
 

@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_transport::clock::Utc;
 use shoal_types::{
     Timestamp,
-    object::{HistoryEntry, PointCause, kind},
+    object::{HistoryEntry, PointCause, PointState, kind},
 };
 
 use super::local;
@@ -39,26 +39,42 @@ pub struct Listed {
     pub(super) backup: Option<String>,
     /// This cluster has taken it. A predecessor may have continued after the recovery.
     pub(super) is_own: bool,
+    /// What a local point has lost since it was taken.
+    pub(super) defect: Option<String>,
+}
+
+impl Listed {
+    /// Returns a sentence with the command that restores this point, or with why none does.
+    fn advice(&self, purpose: &str) -> String {
+        let (id, flag) = (&self.id, if self.is_complete { "" } else { " --partial" });
+        match &self.defect {
+            None => format!("For {purpose}, run shoal project restore --point {id}{flag}"),
+            Some(defect) => format!("The point with {purpose} cannot be restored: {defect}"),
+        }
+    }
 }
 
 /// Returns the local points of `stack` and its `backups`, oldest first.
 pub(super) fn list(state: &State, stack: &str, backups: Vec<SavedPoint>) -> Vec<Listed> {
     let local = state
         .list_in_stack::<kind::LocalPoint>(stack)
-        .map(|record| Listed {
-            id: record.body.point.id.clone(),
-            at: record.body.point.at,
-            cause: record.body.cause,
-            is_complete: local::usable(state, &record.body.point).is_complete()
-                && local::has_files(state, &record.body.project),
-            deployment: record
-                .body
-                .project
-                .deployment
-                .as_ref()
-                .map(|own| own.number),
-            backup: None,
-            is_own: true,
+        .map(|record| {
+            let PointState {
+                point,
+                cause,
+                project,
+            } = &record.body;
+            let defect = local::defect(state, &record.body, local::usable(state, point));
+            Listed {
+                id: point.id.clone(),
+                at: point.at,
+                cause: *cause,
+                is_complete: point.is_complete() && defect.is_none(),
+                deployment: project.deployment.as_ref().map(|own| own.number),
+                backup: None,
+                is_own: true,
+                defect,
+            }
         });
     let saved = backups.into_iter().map(|saved| Listed {
         id: format!("{:.8}", saved.backup.id),
@@ -70,6 +86,7 @@ pub(super) fn list(state: &State, stack: &str, backups: Vec<SavedPoint>) -> Vec<
             .cluster()
             .is_some_and(|cluster| cluster.id == saved.backup.cluster),
         backup: Some(saved.backup.id),
+        defect: None,
     });
 
     let mut points: Vec<_> = local.chain(saved).collect();
@@ -138,8 +155,9 @@ impl<'a> View<'a> {
         match created_at.and_then(|at| self.until(at)) {
             None => Ok(newest),
             Some(former) => Err(format!(
-                "was removed and deployed again. Pass --point {} for its last state before that, or --point {} for the newest one",
-                former.id, newest.id
+                "was removed and deployed again. {}. {}",
+                former.advice("its last state before that"),
+                newest.advice("the newest state")
             )),
         }
     }
@@ -156,10 +174,9 @@ impl<'a> View<'a> {
         match points.next_back() {
             None => Ok(first),
             Some(last) => Err(format!(
-                "had several attempts to deploy. Run shoal project restore with --point {} for the state \
-                 before the first, or with --point {} for the state before the last, which has more \
-                 writes but may be migrated",
-                first.id, last.id
+                "had several attempts to deploy. {}. {}",
+                first.advice("the state before the first"),
+                last.advice("the state before the last (it has more writes, but may be migrated)")
             )),
         }
     }
@@ -180,10 +197,8 @@ impl<'a> View<'a> {
             .filter(|entry| entry.started_at > last.at && !entry.result.is_rehearsal());
         if later.any(|entry| entry.restored.is_none() || entry.restored != last.deployment) {
             return Err(format!(
-                "was changed again after its last restore point. To go back to {} all the same, run \
-                 shoal project restore --point {}",
-                Utc(last.at),
-                last.id
+                "was changed again after its last restore point. {}",
+                last.advice(&format!("the state of {}", Utc(last.at)))
             ));
         }
         self.end_of(last.deployment, time)
@@ -213,6 +228,7 @@ mod tests {
             deployment: Some(deployment),
             backup: None,
             is_own: true,
+            defect: None,
         }
     }
 
@@ -233,6 +249,31 @@ mod tests {
             now: Timestamp(100),
         };
         view.select(selector).ok().map(|point| point.at.0)
+    }
+
+    #[test]
+    fn an_error_suggests_only_commands_that_can_succeed() {
+        let mut points = [point(11, Deployment, 1), point(21, Deployment, 1)];
+        points[0].is_complete = false;
+        (points[1].is_complete, points[1].defect) = (false, Some("it is lost".to_owned()));
+
+        for (selector, deployed_at, commands) in [
+            (Selector::Newest, 15, 1),
+            (Selector::Rollback(None), 5, 1),
+            (Selector::Rollback(None), 30, 0),
+        ] {
+            let view = View {
+                points: &points,
+                history: &[deployed(deployed_at, 1)],
+                allows_partial: false,
+                now: Timestamp(100),
+            };
+            let error = view.select(&selector).unwrap_err();
+            assert!(error.ends_with("cannot be restored: it is lost"), "{error}");
+            for text in ["--point", "--point 11 --partial"] {
+                assert_eq!(error.matches(text).count(), commands, "{error}");
+            }
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskStatus, Timestamp,
     format::FeatureLevel,
-    object::{OperationPhase, OperationSource, Task, Volume, VolumeOperation},
+    object::{OperationPhase, OperationSource, PointSource, Task, Volume, VolumeOperation, kind},
 };
 
 use crate::volumes::{
@@ -46,6 +46,21 @@ impl Job {
         jobs.collect()
     }
 
+    /// Returns the former home that must send the snapshot to the operation's node, if any.
+    pub(crate) fn sender(&self, state: &State) -> Option<NodeId> {
+        let OperationSource::Snapshot { volume, snapshot } = &self.operation.source else {
+            return None;
+        };
+
+        // No point of a project expires during its restore.
+        let mut points = state.list::<kind::LocalPoint>();
+        let holder = points.find_map(|record| match record.body.point.volumes.get(volume)? {
+            PointSource::Snapshot { node, name } if name == snapshot => Some(*node),
+            _ => None,
+        });
+        holder.filter(|holder| can_send_snapshot(state, *holder, self.operation.node))
+    }
+
     /// Returns the change that records the node's answer, or `None` if the job is obsolete.
     pub(crate) fn ended(
         &self,
@@ -65,6 +80,12 @@ impl Job {
             (Ok(()), _) => entered(volume, OperationPhase::Stopping),
         })
     }
+}
+
+/// Returns whether these are two nodes whose releases can exchange a snapshot.
+pub(crate) fn can_send_snapshot(state: &State, from: NodeId, to: NodeId) -> bool {
+    let level = |id| Some(state.node(&id)?.description.extensions.feature_level);
+    from != to && level(from).min(level(to)) >= Some(FeatureLevel::LIFECYCLE)
 }
 
 /// Returns the volume's operation, unless a failover has made it void.

@@ -7,7 +7,8 @@ use std::{
 
 use rand::RngExt;
 use shoal_types::object::{
-    Point, PointSource, PointState, RestorePhase, RestoreProgress, SavedProject, Task, kind,
+    Point, PointCause, PointSource, PointState, RestorePhase, RestoreProgress, SavedProject, Task,
+    kind,
 };
 
 use super::{disk::Data, project::STACK, world::World};
@@ -44,6 +45,15 @@ impl World {
 
         if !self.is_mixed() && point.volumes.len() == self.ledgers.len() {
             let objects = points::project::save(&self.state, STACK, point.volumes.keys());
+            if action == Action::Snapshot {
+                let body = PointState {
+                    point: point.clone(),
+                    cause: PointCause::Deployment,
+                    project: objects.clone(),
+                };
+                let id = shoal_types::Id::from_random(self.rng.random());
+                self.commit(vec![local::create(STACK, id, body)]);
+            }
             self.points.taken.push((point, objects));
         }
     }

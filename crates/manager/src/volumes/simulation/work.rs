@@ -90,7 +90,8 @@ impl World {
         }
     }
 
-    fn perform(&mut self, Job { name, operation }: &Job) -> Result<(), &'static str> {
+    fn perform(&mut self, job: &Job) -> Result<(), &'static str> {
+        let Job { name, operation } = job;
         let first_use = self.state.volume(name).unwrap().body.first_use();
         let is_full = self.tick < self.hosts[&operation.node].full_until || self.happens(0.05);
         let (epoch, is_final) = (
@@ -121,8 +122,14 @@ impl World {
             }
             _ if is_final => self.install(name, operation),
             OperationSource::Snapshot { snapshot, .. } => {
-                let data = image.named.get(snapshot).ok_or("no such snapshot")?;
-                image.staged.insert(epoch, *data);
+                let holder = job.sender(&self.state).unwrap_or(operation.node);
+                if !self.is_connected(holder) {
+                    return Err("unreachable");
+                }
+                let snapshots = &self.host(holder).disk.image(name).named;
+                let data = *snapshots.get(snapshot).ok_or("no such snapshot")?;
+                let target = self.host(operation.node).disk.image(name);
+                target.staged.insert(epoch, data);
             }
             OperationSource::Backup { volume, snapshot } => {
                 image

@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::{
     Cluster, Host,
-    line::{load_busybox, refused, shoal, try_shoal},
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
 
@@ -76,4 +76,19 @@ fn a_point_and_its_undo_are_restored_after_a_drain_and_a_move() {
         &try_shoal(host, &roll_back),
         "cannot be restored: it lacks volume shop_plain",
     );
+}
+
+#[test]
+fn a_service_that_was_scaled_to_zero_for_a_deployment_runs_after_its_rollback() {
+    let host = &Host::local();
+    load_busybox(host);
+    shoal(host, &release(host, "1"));
+    append(host, "1");
+    shoal(host, "project -p shop scale db=0");
+    shoal(host, &release(host, "2"));
+    append(host, "2");
+
+    let plan = shoal(host, &(release(host, "2") + " --rollback --with-data"));
+    contains_all(&plan, &["Scale service shop_db to 1"]);
+    assert_eq!(append(host, ""), "111");
 }

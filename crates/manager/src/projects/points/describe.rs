@@ -13,7 +13,7 @@ use shoal_types::{
     spec::{MountKind, ServiceSpec, stack_of},
 };
 
-use super::{project::is_current_in, restore::Started};
+use super::{project::is_current_in, restore::Started, stopped};
 use crate::volumes::{sets, volume_services};
 
 pub(super) fn lines(state: &State, stack: &str, started: &Started) -> Vec<String> {
@@ -23,6 +23,8 @@ pub(super) fn lines(state: &State, stack: &str, started: &Started) -> Vec<String
     lines.extend(services(state, forecast, stack));
     lines.extend(files::<kind::Secret>(state, forecast, stack));
     lines.extend(files::<kind::Config>(state, forecast, stack));
+    let specs = forecast.services_in_stack(stack).map(|own| &own.spec);
+    lines.extend(stopped::warnings(stack, specs));
 
     if state.services_in_stack(stack).next().is_some() {
         lines.push("All services stop while the prepared data is put in place".to_owned());

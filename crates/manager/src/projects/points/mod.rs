@@ -14,6 +14,7 @@ mod requests;
 pub(crate) mod restore;
 mod run;
 mod select;
+mod stopped;
 
 pub(crate) use self::{
     capture::{CaptureLocks, capture},

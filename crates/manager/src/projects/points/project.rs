@@ -14,6 +14,7 @@ use shoal_types::{
     spec::stack_of,
 };
 
+use super::stopped::is_hold;
 use crate::{
     control::{ControlError, network::new_network, validate},
     draft::Draft,
@@ -281,17 +282,17 @@ fn revived(before: &State, saved: &Service, networks: &Networks, draft: &Draft) 
     }
 
     // The node that the saved constraints select may have been retired.
-    let constraints = shoal_types::spec::Constraint::parse_all(&spec.task.placement.constraints)
-        .unwrap_or_default();
+    let texts = &mut spec.task.placement.constraints;
+    let (holds, chosen): (Vec<_>, Vec<_>) = texts.iter().cloned().partition(|own| is_hold(own));
+    let constraints = shoal_types::spec::Constraint::parse_all(&chosen).unwrap_or_default();
     if let Some(current) = current
         && !before
             .nodes()
             .any(|node| constraints.iter().all(|own| own.matches(node)))
     {
-        spec.task
-            .placement
-            .constraints
-            .clone_from(&current.spec.task.placement.constraints);
+        texts.clone_from(&current.spec.task.placement.constraints);
+        texts.retain(|own| !is_hold(own));
+        texts.extend(holds);
     }
 
     // The saved credentials may have expired.
@@ -326,9 +327,13 @@ mod tests {
         ));
         draft.push(Change::CreateService { id, spec }).unwrap();
 
-        for (host, kept) in [("node-1", 1), ("retired", 0)] {
+        for (constraint, kept) in [
+            ("node.hostname==node-1", 1),
+            ("node.hostname==retired", 0),
+            (shoal_types::object::project::STOPPED_NO_NODE, 1),
+        ] {
             let mut saved = Service::clone(draft.state.service(&id).unwrap());
-            saved.spec.task.placement.constraints = vec![format!("node.hostname=={host}")];
+            saved.spec.task.placement.constraints = vec![constraint.to_owned()];
 
             let service = revived(&draft.state, &saved, &Networks::new(), &draft);
             assert_eq!(service.spec.task.placement.constraints.len(), kept);

@@ -20,6 +20,7 @@ use super::{
     project,
     restore::{self, Start},
     select::{self, Listed, Selector, View},
+    stopped,
 };
 use crate::{
     backups::{self, commit},
@@ -147,7 +148,12 @@ impl Control {
         }
 
         let mut listed = self.select_point(&state, request).await?;
-        let loaded = self.load_point(&state, stack, &listed).await?;
+        let mut loaded = self.load_point(&state, stack, &listed).await?;
+        let resumed = match listed.cause {
+            // An undo returns exactly what the restore has replaced.
+            PointCause::Restore => Vec::new(),
+            _ => stopped::resume(&state, &mut loaded.project),
+        };
 
         listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
 
@@ -187,6 +193,7 @@ impl Control {
         }
 
         plan.lines = describe::lines(&state, stack, &started);
+        plan.lines.extend(resumed);
         if request.is_dry_run {
             return Ok(plan);
         }

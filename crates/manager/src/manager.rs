@@ -33,7 +33,7 @@ use crate::{
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
-    problems, propose, reconcile, transfer,
+    problems, propose, reconcile, recovery, transfer,
 };
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -106,6 +106,7 @@ impl Manager {
                 None => Store::open(store_config).await?,
             };
             let hub = Arc::new(Hub::new(Clock::start(), config.tuning.liveness));
+            hub.backups.node.get_or_init(|| config.node);
             if let Some(io) = config.follow {
                 hub.follow.io.get_or_init(|| io);
             }
@@ -129,11 +130,6 @@ impl Manager {
                 port.hub.clone(),
                 stop.clone(),
             ));
-            tasks.spawn(transfer::run(
-                port.store.clone(),
-                port.hub.clone(),
-                stop.clone(),
-            ));
             tasks.spawn(crate::volume_usage::run(
                 port.store.clone(),
                 port.hub.clone(),
@@ -150,7 +146,6 @@ impl Manager {
             ));
             tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));
             tasks.spawn(cluster::watch_quorum(port.clone(), stop.clone()));
-            tasks.spawn(alerts::run(port.clone(), config.node, stop.clone()));
             let manager = Self(Arc::new(Inner {
                 node: config.node,
                 raft: config.raft,
@@ -158,13 +153,30 @@ impl Manager {
                 stop,
                 tasks,
             }));
-            let Inner { port, stop, .. } = &*manager.0;
-            let backups = backups::run(manager.control(), config.node, stop.clone());
-            manager.0.tasks.spawn(backups);
-            let certificates = certify::run(manager.control(), port.hub.clone(), stop.clone());
-            manager.0.tasks.spawn(certificates);
+
+            manager.spawn_controller(|own, stop| {
+                transfer::run(own.0.port.store.clone(), own.0.port.hub.clone(), stop)
+            });
+            manager.spawn_controller(|own, stop| alerts::run(own.0.port.clone(), own.node(), stop));
+            manager.spawn_controller(|own, stop| backups::run(own.control(), own.node(), stop));
+            manager.spawn_controller(|own, stop| {
+                certify::run(own.control(), own.0.port.hub.clone(), stop)
+            });
             Ok(manager)
         })
+    }
+
+    /// Starts a task that changes other objects than nodes, and so must pause during an import.
+    fn spawn_controller<F>(&self, run: fn(&Self, CancellationToken) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let manager = self.clone();
+        self.0.tasks.spawn(async move {
+            let Inner { port, stop, .. } = &*manager.0;
+            let controller = recovery::outside_import(&port.store, || run(&manager, stop.clone()));
+            stop.run_until_cancelled(controller).await;
+        });
     }
 
     /// Creates a cluster with this manager as its only node. If there is a cluster already, returns its id.

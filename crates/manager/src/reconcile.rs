@@ -33,14 +33,8 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
                 () = hub.sessions.pulse() => {}
-                () = Box::pin(crate::replicate::run(&store, &hub)) => {}
+                () = crate::recovery::outside_import(&store, || control(&store, &hub)) => {}
                 () = lead(&store, &hub) => {}
-                () = autoscale::run(&store, &hub) => {}
-                () = crate::check_cleanup::run(&store) => {}
-                () = Box::pin(crate::projects::stacks::run(&store, &hub)) => {}
-                () = Box::pin(crate::projects::points::run(&store, &hub)) => {}
-                () = Box::pin(crate::projects::follow::run(&store, &hub)) => {}
-                () = Box::pin(crate::projects::updates::run(&store, &hub)) => {}
             }
             hub.end_term();
             if *leadership.borrow() == now {
@@ -56,6 +50,20 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
             changed = leadership.changed() => if changed.is_err() { return },
             () = stop.cancelled() => return,
         }
+    }
+}
+
+/// Runs the controllers of one term, until one of them ends.
+async fn control(store: &Store, hub: &Arc<Hub>) {
+    tokio::select! {
+        biased;
+        () = Box::pin(crate::replicate::run(store, hub)) => {}
+        () = autoscale::run(store, hub) => {}
+        () = crate::check_cleanup::run(store) => {}
+        () = Box::pin(crate::projects::stacks::run(store, hub)) => {}
+        () = Box::pin(crate::projects::points::run(store, hub)) => {}
+        () = Box::pin(crate::projects::follow::run(store, hub)) => {}
+        () = Box::pin(crate::projects::updates::run(store, hub)) => {}
     }
 }
 
@@ -86,9 +94,14 @@ async fn lead(store: &Store, hub: &Hub) {
             resync_at = hub.clock.steady().after(RESYNC);
         }
         let (mut first, alive_at) = hub.sessions.decide_liveness(&state);
-        let (sleep_changes, sleep_at) = hub.idle.lock().decide(&state, hub.clock.steady());
-        first.extend(sleep_changes);
-        first.extend(crate::routing::end_orphaned_maintenance(&state));
+        let mut sleep_at = None;
+        // An import needs only the nodes' liveness. The planner adds nothing to that.
+        if !state.is_importing() {
+            let (sleep_changes, at) = hub.idle.lock().decide(&state, hub.clock.steady());
+            sleep_at = at;
+            first.extend(sleep_changes);
+            first.extend(crate::routing::end_orphaned_maintenance(&state));
+        }
         let now = hub.time.now(hub.clock, store);
         if hub.time.take_jump() {
             planner.forget_time();

@@ -28,7 +28,7 @@ const RECONNECTS: u32 = 3;
 /// The backup state that is only in this manager's memory.
 #[derive(Default)]
 pub(crate) struct Activity {
-    pub(super) node: OnceLock<NodeId>,
+    pub(crate) node: OnceLock<NodeId>,
     /// By the name of the volume.
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
     own_repositories: tokio::sync::Mutex<()>,

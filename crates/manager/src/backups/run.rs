@@ -29,7 +29,6 @@ const CREATION_GRACE: Duration = Duration::from_secs(20);
 
 /// Runs whenever this manager is the leader, until `stop`.
 pub(crate) async fn run(control: Control, node: NodeId, stop: CancellationToken) {
-    control.hub.backups.node.get_or_init(|| node);
     let mut leading = control.hub.sessions.leading();
     loop {
         let is_leading = *leading.borrow_and_update();

@@ -94,7 +94,7 @@ enum Next {
 impl Certifier {
     pub(super) fn plan(&mut self, view: &View<'_>, rng: &mut impl Rng) -> Plan {
         let mut plan = Plan::default();
-        let Some(cluster) = view.state.cluster().filter(|_| !view.state.is_importing()) else {
+        let Some(cluster) = view.state.cluster() else {
             return plan;
         };
         self.note_version(cluster.meta.version);

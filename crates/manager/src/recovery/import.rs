@@ -9,8 +9,8 @@ use shoal_raft_store::{Change, State, StoredObject};
 use shoal_types::{
     NetworkId, NodeId, Timestamp, Version,
     object::{
-        AnyNamed, Cluster, Named, NamedKind, Network, Node, Recovery, RecoveryFile, RunOutcome,
-        Service, Task, Trust, kind,
+        AnyNamed, Cluster, Kind, Named, NamedKind, Network, Node, Recovery, RecoveryFile,
+        RunOutcome, Service, Task, Trust, kind,
     },
     spec::{Constraint, MountKind, ServiceSpec},
 };
@@ -69,7 +69,7 @@ impl Import<'_> {
                 draft.push(Change::ImportService(Box::new(service)))?;
             }
         }
-        // The leader would end the maintenance of a stack that has no services yet.
+        // An older leader would end the maintenance of a stack that has no services yet.
         self.copy::<kind::Maintenance>(draft, |_| {})?;
         if !self.recovery.is_drill {
             self.copy::<kind::Follow>(draft, |body| {
@@ -209,11 +209,22 @@ impl Import<'_> {
             .list::<K>()
             .partition(|old| old.extensions.replaced);
         for old in replaced.into_iter().chain(current) {
-            if draft.state.get(old.id).is_none() {
-                let mut object = Named::<K>::clone(old);
-                edit(&mut object.body);
-                draft.push(Change::create_named(AnyNamed::from(object)))?;
+            if draft.state.get(old.id).is_some() {
+                continue;
             }
+
+            let mut object = Named::<K>::clone(old);
+            edit(&mut object.body);
+            if let Some(other) = draft.state.get_by_name::<K>(&old.name).map(|own| own.id) {
+                match K::KIND {
+                    // A leader of release 0.5.0 creates this during the import, without its source.
+                    Kind::Follow => drop(draft.push(Change::remove_named(K::KIND, other.erase()))?),
+                    // A user has created the others since an interruption. Services need these IDs.
+                    Kind::Secret | Kind::Config => object.extensions.replaced = true,
+                    _ => continue,
+                }
+            }
+            draft.push(Change::create_named(AnyNamed::from(object)))?;
         }
         Ok(())
     }

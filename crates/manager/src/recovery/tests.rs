@@ -1,5 +1,6 @@
 mod clusters;
 mod data;
+mod kinds;
 mod successors;
 
 use shoal_raft_store::{Change, Command, State};
@@ -136,7 +137,11 @@ fn request(is_drill: bool) -> RecoveryRequest {
 
 /// Returns the changes that import what `state` lacks.
 fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
-    let content = &content::decode(&content::encode(&lost_cluster()).unwrap()).unwrap();
+    remaining_of(&lost_cluster(), state, is_drill)
+}
+
+fn remaining_of(lost: &State, state: &State, is_drill: bool) -> Vec<Change> {
+    let content = &content::decode(&content::encode(lost).unwrap()).unwrap();
     let lost = &content.state;
     let recovery = &Recovery {
         nodes: nodes::map(lost, state, &[].into()),

@@ -88,6 +88,16 @@ fn a_service_that_was_scaled_to_zero_for_a_deployment_runs_after_its_rollback() 
     shoal(host, &release(host, "2"));
     append(host, "2");
 
+    let request = serde_json::json!({"Rollback": true});
+    let plan = host.api(
+        "POST",
+        "/swarm/stacks/shop/restore?dryRun=1",
+        Some(&request),
+    );
+    let spec = &plan["Specs"][0];
+    assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 1);
+    assert_eq!(spec["TaskTemplate"]["ContainerSpec"]["Args"][1], "9991");
+
     let plan = shoal(host, &(release(host, "2") + " --rollback --with-data"));
     contains_all(&plan, &["Scale service shop_db to 1"]);
     assert_eq!(append(host, ""), "111");

@@ -17,6 +17,7 @@ use super::{
     volume_snapshots::storage,
 };
 use crate::{
+    convert,
     server::{
         access::auth::Caller,
         backend::Backend,
@@ -98,8 +99,13 @@ pub(crate) async fn restore(
         id: plan.restore.map(|id| id.to_string()).unwrap_or_default(),
         point: show(plan.point),
         changes: plan.lines,
-        services: plan.services.iter().map(ToString::to_string).collect(),
-        specs: Vec::new(),
+        services: plan.services.iter().map(|own| own.id.to_string()).collect(),
+        // Only administrators reach this route, so nothing is redacted.
+        specs: plan
+            .services
+            .iter()
+            .map(|own| convert::service_spec_out(&own.spec, false))
+            .collect(),
     }))
 }
 

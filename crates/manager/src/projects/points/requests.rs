@@ -6,10 +6,11 @@ use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
-    Id, NodeId, ServiceId,
+    Id, NodeId,
     format::FeatureLevel,
     object::{
-        Deployer, Point, PointCause, PointSource, PointState, SavedProject, kind, project::Action,
+        Deployer, Point, PointCause, PointSource, PointState, SavedProject, Service, kind,
+        project::Action,
     },
     wire::{SnapshotKind, SnapshotRequest, backup::Repository},
 };
@@ -53,7 +54,7 @@ pub struct Plan {
     pub point: Listed,
     pub lines: Vec<String>,
     /// The services that the project has afterwards.
-    pub services: Vec<ServiceId>,
+    pub services: Vec<Service>,
 }
 
 /// Everything that a restore needs of its point.
@@ -164,12 +165,7 @@ impl Control {
             restore: running.map(|record| record.id),
             point: listed,
             lines: Vec::new(),
-            services: loaded
-                .project
-                .services
-                .iter()
-                .map(|service| service.id)
-                .collect(),
+            services: loaded.project.services.clone(),
         };
         if plan.restore.is_some() {
             return Ok(plan);
@@ -194,6 +190,8 @@ impl Control {
 
         plan.lines = describe::lines(&state, stack, &started);
         plan.lines.extend(resumed);
+        let installed = started.forecast.services_in_stack(stack);
+        plan.services = installed.map(|own| Service::clone(own)).collect();
         if request.is_dry_run {
             return Ok(plan);
         }

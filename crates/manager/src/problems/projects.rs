@@ -128,6 +128,11 @@ fn report(findings: &mut Findings<'_>, stack: &str, activity: &Activity) -> Opti
 fn restore(state: &State, stack: &str) -> Option<(ProblemKind, String, String)> {
     let restore = state.restore_of(stack).filter(|own| own.stops_project())?;
     let command = format!("shoal project -p {} restore", quoted(stack));
+    let partial = if restore.skipped.is_empty() {
+        ""
+    } else {
+        " --partial"
+    };
     Some(match &restore.error {
         None => (
             ProblemKind::RestoreRunning,
@@ -140,7 +145,7 @@ fn restore(state: &State, stack: &str) -> Option<(ProblemKind, String, String)> 
                 "it stays stopped, because it is only partly restored: {error}. Restore it again, \
                  or go back with --undo"
             ),
-            format!("{command} --point {}", restore.point),
+            format!("{command} --point {}{partial}", restore.point),
         ),
     })
 }

@@ -288,7 +288,7 @@ fn a_project_never_runs_partly_restored_unless_the_user_asks_for_it() {
     wait_for(
         "the problem",
         || shop.attempt("status").stdout,
-        |text| text.contains("partly restored"),
+        |text| text.contains("partly restored") && text.contains(" --partial"),
     );
     refused(&shop.try_deploy("--quiet"), "is partly restored");
     assert_eq!(shop.run("ps --format {{.Names}}"), "shell\n");

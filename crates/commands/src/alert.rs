@@ -10,10 +10,11 @@ use shoal_api_types::{
 use shoal_types::{object::Sensitive, spec::STACK_LABEL};
 
 use crate::{
+    engine::text::{human, printable},
     error::{CliError, Result},
     input_files,
     opts::{GoDuration, TableFormat},
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
     session::Session,
 };
 

@@ -5,9 +5,10 @@ use futures_util::future::join_all;
 use shoal_api_types::wire::AuditEntry;
 
 use crate::{
+    engine::text::{human, printable},
     error::{CliError, Result},
     opts::{self, Filter, TableFormat},
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
     session::Session,
     time::{Clock, Range, display_zone},
 };

@@ -11,14 +11,11 @@ use shoal_api_types::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    engine::{error::unsupported, run::retry::retry, text::human},
     error::{CliError, Result},
-    output::{self, human},
+    output,
     session::Session,
-    stack::{
-        compose::{Outline, Sources},
-        purge::unsupported,
-        retry::retry,
-    },
+    stack::compose::{Outline, Sources},
     token,
 };
 

@@ -13,9 +13,9 @@ use shoal_go_json::{Document, ReadError, Schema};
 
 use crate::{
     credentials,
+    engine::model::reference::Reference,
     error::{CliError, Result},
     json::text,
-    opts::reference::Reference,
     output, platform,
 };
 

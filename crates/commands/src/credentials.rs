@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use shoal_go_json::{Document, Schema};
 
 use crate::{
+    engine::text::printable,
     error::{CliError, Result},
     json::text,
     output,
@@ -126,7 +127,7 @@ fn failure(stdout: &[u8], stderr: &[u8]) -> Option<String> {
 
     let text = texts.iter().find(|text| !text.is_empty());
     let text = text.map_or("it failed without a message", |text| &**text);
-    Some(output::printable::lines(text).chars().take(1000).collect())
+    Some(printable::lines(text).chars().take(1000).collect())
 }
 
 /// Stores credentials in a helper.

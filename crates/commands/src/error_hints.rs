@@ -2,20 +2,18 @@
 //!
 //! Hints for the daemon's errors are chosen by error code. A command that rejects a value itself appends the hint directly.
 
+use crate::engine::error::hints::for_code;
 use std::ffi::OsString;
 
-use shoal_api_types::client::{ClientError, Endpoint};
-use shoal_api_types::wire::{ErrorBody, ErrorCode};
+use shoal_api_types::{
+    client::{ClientError, Endpoint},
+    wire::ErrorBody,
+};
 
 use crate::error::CliError;
 
-pub(crate) const EXTRA_HOST: &str = "\nWrite NAME=ADDRESS";
 pub(crate) const FLAG_AFTER_IMAGE: &str =
     "\nFlags go before the image: everything after it is the container's command";
-pub(crate) const REFERENCE: &str = "\nWrite [REGISTRY/]NAME[:TAG] with a lowercase name and without http://; a digest is @sha256: and 64 hex digits";
-pub(crate) const SECURITY_OPTION: &str =
-    "\nFor example: no-new-privileges, seccomp=FILE or apparmor=PROFILE";
-pub(crate) const ULIMIT: &str = "\nFor example: nofile=1024:4096. See getrlimit(2) for the names";
 
 /// Maps API fields to the flags that set them. It lists only the fields whose flags have a different name.
 const FLAGS: &[(&str, &[&str])] = &[
@@ -36,54 +34,6 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("RestartPolicy", &["--restart"]),
     ("WorkingDir", &["--workdir", "-w"]),
 ];
-
-/// Returns the text to append to an error with this code; empty if there is no hint.
-pub(crate) fn for_code(code: ErrorCode) -> &'static str {
-    match code {
-        ErrorCode::AbsoluteVolumeName => "\nTo mount a directory of the node, use type=bind",
-        ErrorCode::AdvertiseAddressRequired => " - specify one with --advertise-addr",
-        ErrorCode::InvalidCapability => "\nUse a name from capabilities(7), such as NET_ADMIN",
-        ErrorCode::InvalidExtraHost => EXTRA_HOST,
-        ErrorCode::InvalidJoinToken => {
-            "\nTo print the current token, run on a manager: shoal swarm join-token worker"
-        }
-        ErrorCode::InvalidLogDriver => "\nshoal info lists the drivers, under Plugins",
-        ErrorCode::InvalidReference => REFERENCE,
-        ErrorCode::InvalidSecurityOption => SECURITY_OPTION,
-        ErrorCode::InvalidSignal => "\nUse a number, or a name such as TERM, HUP or KILL",
-        ErrorCode::InvalidSubnetSize => {
-            "\n--default-addr-pool-mask-length sets the size of each subnet"
-        }
-        ErrorCode::InvalidUlimit => ULIMIT,
-        ErrorCode::ListenAddressInUse => {
-            "\nStop the process that uses the port (see ss -ltnp), or choose another port with --listen-addr"
-        }
-        _ => "",
-    }
-}
-
-/// Returns the text to append to a failed HTTP exchange.
-pub(crate) fn for_transport(error: &ClientError) -> &'static str {
-    match error {
-        ClientError::Transport { source, .. } if source.is_parse() => {
-            "\nThat port does not serve the API; port 2377 is only for traffic between nodes. If the daemon uses TLS, set SHOAL_TOKEN to an access token, or add --tlsverify"
-        }
-        ClientError::Unreachable { endpoint, .. }
-            if !cfg!(target_os = "linux") && !matches!(endpoint, Endpoint::Token(..)) =>
-        {
-            "\nThe daemon runs only on Linux. Select a server with --host ssh://USER@HOST, or set one up with: shoal node add USER@HOST"
-        }
-        // This completes the command at the end of the message.
-        ClientError::Unreachable {
-            endpoint: Endpoint::Unix(path),
-            ..
-        } if crate::platform::rootless_exec_root().is_some_and(|root| path.starts_with(root)) => {
-            " --rootless"
-        }
-
-        _ => "",
-    }
-}
 
 /// Adds a hint to a connection that was lost while a token was in use. The daemon closes it without a reason when the token ends.
 pub(crate) fn add_for_token(error: CliError, endpoint: &Endpoint) -> CliError {
@@ -134,8 +84,14 @@ fn flags_of(field: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use shoal_api_types::wire::ErrorCode;
     use shoal_compose::syntax::{PROTOCOL, SIZE};
+
+    use super::*;
+    use crate::engine::{
+        error::hints::{EXTRA_HOST, REFERENCE, SECURITY_OPTION, ULIMIT, for_transport},
+        model::reference,
+    };
 
     fn hinted(mut body: ErrorBody, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
@@ -222,9 +178,7 @@ mod tests {
             ),
             (list::extra_host("db").unwrap_err().to_string(), EXTRA_HOST),
             (
-                crate::opts::reference::parse("http://a")
-                    .unwrap_err()
-                    .to_string(),
+                reference::parse("http://a").unwrap_err().to_string(),
                 REFERENCE,
             ),
         ] {

@@ -13,23 +13,22 @@ use shoal_api_types::{client::ByteStream, wire::DeleteItem};
 use shoal_image_name::digest::Digest;
 use tokio::io::AsyncWriteExt;
 
-pub(crate) use self::{
-    list::{COLUMNS, ImagesArgs, rows},
-    search::{SearchArgs, search},
-};
 use crate::{
+    engine::model::reference::{Reference, parse},
     error::{CliError, Result},
     inspect,
-    opts::{
-        ObjectFormat,
-        reference::{Reference, parse},
-    },
+    opts::ObjectFormat,
     output::{
         self,
         progress::{self, Board},
     },
     prune::PruneFlags,
     session::{Session, refusal},
+};
+
+pub(crate) use self::{
+    list::{COLUMNS, ImagesArgs, rows},
+    search::{SearchArgs, search},
 };
 
 // Commands that exist both at the top level and under `image`. clap would show a doc comment in the help.

@@ -25,7 +25,7 @@ mod container;
 mod context;
 mod credentials;
 mod deploy;
-pub mod error;
+pub(crate) mod engine;
 mod error_hints;
 mod image;
 mod inspect;
@@ -65,24 +65,29 @@ mod top;
 mod volume;
 mod web;
 
-use shoal_compose::{input_files, spelling};
 use std::{ffi::OsString, process::ExitCode};
 
+use futures_util::FutureExt as _;
+use shoal_compose::{input_files, spelling};
+
 use clap::{ArgMatches, FromArgMatches, Subcommand};
-use cli::{Cli, Extension, Global, Refusal, TopCommand};
-use error::{CliError, Result};
-use futures_util::FutureExt;
-use remote::Target;
-use session::Session;
+
+use crate::{
+    cli::{Cli, Extension, Global, Refusal, TopCommand},
+    error::{CliError, Result},
+    remote::Target,
+    session::Session,
+};
 
 pub use self::{
     cli::{command, shape},
     container::terminal::RawMode,
     deploy::unattended::run as deploy_unattended,
+    engine::{error, text::tabs},
     system::version::COMMIT,
 };
 #[cfg(unix)]
-pub use crate::platform::rootless_exec_root;
+pub use crate::engine::platform::rootless_exec_root;
 
 /// Runs the command line `words`, which starts with the program's name.
 ///

@@ -12,8 +12,9 @@ use shoal_api_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    engine::text::printable,
     error::{CliError, Result},
-    output::{self, printable},
+    output,
     time::{Clock, Range},
 };
 

@@ -8,9 +8,9 @@ use shoal_image::{Manifests, RegistryAuth, RegistryConfig, ResolveError};
 use shoal_types::text::error_chain;
 
 use crate::{
+    engine::model::reference::parse,
     error::{CliError, Result},
     json::text,
-    opts::reference::parse,
     output,
     session::Session,
 };

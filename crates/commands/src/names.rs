@@ -4,8 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::client::{Client, ClientError, DataKind, Filters};
 
-/// The label that holds the stack's name. Every object of a stack has it.
-pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
+use crate::engine::model::stack::NAMESPACE;
 
 /// How long to wait for the daemon before continuing without names.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);

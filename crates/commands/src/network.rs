@@ -10,10 +10,11 @@ use shoal_api_types::wire::{
 };
 
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, NetworkAttachment, ObjectFormat, int, list, network::driver_option},
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     prune::PruneFlags,
     session::{Session, for_each_name},
 };
@@ -408,7 +409,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn addresses_lie_in_their_subnets() {

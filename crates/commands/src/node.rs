@@ -16,13 +16,16 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::{
+        run::retry::retry,
+        text::{human, printable},
+    },
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, list},
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
     service::{TaskListArgs, node_id, print_tasks},
     session::{Session, refusal},
-    stack::retry::retry,
 };
 
 #[derive(Debug, Subcommand)]
@@ -399,7 +402,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn the_table_marks_the_node_that_answers() {

@@ -6,15 +6,19 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, DataKind, Filters},
-    wire::{DriverConfig, FileReference, Secret, SecretSpec, ServiceSpec},
+    wire::{FileReference, Secret, SecretSpec},
 };
 
 use crate::{
+    engine::{
+        model::spec::{driver, files},
+        text::{human, printable},
+    },
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, list},
-    output::{self, Columns, Row, human, table},
-    service::{self, Operation, WaitFlags},
+    output::{self, Columns, Row, table},
+    service::{Operation, WaitFlags},
     session::{Session, for_each_name},
 };
 
@@ -137,14 +141,6 @@ fn spec(name: String, flags: &CreateFlags) -> SecretSpec {
     }
 }
 
-/// Returns a driver without options, or `None` if the name is empty.
-pub(crate) fn driver(name: &str) -> Option<DriverConfig> {
-    (!name.is_empty()).then(|| DriverConfig {
-        name: name.to_owned(),
-        ..DriverConfig::default()
-    })
-}
-
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(file: &str) -> Result<Vec<u8>> {
     if file == "-" && io::stdin().is_terminal() {
@@ -244,7 +240,7 @@ async fn update(api: &Client, kind: DataKind, args: &UpdateArgs) -> Result {
         }
     }
     for name in updated {
-        match service::wait(api, &name, args.wait, Operation::Rollout).await {
+        match crate::service::wait(api, &name, args.wait, Operation::Rollout).await {
             Ok(()) => {}
             Err(error) if error.is_silent() => return Err(error),
             Err(error) => errors.push(error.wrap(format!("{name}: "), "")),
@@ -269,15 +265,6 @@ async fn attach(api: &Client, service: &str, kind: DataKind, new: &Secret) -> Re
     }
     output::warnings(api.update_service(&service).await?.warnings);
     Ok(())
-}
-
-/// Returns the secrets or configs that a service uses.
-pub(crate) fn files(spec: &ServiceSpec, kind: DataKind) -> &[FileReference] {
-    match (&spec.task_template.container_spec, kind) {
-        (Some(container), DataKind::Secret) => &container.secrets,
-        (Some(container), DataKind::Config) => &container.configs,
-        (None, _) => &[],
-    }
 }
 
 fn driver_name(object: &Secret) -> &str {
@@ -306,7 +293,7 @@ fn pretty(object: &Secret, kind: DataKind) -> String {
     }
     for (key, value) in &spec.labels {
         let label = format!("{key}={value}");
-        page.push_str(&format!(" - {}\n", output::printable::one_line(&label)));
+        page.push_str(&format!(" - {}\n", printable::one_line(&label)));
     }
     if kind == DataKind::Secret {
         page.push_str(&format!("Driver:\t\t\t{}\n", driver_name(object)));
@@ -327,7 +314,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn secrets_have_a_driver_and_configs_have_none() {

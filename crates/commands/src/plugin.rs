@@ -4,11 +4,12 @@ use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Plugin, PluginPrivilege};
 
 use crate::{
+    engine::{model::reference::parse, text::human},
     error::{CliError, Result},
     inspect,
-    opts::{self, ListArgs, ObjectFormat, reference::parse},
+    opts::{self, ListArgs, ObjectFormat},
     output::{
-        self, Columns, Row, human,
+        self, Columns, Row,
         progress::{self, Board},
         table,
     },

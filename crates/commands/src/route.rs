@@ -7,10 +7,13 @@ use jiff::Timestamp;
 use shoal_api_types::wire::{CertificateState, Route, RouteCertificate, RouteState, Time};
 
 use crate::{
+    engine::{
+        run::outside,
+        text::{human, printable},
+    },
     error::Result,
     opts::{self, Filter, TableFormat},
-    output::{self, Columns, Row, human, printable, table},
-    router,
+    output::{self, Columns, Row, table},
     session::Session,
 };
 
@@ -51,7 +54,7 @@ pub(crate) async fn run(session: &Session, command: RouteCommand) -> Result {
         quiet,
     } = command;
     let routes = session.api.routes(&opts::filters(&filter)).await;
-    let mut routes = routes.map_err(router::explain)?;
+    let mut routes = routes.map_err(outside::explain)?;
     routes.sort_by(|a, b| {
         human::natural(&a.host, &b.host)
             .then_with(|| (&a.url, &a.service).cmp(&(&b.url, &b.service)))

@@ -1,13 +1,16 @@
 //! `shoal router`: the router's settings, its local CA and its access log.
 
 use clap::{Args, Subcommand};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
+use futures_util::stream;
 use shoal_api_types::{
-    client::{ByteStream, Call, Client, ClientError},
+    client::{ByteStream, Call, Client},
     wire::{ListenerSpec, RouterSpec},
 };
 
 use crate::{
+    engine::run::outside::explain,
     error::{CliError, Result},
     input_files, inspect,
     opts::{GoDuration, ObjectFormat, assign},
@@ -156,16 +159,6 @@ pub(crate) async fn run(session: &Session, command: RouterCommand) -> Result {
 /// Fails if the daemon would store a route label without effect.
 pub(crate) async fn require(api: &Client) -> Result {
     api.router().await.map(drop).map_err(explain)
-}
-
-/// Replaces the "page not found" of Docker and of older releases.
-pub(crate) fn explain(error: ClientError) -> CliError {
-    if error.status() == Some(404) {
-        return CliError::message(
-            "the daemon does not support routes: upgrade it to the release of this client",
-        );
-    }
-    error.into()
 }
 
 async fn update(api: &Client, args: &UpdateArgs) -> Result {

@@ -2,7 +2,6 @@
 
 use std::sync::Once;
 
-use futures_util::{StreamExt as _, stream};
 use shoal_api_types::client::{Call, Client};
 use tokio::runtime::{Builder, Runtime};
 
@@ -13,8 +12,6 @@ use crate::{
     output,
     remote::Target,
 };
-
-const MAX_CONCURRENT_REQUESTS: usize = 64;
 
 pub(crate) struct Session {
     pub(crate) api: Client,
@@ -61,15 +58,6 @@ impl Session {
 pub(crate) fn runtime() -> Result<Runtime> {
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(CliError::file("failed to start the async runtime"))
-}
-
-/// Awaits independent requests together, so that they take one round trip. The results are in
-/// the order of the requests.
-pub(crate) async fn concurrently<R: IntoFuture>(
-    requests: impl IntoIterator<Item = R>,
-) -> Vec<R::Output> {
-    let requests = stream::iter(requests).map(IntoFuture::into_future);
-    requests.buffered(MAX_CONCURRENT_REQUESTS).collect().await
 }
 
 /// Warns once that the cluster has no leader, so responses show the last state that the manager knew.

@@ -8,9 +8,16 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::{
+        run::expiry,
+        text::{
+            human::{self, plural},
+            printable,
+        },
+    },
     error::{CliError, Result},
     opts::TableFormat,
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
     project::maintenance::effect,
     session::Session,
 };
@@ -88,7 +95,7 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
     let (overview, problems, mut forks) = tokio::join!(
         api.overview(&query),
         api.problems(stack),
-        crate::stack::expiry::forks(api)
+        expiry::forks(api)
     );
     let overview = overview.map_err(explain)?;
     let counts = overview.counts;
@@ -173,10 +180,6 @@ pub(crate) fn totals(counts: &OverviewCounts) -> String {
         counts.running_tasks,
         counts.desired_tasks
     )
-}
-
-pub(crate) fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(crate) fn count_of(problems: u64) -> String {

@@ -7,9 +7,9 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::text::human,
     error::CliError,
     names::{self, Kind, TIMEOUT},
-    output::human,
     spelling::nearest,
 };
 

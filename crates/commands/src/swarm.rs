@@ -18,8 +18,9 @@ use self::{
     lock::{UnlockKeyArgs, print_unlock_command, unlock, unlock_key},
 };
 use crate::{
+    engine::text::number::uint,
     error::{CliError, Result},
-    opts::{BadValue, GoDuration, assign, int, uint},
+    opts::{BadValue, GoDuration, assign, int},
     output,
     service::node_id,
     session::Session,

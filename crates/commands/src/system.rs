@@ -15,17 +15,19 @@ use shoal_api_types::{
     wire::{Event, LocalNodeState},
 };
 
-pub(crate) use self::{
-    info::info,
-    version::{docker_version_line, version},
-};
 use crate::{
+    engine::text::{human, printable},
     error::{CliError, Result},
     inspect,
     opts::{self, Filter, ObjectFormat},
-    output::{self, human},
+    output,
     session::Session,
     time::{Clock, Range, display_zone},
+};
+
+pub(crate) use self::{
+    info::info,
+    version::{docker_version_line, version},
 };
 
 #[derive(Debug, Subcommand)]
@@ -157,7 +159,7 @@ fn event_line(event: &Event, zone: TimeZone) -> String {
         line.push_str(&format!(" ({})", attributes.join(", ")));
     }
     // Labels, exec commands and task errors can contain line breaks.
-    output::printable::one_line(&line).into_owned()
+    printable::one_line(&line).into_owned()
 }
 
 /// `shoal doctor`: prints the differences between the node's desired state and its kernel state, and fails if there are any.
@@ -194,6 +196,7 @@ mod tests {
         version::{client_version, version_fields, with_docker_names},
         *,
     };
+    use crate::inspect;
 
     #[test]
     fn templates_know_docker_s_fields_and_no_others() {

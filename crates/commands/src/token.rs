@@ -11,9 +11,10 @@ use shoal_api_types::{
 use shoal_types::{object::Grant, spec::stack_of};
 
 use crate::{
+    engine::{error, text::human},
     error::{CliError, Result},
     opts::{BadValue, GoDuration, TableFormat},
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     session::{Session, for_each_name},
 };
 
@@ -159,7 +160,7 @@ pub(crate) async fn create(
     if limits.stack_expires.is_some() {
         api.stacks()
             .await
-            .map_err(crate::stack::purge::unsupported("--stack-expires"))?;
+            .map_err(error::unsupported("--stack-expires"))?;
     }
     let created = api
         .create_token(&spec)
@@ -251,7 +252,7 @@ pub(crate) fn warn_of_expiry(caller: &shoal_api_types::wire::Identity) {
             output::note(format!(
                 "WARNING: the token {} expires at {}",
                 caller.name,
-                output::human::utc(end)
+                human::utc(end)
             ));
         });
     }

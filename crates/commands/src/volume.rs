@@ -13,10 +13,11 @@ use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
 
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, ObjectFormat, list},
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     prune::PruneFlags,
     service::node_id,
     session::{Session, for_each_name},
@@ -241,7 +242,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn the_table_is_docker_s() {

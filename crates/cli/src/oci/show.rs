@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use shoal_commands::{
     error::{CliError, Result},
-    output::{self, tabs},
+    output, tabs,
 };
 use shoal_runtime::oci::BundleState;
 

@@ -18,12 +18,12 @@ use shoal_types::{
 
 use super::ssh_keys;
 use crate::{
+    engine::{run::retry::retry, text::human},
     error::{CliError, Result},
     input_files,
     opts::Confirmation,
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     platform,
-    stack::retry::retry,
 };
 
 /// A directory with one of these files may be copied into an image.
@@ -233,9 +233,9 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
         target.host_keys = lines.map(ssh_keys::host_key).collect();
     }
 
-    super::credentials::from_environment(target);
+    crate::backup::credentials::from_environment(target);
     match location {
-        Location::S3 if super::credentials::variable("AWS_SESSION_TOKEN").is_some() => {
+        Location::S3 if crate::backup::credentials::variable("AWS_SESSION_TOKEN").is_some() => {
             return fail(
                 "AWS_SESSION_TOKEN is set, but backups need an access key that does not expire",
             );
@@ -291,7 +291,7 @@ fn print_preview(overview: &BackupOverview) -> Result {
 
     table::print("", false, &COLUMNS, &rows.collect::<Vec<_>>())?;
     output::line(format!("\nRetention: {}", overview.keep))?;
-    super::warn_of_uncovered(overview);
+    crate::backup::warn_of_uncovered(overview);
     Ok(())
 }
 

@@ -8,9 +8,10 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::text::{human, printable},
     error::Result,
     opts::TableFormat,
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
 };
 
 #[derive(Debug, Args)]
@@ -63,7 +64,9 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
         _ => format,
     };
     if let Some(name) = &args.name {
-        let backups = api.stored_backups(&super::resolve(overview, name)).await?;
+        let backups = api
+            .stored_backups(&crate::backup::resolve(overview, name))
+            .await?;
         let has_notes = format.is_empty() && backups.iter().any(|backup| !note(backup).is_empty());
         let with_notes = format!("table {}\t{{{{.Note}}}}", BACKUPS.table);
         let format = if has_notes { &with_notes } else { format };
@@ -108,7 +111,7 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
             output::line(format!("ERROR of {name}: {}", printable::one_line(&errors)))?;
         }
     }
-    super::warn_of_uncovered(overview);
+    crate::backup::warn_of_uncovered(overview);
     Ok(())
 }
 

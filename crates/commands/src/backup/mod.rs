@@ -17,14 +17,17 @@ use shoal_api_types::{
 use shoal_types::object::PROJECT_BACKUP;
 
 use crate::{
+    engine::{
+        run::retry::retry,
+        text::{human, printable},
+    },
     error::{CliError, Result},
     opts::Confirmation,
     output::{
-        self, human,
+        self,
         progress::{self, Board},
     },
     session::Session,
-    stack::retry::retry,
 };
 
 const VERIFY_ATTEMPTS: u32 = 5;
@@ -207,7 +210,7 @@ fn warn_of_uncovered(overview: &BackupOverview) {
     for reason in &overview.uncovered {
         output::note(format!(
             "WARNING: not backed up: {}",
-            output::printable::one_line(reason)
+            printable::one_line(reason)
         ));
     }
 }

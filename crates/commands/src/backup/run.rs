@@ -10,11 +10,9 @@ use shoal_api_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    engine::{model::event::Fraction, text::human},
     error::{CliError, Result},
-    output::{
-        human,
-        progress::{Board, Fraction, POLL},
-    },
+    output::progress::{Board, POLL},
 };
 
 /// How long the cluster may fail to answer, as during an election.
@@ -44,12 +42,12 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
     };
     let mut pending = api.run_backups(&request).await?;
     if request.names.is_empty() {
-        super::warn_of_uncovered(overview);
+        crate::backup::warn_of_uncovered(overview);
     }
     if args.detach {
         return pending
             .keys()
-            .try_for_each(|name| super::report(name, &request.names, name));
+            .try_for_each(|name| crate::backup::report(name, &request.names, name));
     }
 
     let mut board = Board::on_stderr(args.quiet);
@@ -84,7 +82,7 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
 
     saved
         .iter()
-        .try_for_each(|(name, line)| super::report(name, &request.names, line))?;
+        .try_for_each(|(name, line)| crate::backup::report(name, &request.names, line))?;
     CliError::all(errors)
 }
 

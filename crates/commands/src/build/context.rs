@@ -9,8 +9,9 @@ use shoal_buildkit::{client::Archive, protocol::POLICY_SUFFIX};
 
 use super::files::MemoryFiles;
 use crate::{
+    engine::platform,
     error::{CliError, Result},
-    input_files, platform,
+    input_files,
 };
 
 const DOCKERFILE: &str = "Dockerfile";

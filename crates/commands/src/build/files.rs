@@ -1,5 +1,6 @@
 //! Lists and reads the user's directories for a build.
 
+use crate::engine::platform::info::FileInfo;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fs::{self, File, Metadata},
@@ -13,8 +14,7 @@ use shoal_image_name::pattern::{Ignored, Pattern};
 
 use crate::{
     error::{CliError, lower_os},
-    input_files,
-    platform::{self, FileInfo},
+    input_files, platform,
 };
 
 /// The most links that are followed for one path, as in path_resolution(7).
@@ -190,8 +190,8 @@ impl Directory for PartialDirectory {
 
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         // It may have become a link or a pipe since it was listed.
-        let file =
-            platform::open_regular_file(&self.local_path(path)).map_err(self.failed(path))?;
+        let file = crate::engine::platform::open_regular_file(&self.local_path(path))
+            .map_err(self.failed(path))?;
         Ok(Box::new(file))
     }
 }
@@ -260,7 +260,7 @@ impl Walk<'_> {
 }
 
 fn stat(path: Vec<u8>, metadata: &Metadata) -> Stat {
-    let info = platform::file_info(metadata);
+    let info = crate::engine::platform::file_info(metadata);
     let (seconds, nanoseconds) = info.modified;
     Stat {
         path,

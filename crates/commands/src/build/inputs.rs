@@ -52,7 +52,10 @@ impl Inputs {
         let (mut out, mut bytes) = (HashingWriter::new(io::sink()), 0);
         for (context, name, path) in self.files()? {
             let found = path.symlink_metadata().ok()?;
-            let (info, name) = (platform::file_info(&found), name.escape_ascii());
+            let (info, name) = (
+                crate::engine::platform::file_info(&found),
+                name.escape_ascii(),
+            );
             bytes += found.len();
             if info.changed > started || bytes > MAX_BYTES {
                 return None;
@@ -73,7 +76,11 @@ impl Inputs {
                     found.len()
                 )
                 .ok()?;
-                io::copy(&mut platform::open_regular_file(&path).ok()?, &mut out).ok()?;
+                io::copy(
+                    &mut crate::engine::platform::open_regular_file(&path).ok()?,
+                    &mut out,
+                )
+                .ok()?;
             }
         }
         Some(out.finish().1)

@@ -1,6 +1,6 @@
 //! `shoal build`: a client of BuildKit's protocol, as buildx is.
 
-mod args;
+pub(crate) mod args;
 mod attachments;
 pub(crate) mod cache;
 mod context;
@@ -34,7 +34,6 @@ use shoal_buildkit::{
 };
 use shoal_image_name::dockerfile::{self, Lines};
 
-pub(crate) use self::args::{BuildArgs, Progress};
 use self::{
     attachments::LocalDirectories,
     context::{Context, Sources},
@@ -43,11 +42,13 @@ use self::{
     remote_cache::Caches,
 };
 use crate::{
+    engine::model::reference,
     error::{CliError, Result, own_commands},
     json::text,
-    output as terminal,
     session::Session,
 };
+
+pub(crate) use self::args::{BuildArgs, Progress};
 
 /// The number of connections that a build uses: one for its session, and one to control it.
 pub(crate) const CONNECTIONS: usize = 2;
@@ -70,7 +71,7 @@ pub(crate) struct Inline {
 
 pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     for name in &args.tag {
-        crate::opts::reference::parse(name)?;
+        reference::parse(name)?;
     }
     let output = args.output.as_deref().map(Output::parse);
     let output = output.transpose()?.unwrap_or(Output::Image);
@@ -89,7 +90,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let exported = solve(session, args, Inline::default(), output, shown).await?;
     let exported = |key: &str| exported.get(key).map_or("", String::as_str);
     if args.check {
-        terminal::write(exported("result.txt"))?;
+        crate::output::write(exported("result.txt"))?;
         return match exported("result.statuscode") {
             "0" => Ok(()),
             _ => Err(CliError::SAID),
@@ -97,14 +98,14 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     }
     let id = exported(IMAGE_ID);
     if shown == Progress::Quiet && !id.is_empty() {
-        terminal::line(id)?;
+        crate::output::line(id)?;
     }
     if let Some(path) = &args.iidfile {
         write(path, id)?;
     }
     let mut manifest = None;
     for name in args.tag.iter().filter(|_| args.push) {
-        let reference = crate::opts::reference::parse(name)?.with_default_tag();
+        let reference = reference::parse(name)?.with_default_tag();
         manifest =
             crate::image::push::push_one(session, &reference, shown == Progress::Quiet).await?;
     }

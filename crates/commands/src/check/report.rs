@@ -9,7 +9,7 @@ use super::plan::{
     Outcome::{self, Failed, Passed, Skipped, Unfinished},
     Probe, Site,
 };
-use crate::output::printable::one_line;
+use crate::engine::text::printable::one_line;
 
 const ALONE: &str = "the test needs a second node";
 const NO_INGRESS: &str = "the swarm has no ingress network";

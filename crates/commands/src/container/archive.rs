@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::find;
-use crate::{error::Result, image, opts::reference, output, session::Session};
+use crate::{engine::model::reference, error::Result, image, output, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {

@@ -6,8 +6,9 @@ use clap::Args;
 use serde_json::Value;
 use shoal_api_types::wire::{ThrottleDevice, WeightDevice};
 
-use crate::opts::{
-    Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list, uint,
+use crate::{
+    engine::text::number::uint,
+    opts::{Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list},
 };
 
 /// The flags of `run` and `create`.

@@ -25,9 +25,9 @@ use tokio_util::io::StreamReader;
 
 use super::{find, relay::Output};
 use crate::{
+    engine::text::human,
     error::{CliError, Result, lower_os},
-    output::{self, human},
-    platform,
+    output, platform,
     session::Session,
 };
 
@@ -392,7 +392,7 @@ impl Upload {
                 _ => Ok(Bytes::new()),
             }
         });
-        let reader = platform::async_reader(reader)?;
+        let reader = crate::engine::platform::async_reader(reader)?;
         Ok(reader.chain(StreamReader::new(last.boxed())))
     }
 }

@@ -13,9 +13,9 @@ use super::{
     terminal,
 };
 use crate::{
+    engine::model::reference::{self, Reference},
     error::{CliError, Result, USAGE},
     image,
-    opts::reference::{self, Reference},
     output::{self, progress::Board},
     session::Session,
 };

@@ -7,10 +7,7 @@ use shoal_api_types::{
     wire::{ContainerInspect, ContainerPhase, ContainerSummary, TaskState},
 };
 
-use crate::{
-    error::Result,
-    output::{self, human},
-};
+use crate::{engine::text::human, error::Result, output};
 
 /// Inspects a container, or the container of a task.
 pub(super) async fn inspect(api: &Client, name: &str) -> Result<ContainerInspect> {

@@ -5,12 +5,13 @@ use jiff::Timestamp;
 use shoal_api_types::wire::{ContainerSummary, PortSummary};
 
 use crate::{
-    error::Result,
-    opts::{
-        self,
-        reference::{self, Reference},
+    engine::{
+        model::reference::{self, Reference},
+        text::human,
     },
-    output::{Columns, Row, human, table},
+    error::Result,
+    opts,
+    output::{Columns, Row, table},
     session::Session,
     time::display_zone,
 };
@@ -221,7 +222,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn the_table_is_docker_s() {

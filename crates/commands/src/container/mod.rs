@@ -16,7 +16,7 @@ mod relay;
 mod request;
 mod run;
 mod show;
-mod signals;
+pub(crate) mod signals;
 mod start;
 mod stats;
 pub(crate) mod terminal;

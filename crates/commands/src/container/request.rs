@@ -13,6 +13,7 @@ use super::{
     networks::{Ports, endpoints},
 };
 use crate::{
+    engine::model::spec,
     opts::{
         BadValue, Device, Ulimit, Volume,
         isolation::{self, shared},
@@ -290,7 +291,7 @@ fn with_settings(host: HostConfig, flags: &ContainerFlags) -> Result<HostConfig>
 fn with_isolation(host: HostConfig, flags: &IsolationFlags) -> Result<HostConfig> {
     let security = isolation::security(&flags.security_opt)?;
     let capabilities = |names: &[String]| {
-        let names: BTreeSet<String> = names.iter().map(|name| list::capability(name)).collect();
+        let names: BTreeSet<String> = names.iter().map(|name| spec::capability(name)).collect();
         non_empty(&Vec::from_iter(names))
     };
     Ok(HostConfig {

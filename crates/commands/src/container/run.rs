@@ -5,6 +5,7 @@ use shoal_api_types::{client::ClientError, wire::docker_phrases};
 
 use super::{args::ContainerFlags, attached, create, relay::Relay, signals::Forwarding, terminal};
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     error_hints, output,
     session::Session,
@@ -83,7 +84,7 @@ fn wait_failed(id: &str, error: CliError) -> CliError {
     if !matches!(error, CliError::Client(ClientError::Lost(_))) {
         return error;
     }
-    let id = output::human::short_id(id);
+    let id = human::short_id(id);
     let hint = format!(
         "\nThe container is still running. Follow its output with: shoal logs --follow {id}"
     );

@@ -7,8 +7,9 @@ use shoal_api_types::wire::PortBinding;
 
 use super::find;
 use crate::{
+    engine::text::{human, printable, tabs},
     error::{CliError, Result},
-    output::{self, human, tabs},
+    output,
     session::Session,
 };
 
@@ -87,7 +88,7 @@ pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
         page.push('\n');
     }
     if output::is_terminal() {
-        return output::write(&*output::printable::lines(&tabs::align_with(&page, 0, 2)));
+        return output::write(&*printable::lines(&tabs::align_with(&page, 0, 2)));
     }
     output::write(tabs::align_with(&page, 20, 3))
 }

@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
-    output::human,
     platform::{self, Signal, SignalName as Name},
 };
 

@@ -18,9 +18,10 @@ use tokio_util::task::AbortOnDropHandle;
 use self::services::{RunningTask, Services};
 use super::find;
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     opts::TableFormat,
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     session::Session,
 };
 
@@ -373,6 +374,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::output::table;
 
     #[test]
     fn the_table_is_docker_s() {

@@ -2,90 +2,34 @@
 //!
 //! "A deployment" in `ARCHITECTURE.md` describes each step and its failures.
 
-mod adapt;
-mod addresses;
-pub(crate) mod adopt;
-pub(crate) mod after_migration;
-mod anonymous;
-mod build_recipe;
-mod carry;
 mod certificate_wait;
-mod completed;
-mod configs;
-mod defaults;
-pub(crate) mod differences;
-mod dormant;
-mod file_modes;
-mod forked;
-mod groups;
-pub(crate) mod hazards;
-mod history;
-mod host_paths;
-mod ignored;
-mod images;
-pub(crate) mod isolation;
-mod journal;
-mod labels;
-pub(crate) mod lease;
-mod migrations;
-mod notes;
-pub(crate) mod one_shot;
 pub(crate) mod page;
-pub(crate) mod paths;
-mod places;
-#[cfg(test)]
-mod plan_tests;
-mod platforms;
-mod prepare;
-mod preview;
-pub(crate) mod probe;
-mod program;
-mod provenance;
-mod proxies;
-mod pull_policy;
-mod queue;
-mod rehearsal;
-mod release;
-mod renames;
-mod restore;
-mod rollback;
-mod route_keys;
-pub(crate) mod safety;
-mod service_list;
 mod silence;
 #[cfg(test)]
-mod simulation;
-mod snapshots;
-mod subset;
-mod summary;
-mod survey;
-#[cfg(test)]
-mod tests;
-mod transaction;
-mod translate;
+pub(crate) mod tests;
 pub(crate) mod unattended;
-pub(crate) mod undeployed;
-mod undo;
-pub(crate) mod updates;
-mod upgraded;
 pub(crate) mod urls;
-pub(crate) mod variables;
-mod watch;
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use shoal_api_types::wire::{DataEntry, ProjectRestoreRequest};
+use shoal_api_types::wire::{DataEntry, NEVER_EXPIRES, ProjectRestoreRequest};
 
-use self::{
-    journal::Origin, restore::Restore, safety::Safety, summary::Summary, transaction::Transaction,
-    translate::Options,
-};
 use crate::{
+    engine::{
+        model::{
+            journal::Origin,
+            stack::{Stack, check_new_name},
+        },
+        ops::{deploy, images, restore, rollback::Restore},
+        plan::{rehearsal, safety::Safety, summary::Summary},
+        run::{lease, queue, submit::Submitter, transaction::Transaction},
+        translate::{builds, project::Options},
+    },
     error::{CliError, Result},
-    opts::Consent,
+    opts::{BadValue, Consent},
     output,
     session::Session,
-    stack::{compose, convert::Stack, deploy::check_new_name, expiry, point, submit::Submitter},
+    stack::compose,
 };
 
 #[derive(Debug, Args)]
@@ -101,7 +45,7 @@ pub(crate) struct DeployArgs {
     #[arg(long, value_name = "string")]
     pub(crate) env: Option<String>,
     /// Remove a new stack with its volumes this long after its last deployment, such as 3d; "never" ends that
-    #[arg(long, value_name = "duration", value_parser = expiry::parse, conflicts_with = "rollback")]
+    #[arg(long, value_name = "duration", value_parser = parse, conflicts_with = "rollback")]
     pub(crate) expires: Option<i64>,
     /// Wait this long for another deployment of the stack to end (15m without a value)
     #[arg(long, value_name = "duration", value_parser = crate::token::lifetime, num_args = 0..=1, default_missing_value = "15m")]
@@ -111,9 +55,9 @@ pub(crate) struct DeployArgs {
     no_cache: bool,
     /// Do not wait for certificates, and do not look up or request the URLs
     #[arg(long)]
-    no_check: bool,
+    pub(crate) no_check: bool,
     #[command(flatten)]
-    consent: Consent,
+    pub(crate) consent: Consent,
     /// Name of the stack (default: name in the Compose file, or else the name of its directory)
     #[arg(short, long, value_name = "string")]
     pub(crate) project_name: Option<String>,
@@ -122,10 +66,10 @@ pub(crate) struct DeployArgs {
     prune: bool,
     /// Look for newer versions of the images and base images in their registries
     #[arg(long)]
-    pull: bool,
+    pub(crate) pull: bool,
     /// Suppress progress output
     #[arg(short, long)]
-    quiet: bool,
+    pub(crate) quiet: bool,
     /// Return to the previous deployment, or to the deployment with this number
     #[arg(long, value_name = "int", conflicts_with_all = ["no_cache", "prune", "pull"])]
     #[expect(
@@ -148,12 +92,12 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     with_registry_auth: bool,
     #[command(flatten)]
-    safety: Safety,
+    pub(crate) safety: Safety,
     #[command(flatten)]
-    rehearsal: rehearsal::policy::RehearsalArgs,
+    pub(crate) rehearsal: rehearsal::RehearsalArgs,
     /// Give each renamed or newly named volume the data of the volume that it replaces
     #[arg(long, conflicts_with = "rollback")]
-    carry_data: bool,
+    pub(crate) carry_data: bool,
     /// With --rollback, keep the current values of variables and secrets
     #[arg(long, requires = "rollback")]
     keep_variables: bool,
@@ -165,10 +109,10 @@ pub(crate) struct DeployArgs {
     partial: bool,
     /// Also show internal labels and defaults in the plan
     #[arg(long)]
-    verbose: bool,
+    pub(crate) verbose: bool,
     /// Deploy only these services, with their migrations and missing dependencies
     #[arg(value_name = "SERVICE", conflicts_with_all = ["prune", "rollback"])]
-    services: Vec<String>,
+    pub(crate) services: Vec<String>,
 }
 
 impl DeployArgs {
@@ -176,9 +120,9 @@ impl DeployArgs {
         self.rollback.is_none() && !self.update_images
     }
 
-    fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         Options {
-            images: images::Options {
+            images: builds::Options {
                 no_cache: self.no_cache,
                 pull: self.pull,
                 quiet: self.quiet,
@@ -226,7 +170,7 @@ async fn run_in_turn(session: &Session, args: &DeployArgs) -> Result {
 async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     if args.reads_files() {
-        return release::run(session, args).boxed_local().await;
+        return deploy::run(session, args).boxed_local().await;
     }
     // Only the name is needed, so errors in the files are no obstacle.
     let name = match given {
@@ -237,9 +181,7 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
 
     let session = &session.for_stack(&name);
     let Some(number) = args.rollback else {
-        return updates::run_newest(session, args, &name)
-            .boxed_local()
-            .await;
+        return images::run_newest(session, args, &name).boxed_local().await;
     };
     roll_back(session, args, &Stack(&name), number)
         .boxed_local()
@@ -261,12 +203,12 @@ async fn roll_back(
             user: lease::local_user(),
             ..ProjectRestoreRequest::default()
         };
-        let options = point::Options {
+        let options = restore::Options {
             consent: args.consent,
             quiet: args.quiet,
-            timeout: point::DEFAULT_TIMEOUT,
+            timeout: restore::DEFAULT_TIMEOUT,
         };
-        return Box::pin(point::restore(api, stack, request, options)).await;
+        return Box::pin(restore::restore(api, stack, request, options)).await;
     }
 
     let restore = Box::pin(Restore::plan(api, stack, number, args.keep_variables)).await?;
@@ -298,7 +240,7 @@ async fn roll_back(
     apply(&transaction, args).await
 }
 
-async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
+pub(crate) async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
     let report = urls::Report {
         checks: !args.no_check,
         quiet: args.quiet,
@@ -306,7 +248,7 @@ async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
     transaction.run(Some(report)).boxed_local().await
 }
 
-fn submitter<'a>(session: &'a Session, options: &Options) -> Submitter<'a> {
+pub(crate) fn submitter<'a>(session: &'a Session, options: &Options) -> Submitter<'a> {
     Submitter {
         session,
         api: &session.api,
@@ -321,7 +263,7 @@ fn submitter<'a>(session: &'a Session, options: &Options) -> Submitter<'a> {
     }
 }
 
-enum Answer {
+pub(crate) enum Answer {
     Apply,
     /// The user only wanted to see the plan.
     Stop,
@@ -330,7 +272,7 @@ enum Answer {
 }
 
 /// Shows the plan, and asks what the flags leave open. Fails if the plan is refused.
-fn confirm(
+pub(crate) fn confirm(
     session: &Session,
     args: &DeployArgs,
     stack: &str,
@@ -367,4 +309,13 @@ fn confirm(
         confirmation.ask("Apply this plan?", "Nothing was deployed")?;
     }
     Ok(Answer::Apply)
+}
+
+/// Parses the value of `--expires` into the API's lifetime.
+pub(crate) fn parse(text: &str) -> Result<i64, BadValue> {
+    if text == "never" {
+        return Ok(NEVER_EXPIRES);
+    }
+    crate::token::lifetime(text)
+        .map_err(|_| BadValue::new("expected a duration such as 12h or 3d, or never"))
 }

@@ -14,19 +14,21 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    hazards::{self, View},
-    journal::Origin,
-    restore::Restore,
-    safety::Safety,
-    summary::Summary,
-};
 use crate::{
     config::Config,
+    engine::{
+        model::{changes, journal::Origin, stack::Stack},
+        ops::rollback::Restore,
+        plan::{
+            hazards::{self, view::View},
+            safety::Safety,
+            summary::Summary,
+        },
+        run::submit::Submitter,
+    },
     error::{CliError, Result},
     output,
     session::Session,
-    stack::{changes, convert::Stack, submit::Submitter},
 };
 
 const MAX_THREADS: u16 = 16;

@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::output::{self, printable::one_line};
+use crate::{engine::text::printable::one_line, output};
 
 /// A deployment that prints at least this often sends no additional request.
 const INTERVAL: Duration = Duration::from_secs(10);

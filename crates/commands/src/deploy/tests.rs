@@ -6,24 +6,30 @@ use shoal_api_types::{
     wire::{Route, RouterNode, Service, ServiceSpec},
 };
 
-use super::{
-    history::{History, Record},
-    probe::Answer,
-    *,
-};
+use super::{urls, *};
 use crate::{
+    engine::{
+        model::{
+            desired::Desired,
+            existing::{self, Existing},
+            history::{History, Record},
+            spec,
+        },
+        run::probe::Answer,
+        translate::{adapt, builds, defaults},
+    },
     json::typed,
-    stack::{compose::Loaded, desired::Desired, plan::Existing},
+    stack::compose::{self, Loaded},
 };
 
-const OPTIONS: images::Options = images::Options {
+const OPTIONS: builds::Options = builds::Options {
     no_cache: false,
     pull: false,
     quiet: false,
 };
 
 /// Loads a project from the directory `My Shop`. Its Compose file is the first of `files`.
-pub(super) fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
+pub(crate) fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("My Shop");
     for (name, text) in files {
@@ -37,7 +43,7 @@ pub(super) fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
     (root, loaded)
 }
 
-pub(super) fn desired(loaded: &mut Loaded) -> Desired {
+pub(crate) fn desired(loaded: &mut Loaded) -> Desired {
     Desired::of(loaded, &Stack("s")).unwrap()
 }
 
@@ -71,8 +77,8 @@ secrets: {token: {environment: FROM_FILE}}
         ("db/Dockerfile", "FROM scratch"),
     ]);
     assert_eq!(loaded.name, "myshop");
-    let builds = images::requests(&mut loaded, OPTIONS);
-    images::drop_build_secrets(&mut loaded);
+    let builds = builds::requests(&mut loaded, OPTIONS);
+    builds::drop_build_secrets(&mut loaded);
     let desired = desired(&mut loaded);
     let [db, web] = &builds[..] else {
         panic!("expected two builds");
@@ -136,7 +142,7 @@ fn all_errors_name_their_line_and_their_fix() {
 ";
     let (_root, mut loaded) = load(&[("compose.yaml", text)]);
     adapt::mounts(&mut loaded, None);
-    images::requests(&mut loaded, OPTIONS);
+    builds::requests(&mut loaded, OPTIONS);
     let error = loaded.report.check().unwrap_err().to_string();
     let expected = [
         (":2: services.a.build", "relative to the Compose file"),
@@ -174,16 +180,16 @@ networks: {old: }
         networks: typed(json!([{"Name": "s_old"}])),
         ..Existing::default()
     };
-    let plain = defaults::Cluster {
+    let plain = existing::Cluster {
         has_plain_traffic: true,
-        ..defaults::Cluster::default()
+        ..existing::Cluster::default()
     };
     let note = defaults::encryption_note(&desired, &existing, plain).unwrap();
     assert!(note.ends_with("no WireGuard: s_default"), "{note}");
 
-    let cluster = defaults::Cluster {
+    let cluster = existing::Cluster {
         can_encrypt: true,
-        ..defaults::Cluster::default()
+        ..existing::Cluster::default()
     };
     let applied = defaults::apply(&mut desired, &existing, cluster);
     assert!(applied.contains(&"traffic between nodes is encrypted: s_default".to_owned()));
@@ -326,7 +332,7 @@ fn a_service_that_is_never_restarted_is_a_migration_unless_it_serves() {
     let (_root, mut loaded) = load(&[("compose.yaml", text)]);
     let desired = desired(&mut loaded);
     let names = ["s_migrate", "s_job", "s_routed", "s_published", "s_worker"];
-    let once = names.map(|name| defaults::runs_once(spec(&desired, name)));
+    let once = names.map(|name| spec::runs_once(spec(&desired, name)));
     assert_eq!(once, [true, true, false, false, false]);
 }
 

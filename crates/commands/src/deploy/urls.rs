@@ -15,17 +15,21 @@ use shoal_api_types::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    certificate_wait::{Action, CertificateWait},
-    probe::{self, Answer, Request},
-};
+use super::certificate_wait::{Action, CertificateWait};
 use crate::{
+    engine::{
+        model::{changes::port_scope, desired::Desired, stack::Stack},
+        run::{
+            probe::{self, Answer, Request},
+            ready::is_broken,
+            retry::retry,
+        },
+    },
     error::{CliError, Result, lower_os},
     output::{
         self,
         progress::{Board, POLL},
     },
-    stack::{changes::port_scope, convert::Stack, desired::Desired, retry::retry},
 };
 
 /// The timeout for the first certificate of a host.
@@ -38,7 +42,7 @@ const ATTEMPTS: usize = 3;
 const ROUTER_ATTEMPTS: usize = 15;
 
 /// Returns a plan line with the current addresses of each routed host.
-pub(super) async fn dns(desired: &Desired) -> Vec<String> {
+pub(crate) async fn dns(desired: &Desired) -> Vec<String> {
     let specs = desired.services.iter().map(|service| &service.spec);
     let routes = specs.flat_map(|spec| options::routes(&spec.labels).unwrap_or_default());
     let hosts: BTreeSet<String> = routes.map(|route| route.host).collect();
@@ -53,7 +57,7 @@ pub(super) async fn dns(desired: &Desired) -> Vec<String> {
 }
 
 /// The services and routes of a stack.
-pub(super) struct Addresses {
+pub(crate) struct Addresses {
     services: Vec<Service>,
     routes: Vec<Route>,
     /// `None` if it could not be read. A stack without routes does not need it.
@@ -63,7 +67,7 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
+    pub(crate) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
         let (services, routes, router, problems) = tokio::join!(
             api.services(&stack.filters(), false),
             read_routes(api, stack),
@@ -85,7 +89,7 @@ impl Addresses {
 
 /// The end of a deployment's output: its published ports and its URLs.
 #[derive(Clone, Copy)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// Wait for certificates, and fail if a URL does not work.
     pub(super) checks: bool,
     pub(super) quiet: bool,
@@ -93,7 +97,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Starts from `known`, and reads the addresses again after a transient error.
-    pub(super) async fn print(
+    pub(crate) async fn print(
         self,
         api: &Client,
         stack: &Stack<'_>,
@@ -317,11 +321,6 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
             route.service, route.host, route.port
         )
     })
-}
-
-/// A service that was scaled to zero is not expected to answer.
-pub(crate) fn is_broken(route: &Route) -> bool {
-    route.state == RouteState::Waiting && (route.desired_tasks > 0 || route.port == 0)
 }
 
 pub(crate) fn summary(route: &Route) -> String {

@@ -4,9 +4,10 @@ use clap::Args;
 use jiff::Timestamp;
 
 use crate::{
+    engine::text::human,
     error::Result,
     opts::TableFormat,
-    output::{Columns, Row, human, table},
+    output::{Columns, Row, table},
     session::Session,
     time::display_zone,
 };

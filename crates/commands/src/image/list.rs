@@ -5,9 +5,10 @@ use jiff::Timestamp;
 use shoal_api_types::wire::ImageSummary;
 
 use crate::{
+    engine::{model::reference::Reference, text::human},
     error::Result,
-    opts::{self, reference::Reference},
-    output::{Columns, Row, human, table},
+    opts,
+    output::{Columns, Row, table},
     session::Session,
     time::display_zone,
 };
@@ -164,6 +165,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::output::table;
 
     #[test]
     fn an_image_has_a_line_for_each_name() {

@@ -3,8 +3,8 @@
 use clap::Args;
 
 use crate::{
+    engine::model::reference::{Reference, parse},
     error::{CliError, Result},
-    opts::reference::{Reference, parse},
     output::{
         self,
         progress::{self, Board},

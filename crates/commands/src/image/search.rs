@@ -3,9 +3,10 @@
 use clap::Args;
 
 use crate::{
+    engine::text::human,
     error::Result,
     opts::{self, Filter, TableFormat},
-    output::{Columns, Row, human, table},
+    output::{Columns, Row, table},
     session::Session,
 };
 

@@ -20,12 +20,16 @@ use super::{
     target::Target,
 };
 use crate::{
-    deploy::hazards::{Hazard, Kind},
+    engine::{
+        model::{
+            hazard::{Hazard, Kind},
+            spec,
+            stack::NAMESPACE,
+        },
+        text::human,
+    },
     error::{CliError, Result},
     json::text,
-    names::NAMESPACE,
-    output::human,
-    stack::changes,
 };
 
 /// Describes the project as a deployment. It replaces the services that an earlier run has staged.
@@ -68,7 +72,7 @@ pub(super) async fn objections(
             .services
             .iter()
             .filter(|other| other.spec.name == used.service);
-        let mut mounts = specs.flat_map(|service| changes::mounts(&service.spec));
+        let mut mounts = specs.flat_map(|service| spec::mounts(&service.spec));
         let is_created = mounts.any(|mount| {
             mount.source == used.path
                 && mount.bind_options.iter().any(|bind| bind.create_mountpoint)
@@ -98,7 +102,7 @@ pub(super) async fn objections(
 /// Finds the mounts that keep referring to Docker, on a server that also is a node.
 pub(super) fn docker_mounts(survey: &Survey, spec: &ServiceSpec) -> Vec<Hazard> {
     let (name, root) = (&spec.name, text(&survey.info, "/DockerRootDir"));
-    let binds = changes::mounts(spec)
+    let binds = spec::mounts(spec)
         .iter()
         .filter(|mount| mount.kind == "bind");
     let hazards = binds.filter_map(|mount| {

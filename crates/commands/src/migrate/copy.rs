@@ -31,8 +31,9 @@ use super::{
     target::Target,
 };
 use crate::{
+    engine::text::{human, printable},
     error::{CliError, Result},
-    output::{self, human, printable},
+    output,
 };
 
 /// After a longer pass, enough may have changed to make another one worthwhile.

@@ -13,13 +13,15 @@ use super::{
     storage::Storage,
 };
 use crate::{
-    json::text,
-    output::printable,
-    stack::{
-        changes,
-        migrated::record::{Record, log_digest},
-        variables::{Uses, uses::key_of},
+    engine::{
+        model::{
+            spec,
+            variables::{Uses, uses::key_of},
+        },
+        text::printable,
+        translate::migration_record::{Record, log_digest},
     },
+    json::text,
 };
 
 #[derive(Default, Serialize, Deserialize)]
@@ -102,7 +104,7 @@ pub(super) fn apply(project: &mut Project, storage: &mut Storage<'_>) {
             .name
             .strip_prefix(&format!("{name}_"))
             .and_then(|key| definition.services.get(key));
-        let volumes = changes::mounts(spec)
+        let volumes = spec::mounts(spec)
             .iter()
             .filter(|mount| mount.kind == "volume");
         let declared = project

@@ -23,13 +23,11 @@ use super::{
     protocol::{Reply, Request},
 };
 use crate::{
+    engine::text::{printable, shell::quote},
     error::{CliError, Result},
     node::add::program::Program,
-    output::{self, printable},
-    remote::{
-        address::SshAddress,
-        ssh::{Ssh, quote},
-    },
+    output,
+    remote::{address::SshAddress, ssh::Ssh},
 };
 
 /// Unlike `/tmp`, only root can write here, and it is not mounted `noexec`.

@@ -18,10 +18,10 @@ use super::{
     target::Target,
 };
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     json::text,
-    output::{self, human},
-    service,
+    output, service,
 };
 
 /// Pins the image of each service.

@@ -14,7 +14,10 @@ use super::{
     storage::Storage,
 };
 use crate::{
-    deploy::{differences::has_template, hazards::Kind, isolation::UNAPPLIED},
+    engine::{
+        model::hazard::Kind, plan::differences::has_template,
+        translate::isolation::facts::UNAPPLIED,
+    },
     json::text,
 };
 

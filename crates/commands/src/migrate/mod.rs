@@ -44,14 +44,10 @@ use self::{
     target::Target,
 };
 use crate::{
-    deploy::{
-        adopt,
-        hazards::Hazard,
-        safety::{Safety, hazard_id},
-    },
+    engine::{model::hazard::Hazard, ops::adopt, plan::safety::Safety, text::printable},
     error::{CliError, Result},
-    opts::Consent,
-    output::{self, printable},
+    opts::{Consent, consent::hazard_id},
+    output,
     remote::address::SshAddress,
     session::Session,
 };

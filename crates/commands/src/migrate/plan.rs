@@ -23,11 +23,18 @@ use super::{
     target::Target,
 };
 use crate::{
-    deploy::{adopt, hazards::Hazard, safety},
+    engine::{
+        model::{
+            hazard::Hazard,
+            stack::{NAMESPACE, check_new_name},
+        },
+        ops::adopt,
+        plan::safety,
+        text::human,
+        translate::migrated::labels::HELD_LABEL,
+    },
     error::{CliError, Result},
-    names::NAMESPACE,
-    output::human,
-    stack::{compose::Condition, deploy::check_new_name, migrated::HELD_LABEL},
+    stack::compose::Condition,
 };
 
 #[derive(Default)]

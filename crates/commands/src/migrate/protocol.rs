@@ -10,7 +10,7 @@ use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
 
 use super::{definition::Definition, exposure::Firewall, phase::State};
-use crate::{json::text, names::NAMESPACE};
+use crate::{engine::model::stack::NAMESPACE, json::text};
 
 pub(super) const MAX_SECRET_BYTES: u64 = 500 << 10;
 pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";

@@ -11,13 +11,17 @@ use super::protocol::{
     label, name_of, project_of,
 };
 use crate::{
-    deploy::{
-        hazards::{Hazard, Kind},
-        paths::{data_volume, is_data_file},
+    engine::{
+        model::{
+            hazard::{Hazard, Kind},
+            stack::NAMESPACE,
+        },
+        translate::{
+            migrated::labels::{FROM_LABEL, OWN_LABEL},
+            paths::{data_volume, is_data_file},
+        },
     },
     json::text,
-    names::NAMESPACE,
-    stack::migrated::{FROM_LABEL, OWN_LABEL},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -354,7 +358,7 @@ impl<'a> Storage<'a> {
             !parents.contains(path) && ignored.iter().all(|other| below(path, other).is_none())
         });
         let mut files: Vec<&str> = files.collect();
-        super::losses::of_files(self, service, container, &files);
+        crate::migrate::losses::of_files(self, service, container, &files);
         files.sort_by_key(|path| (path.matches('/').count(), *path));
 
         if !files.is_empty() {
@@ -383,7 +387,7 @@ impl<'a> Storage<'a> {
             .iter()
             .filter(|node| node["ID"] != survey.node_id())
         {
-            self.is_left(super::nodes::hostname(node));
+            self.is_left(crate::migrate::nodes::hostname(node));
             self.is_left(text(node, "/ID"));
         }
         for name in self.leave.iter().filter(|name| !self.left.contains(*name)) {

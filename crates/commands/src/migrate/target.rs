@@ -22,12 +22,16 @@ use super::{
     variables,
 };
 use crate::{
+    engine::{
+        model::{stack::Stack, step::Submission},
+        run::retry::retry,
+        translate::migrated::labels::HELD_LABEL,
+    },
     error::{CliError, Result},
     json::text,
     node::set_label,
     output, service,
     session::Session,
-    stack::{convert::Stack, migrated::HELD_LABEL, retry::retry, step::Submission},
 };
 
 /// After this time, a service starts although its dependency is not healthy.

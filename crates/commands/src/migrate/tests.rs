@@ -10,7 +10,13 @@ use super::{
     storage::Storage,
     swarm, target,
 };
-use crate::stack::{self, convert::Stack, desired::Desired};
+use crate::{
+    engine::{
+        model::{desired::Desired, existing, spec, stack::Stack},
+        translate::migrated,
+    },
+    stack,
+};
 
 fn container(service: &str, is_running: bool, mounts: Value) -> Value {
     json!({
@@ -62,7 +68,7 @@ fn nested_paths_share_the_volume_that_deploy_expects() {
 
     assert_eq!((copies, problems.as_str()), (1, ""));
     for (service, (subpath, replicas)) in desired.services.iter().zip([("db", 1), ("", 0)]) {
-        let mount = &stack::changes::mounts(&service.spec)[0];
+        let mount = &spec::mounts(&service.spec)[0];
         assert_eq!(mount.source, "shop_data-c2bbd0a0");
         assert_eq!(mount.volume_options.as_ref().unwrap().subpath, subpath);
         assert_eq!(service.spec.mode.replicas(), Some(replicas));
@@ -118,7 +124,7 @@ fn mounts_of_dockers_socket_and_data_are_hazards() {
         let spec =
             crate::json::typed(json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}));
         assert_eq!(
-            super::checks::docker_mounts(&survey, &spec).len(),
+            crate::migrate::checks::docker_mounts(&survey, &spec).len(),
             count,
             "{path}"
         );
@@ -177,23 +183,25 @@ fn a_copied_bind_volume_stays_ordinary_in_later_deployments() {
         .volumes
         .push(json!({"Name": "media", "Driver": "local", "Labels": labels, "Options": options}));
     let mut desired = convert(&survey, &[]).0;
-    let existing = stack::plan::Existing {
+    let existing = existing::Existing {
         services: crate::json::typed(json!([{"Spec": desired.services[0].spec}])),
         ..Default::default()
     };
 
     let mount = &mut desired.services[0].spec.container_mut().mounts[0];
     mount.volume_options.as_mut().unwrap().driver_config = Some(Default::default());
-    stack::migrated::keep_volumes(&mut desired, &existing);
+    migrated::keep_volumes(&mut desired, &existing);
     assert_eq!(
-        stack::changes::mounts(&desired.services[0].spec),
-        stack::changes::mounts(&existing.services[0].spec)
+        spec::mounts(&desired.services[0].spec),
+        spec::mounts(&existing.services[0].spec)
     );
 }
 
 #[test]
 fn a_second_copy_in_docker_is_told_from_a_missing_stack() {
-    let check = |in_docker, in_cluster| super::check_migrated("shop", "old", in_docker, in_cluster);
+    let check = |in_docker, in_cluster| {
+        crate::migrate::check_migrated("shop", "old", in_docker, in_cluster)
+    };
     check(false, true).unwrap();
     for (runs, advice) in [(true, "compose -p shop stop"), (false, "is missing")] {
         assert!(check(runs, runs).unwrap_err().to_string().contains(advice));

@@ -25,9 +25,9 @@ use super::{
     target::{Target, is_usable},
 };
 use crate::{
+    engine::text::printable,
     error::{CliError, Result},
-    output::{self, printable},
-    service,
+    output, service,
 };
 
 /// No image has this program, so a task ends after all other steps of its start.

@@ -11,9 +11,9 @@ use super::{
     variables,
 };
 use crate::{
+    engine::run::stopped::wait_until_ended,
     error::{CliError, Result},
     output,
-    stack::wait_until_ended,
 };
 
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
@@ -52,7 +52,7 @@ pub(super) async fn run(
     }
 
     let committed: Vec<String> = entries.iter().map(|entry| entry.project.clone()).collect();
-    let job = super::trial::job_name(&target.origin);
+    let job = crate::migrate::trial::job_name(&target.origin);
     let mut services = Vec::from_iter(api.service(&job, false).await.ok());
     for name in &args.projects {
         let all = target.services(name).await?.into_iter();

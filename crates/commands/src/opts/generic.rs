@@ -6,6 +6,7 @@ use shoal_api_types::wire;
 use shoal_types::spec::GenericResource;
 
 use super::BadValue;
+use crate::engine::model::spec::discrete;
 
 /// Checks the form of one flag.
 pub(crate) fn entry(text: &str) -> Result<String, BadValue> {
@@ -57,14 +58,6 @@ pub(crate) fn resources(entries: &[String]) -> Result<Vec<wire::GenericResource>
         resources.push(discrete(kind, count));
     }
     Ok(resources)
-}
-
-pub(crate) fn discrete(kind: &str, value: i64) -> wire::GenericResource {
-    let kind = kind.to_owned();
-    wire::GenericResource {
-        named: None,
-        discrete: Some(wire::DiscreteResource { kind, value }),
-    }
 }
 
 /// Parses `--node-generic-resource`: either `KIND=COUNT` once, or `KIND=NAME` for each resource of a kind.

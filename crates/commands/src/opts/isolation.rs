@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::BadValue;
-use crate::{error::lower_os, error_hints::SECURITY_OPTION};
+use crate::{engine::error::hints::SECURITY_OPTION, error::lower_os};
 
 /// The combined `--security-opt` flags of a command.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -94,7 +94,7 @@ mod tests {
         assert!(security.has_system_paths);
         let expected = ["seccomp={\"a\":1}", "label:disable", "no-new-privileges"];
         assert_eq!(security.options, expected);
-        assert!(super::security(&options(&["foo"])).is_err());
+        assert!(crate::opts::isolation::security(&options(&["foo"])).is_err());
     }
 
     #[test]

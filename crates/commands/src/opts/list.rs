@@ -1,15 +1,11 @@
 //! Repeatable flags: labels, environment variables, hosts, domains and capabilities.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
-
-pub(crate) use shoal_compose::syntax::without_brackets;
+use std::{collections::BTreeMap, path::Path};
 
 use super::BadValue;
-use crate::error_hints::EXTRA_HOST;
-use crate::input_files;
+use crate::{engine::error::hints::EXTRA_HOST, input_files};
+
+pub(crate) use shoal_compose::syntax::without_brackets;
 
 /// Checks `KEY[=VALUE]` of a label.
 pub(crate) fn label(text: &str) -> Result<String, BadValue> {
@@ -71,12 +67,6 @@ pub(crate) fn extra_host(text: &str) -> Result<String, BadValue> {
         )));
     }
     Ok(format!("{host}:{bare}"))
-}
-
-/// Converts `HOST:IP` entries to the `/etc/hosts` format that service specs use.
-pub(crate) fn hosts_lines(entries: &[String]) -> Vec<String> {
-    let pairs = entries.iter().filter_map(|entry| entry.split_once(':'));
-    pairs.map(|(host, ip)| format!("{ip} {host}")).collect()
 }
 
 /// Checks a nameserver's address.
@@ -256,37 +246,10 @@ pub(crate) fn env_files(paths: &[std::path::PathBuf]) -> Result<Vec<String>, Bad
     Ok(files?.concat())
 }
 
-/// Normalizes a capability to `ALL` or `CAP_NAME`.
-pub fn capability(text: &str) -> String {
-    let upper = text.trim().to_uppercase();
-    if upper == "ALL" || upper == "RESET" || upper.starts_with("CAP_") {
-        upper
-    } else {
-        format!("CAP_{upper}")
-    }
-}
-
-/// Reduces a set of capabilities that contains `ALL` to only that.
-pub(crate) fn collapse_all(mut capabilities: BTreeSet<String>) -> BTreeSet<String> {
-    if capabilities.contains("ALL") {
-        capabilities.retain(|capability| capability == "ALL");
-    }
-    capabilities
-}
-
-/// Returns the sorted capabilities to add and to drop. Adding wins, and `ALL` replaces all others.
-pub(crate) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
-    let set = |texts: &[String]| collapse_all(texts.iter().map(|text| capability(text)).collect());
-    let (add, drop) = (set(add), set(drop));
-    let dropped = drop.difference(&add).filter(|cap| *cap != "RESET").cloned();
-    let dropped = dropped.collect();
-    let added = add.into_iter().filter(|cap| cap != "RESET").collect();
-    (added, dropped)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::model::spec::{capabilities, hosts_lines};
 
     #[test]
     fn entries_are_checked_with_docker_messages() {

@@ -1,8 +1,7 @@
 //! Parsers for flag values. Each one returns the validated value, or Docker's error message.
 
-mod consent;
+pub(crate) mod consent;
 pub(crate) mod device;
-pub(crate) mod file_reference;
 pub(crate) mod filter;
 pub(crate) mod format;
 pub mod generic;
@@ -10,27 +9,28 @@ pub(crate) mod isolation;
 pub mod list;
 pub(crate) mod mount;
 pub(crate) mod network;
-pub(crate) mod reference;
 pub(crate) mod restart;
-pub(crate) mod route;
 pub(crate) mod ulimit;
 pub(crate) mod volume;
 
 pub use shoal_compose::syntax::BadValue;
 use shoal_compose::syntax::split_sign;
+
+use crate::engine::text::number::{TOO_LARGE, digits};
+
 pub(crate) use shoal_compose::syntax::{csv, duration, port, shell_words, size};
 
+pub(crate) use crate::engine::model::file_reference::FileReference;
+pub(crate) use crate::engine::model::route::RouteOption;
 pub(crate) use consent::{Confirmation, Consent, Preview};
 pub(crate) use device::Device;
 pub use duration::GoDuration;
 pub(crate) use duration::PositiveDuration;
-pub(crate) use file_reference::FileReference;
 pub(crate) use filter::{Filter, filters};
 pub(crate) use format::{ListArgs, ObjectFormat, TableFormat};
 pub(crate) use mount::Mount;
 pub(crate) use network::NetworkAttachment;
 pub(crate) use port::Ports;
-pub(crate) use route::RouteOption;
 pub(crate) use shell_words::ShellWords;
 pub use size::Bytes;
 pub(crate) use size::NanoCpus;
@@ -44,28 +44,7 @@ pub(crate) fn assign<T>(field: &mut T, flag: Option<impl Into<T>>) {
     }
 }
 
-const NO_UINT: &str = "must be a non-negative integer";
 const NO_INT: &str = "must be a whole number";
-const TOO_LARGE: &str = "is too large";
-
-/// Splits an unsigned number in Go's notation into its digits and their radix.
-fn digits(text: &str) -> Option<(&str, u32)> {
-    let (digits, radix) = match text.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (&text[2..], 16),
-        [b'0', b'b' | b'B', ..] => (&text[2..], 2),
-        [b'0', b'o' | b'O', ..] => (&text[2..], 8),
-        [b'0', _, ..] => (&text[1..], 8),
-        _ => (text, 10),
-    };
-    let is_number = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
-    is_number.then_some((digits, radix))
-}
-
-/// Unsigned number in Go's notation with base prefixes (`strconv.ParseUint(s, 0, 64)`).
-pub(crate) fn uint(text: &str) -> Result<u64, BadValue> {
-    let (digits, radix) = digits(text).ok_or_else(|| BadValue::new(NO_UINT))?;
-    u64::from_str_radix(digits, radix).map_err(|_| BadValue::new(TOO_LARGE))
-}
 
 /// Signed number in Go's notation (`strconv.ParseInt(s, 0, 64)`).
 pub(crate) fn int(text: &str) -> Result<i64, BadValue> {
@@ -93,6 +72,7 @@ pub fn boolean(text: &str) -> Result<bool, BadValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::text::number::uint;
 
     #[test]
     fn numbers_take_go_prefixes() {

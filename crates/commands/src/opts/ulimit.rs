@@ -5,7 +5,7 @@ use std::str::FromStr;
 use shoal_api_types::wire;
 
 use super::BadValue;
-use crate::error_hints::ULIMIT;
+use crate::engine::error::hints::ULIMIT;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ulimit {

@@ -1,6 +1,6 @@
 //! Fits a table into a narrow terminal, dropping the least important content first.
 
-use super::{
+use crate::engine::text::{
     human::ellipsis,
     tabs::{align, align_with, width},
 };

@@ -2,13 +2,10 @@
 
 pub(crate) mod advice;
 pub(crate) mod fit;
-pub(crate) mod human;
 pub(crate) mod indent;
-pub(crate) mod printable;
 pub(crate) mod progress;
 pub(crate) mod secret;
 pub(crate) mod table;
-pub mod tabs;
 
 use std::{
     cell::Cell,
@@ -16,7 +13,10 @@ use std::{
     process::ExitCode,
 };
 
-use crate::error::{CliError, Result};
+use crate::{
+    engine::text::{human, printable},
+    error::{CliError, Result},
+};
 
 pub(crate) use table::{Columns, Row};
 

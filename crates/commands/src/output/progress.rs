@@ -1,12 +1,12 @@
 //! Progress lines. A terminal redraws them in place; other outputs get one line per change.
 
+use futures_util::TryStreamExt as _;
 use std::{
     collections::HashMap,
     io::{self, IsTerminal},
     time::Duration,
 };
 
-use futures_util::TryStreamExt;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 use shoal_api_types::{
@@ -14,17 +14,10 @@ use shoal_api_types::{
     wire::Progress,
 };
 
-use super::human;
-use crate::error::{CliError, Result, own_commands};
-
-/// The progress of one line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fraction {
-    pub(crate) current: u64,
-    pub(crate) total: u64,
-    /// Whether to show the two numbers as sizes after the bar.
-    pub(crate) counts: bool,
-}
+use crate::{
+    engine::{model::event::Fraction, text::human},
+    error::{CliError, Result, own_commands},
+};
 
 /// Named progress lines, in the order in which they first appeared.
 pub(crate) struct Board {
@@ -37,7 +30,7 @@ pub(crate) struct Board {
 
 impl Board {
     pub(crate) fn new(quiet: bool) -> Self {
-        let target = super::is_terminal().then(ProgressDrawTarget::stdout);
+        let target = crate::output::is_terminal().then(ProgressDrawTarget::stdout);
         Self::on(target, quiet, false)
     }
 
@@ -61,10 +54,10 @@ impl Board {
 
     fn line(&self, text: &str) -> Result {
         if self.on_stderr {
-            super::note(text);
+            crate::output::note(text);
             Ok(())
         } else {
-            super::line(text)
+            crate::output::line(text)
         }
     }
 
@@ -90,7 +83,12 @@ impl Board {
             bar.tick();
             bar
         });
-        bar.set_message(drawn(name, text, fraction, super::columns().unwrap_or(80)));
+        bar.set_message(drawn(
+            name,
+            text,
+            fraction,
+            crate::output::columns().unwrap_or(80),
+        ));
         bar.tick();
         Ok(())
     }

@@ -4,8 +4,9 @@ use std::fmt::Display;
 
 use serde_json::{Map, Value};
 
-use super::{fit, printable, tabs};
+use super::fit;
 use crate::{
+    engine::text::{printable, tabs},
     error::Result,
     template::{Scope, Template, TemplateError},
 };
@@ -170,7 +171,13 @@ fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(
 
 /// Prints a list. The default table is shortened to fit the terminal.
 pub(crate) fn print(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result {
-    write(&fitted(format, quiet, columns, rows, super::columns())?)
+    write(&fitted(
+        format,
+        quiet,
+        columns,
+        rows,
+        crate::output::columns(),
+    )?)
 }
 
 /// Like [`print`], but does not shorten anything if `no_trunc` is set.
@@ -181,17 +188,17 @@ pub(crate) fn print_whole(
     columns: &Columns,
     rows: &[Row],
 ) -> Result {
-    match super::columns().filter(|_| no_trunc && format.is_empty() && !quiet) {
+    match crate::output::columns().filter(|_| no_trunc && format.is_empty() && !quiet) {
         Some(most) => write(&fit::whole(&cells(format, quiet, columns, rows)?.0, most)),
         None => print(format, quiet, columns, rows),
     }
 }
 
 fn write(text: &str) -> Result {
-    if super::is_terminal() {
-        super::write(printable::lines(text).as_bytes())
+    if crate::output::is_terminal() {
+        crate::output::write(printable::lines(text).as_bytes())
     } else {
-        super::write(text)
+        crate::output::write(text)
     }
 }
 

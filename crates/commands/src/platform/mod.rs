@@ -1,7 +1,6 @@
 //! The calls that differ between operating systems. The client also builds for macOS and Windows, so no other module of this
 //! crate uses `nix`, `rustix` or `std::os` outside its tests.
 
-mod file_info;
 #[cfg(target_os = "linux")]
 mod splice;
 #[cfg(unix)]
@@ -9,11 +8,8 @@ mod unix;
 #[cfg(windows)]
 mod windows;
 
-pub(crate) use file_info::FileInfo;
 #[cfg(target_os = "linux")]
 pub(crate) use splice::{enlarge_pipe, splice_stdio};
-#[cfg(unix)]
-pub use unix::rootless_exec_root;
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

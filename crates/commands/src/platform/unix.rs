@@ -3,7 +3,7 @@
 use std::{
     ffi::{OsStr, OsString},
     fs::{self, DirBuilder, File, Metadata},
-    io::{self, PipeReader, PipeWriter},
+    io::{self, PipeWriter},
     os::{
         fd::AsFd,
         unix::{
@@ -14,17 +14,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(crate) use nix::sys::signal::Signal as SignalName;
-pub(crate) use rustix::termios::Termios as TerminalMode;
 use rustix::termios::{self, OptionalActions};
-pub(crate) use tokio::signal::unix::Signal;
 use tokio::{
     net::unix::pipe,
     process::Command,
     signal::unix::{SignalKind, signal},
 };
 
-use super::file_info::FileInfo;
+pub(crate) use nix::sys::signal::Signal as SignalName;
+pub(crate) use rustix::termios::Termios as TerminalMode;
+pub(crate) use tokio::signal::unix::Signal;
 
 /// The signals to forward to a container. SIGWINCH is excluded: a terminal is resized separately, and some servers treat it as a request to
 /// exit.
@@ -85,10 +84,6 @@ pub(crate) fn duplicate(stream: impl AsFd) -> io::Result<tokio::fs::File> {
     Ok(File::from(stream.as_fd().try_clone_to_owned()?).into())
 }
 
-pub(crate) fn async_reader(reader: PipeReader) -> io::Result<pipe::Receiver> {
-    pipe::Receiver::from_owned_fd(reader.into())
-}
-
 pub(crate) fn async_writer(writer: PipeWriter) -> io::Result<pipe::Sender> {
     pipe::Sender::from_owned_fd(writer.into())
 }
@@ -107,20 +102,6 @@ pub(crate) fn path_to_bytes(path: PathBuf) -> Vec<u8> {
     path.into_os_string().into_vec()
 }
 
-pub(crate) fn file_info(metadata: &Metadata) -> FileInfo {
-    FileInfo {
-        mode: metadata.mode(),
-        id: metadata.ino(),
-        modified: (metadata.mtime(), metadata.mtime_nsec()),
-        changed: (metadata.ctime(), metadata.ctime_nsec()),
-    }
-}
-
-/// Returns the IDs of a file's user and group.
-pub(crate) fn file_owner(metadata: &Metadata) -> (u32, u32) {
-    (metadata.uid(), metadata.gid())
-}
-
 /// Returns the device and inode of a file that has more than one name.
 pub(crate) fn hard_link_id(metadata: &Metadata) -> Option<(u64, u64)> {
     (metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))
@@ -128,12 +109,6 @@ pub(crate) fn hard_link_id(metadata: &Metadata) -> Option<(u64, u64)> {
 
 pub(crate) fn is_socket(metadata: &Metadata) -> bool {
     metadata.file_type().is_socket()
-}
-
-/// Opens a file for reading. It neither follows a symbolic link nor waits for the writer of a pipe.
-pub(crate) fn open_regular_file(path: &Path) -> io::Result<File> {
-    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
-    File::options().read(true).custom_flags(flags).open(path)
 }
 
 pub(crate) fn home_directory() -> Option<PathBuf> {
@@ -149,16 +124,6 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
 pub(crate) fn create_private_file(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.write(true).create_new(true).mode(0o600).open(path)
-}
-
-/// Returns the default exec root of this user's rootless daemon, or `None` for root.
-pub fn rootless_exec_root() -> Option<PathBuf> {
-    let user = rustix::process::geteuid();
-    let directory = std::env::var_os("XDG_RUNTIME_DIR")
-        .map(PathBuf::from)
-        .filter(|path| path.is_absolute())
-        .unwrap_or_else(|| format!("/run/user/{}", user.as_raw()).into());
-    (!user.is_root()).then(|| directory.join("shoal"))
 }
 
 /// Returns a private directory for SSH control sockets. It ignores `$TMPDIR`, because a socket's path is limited to 104 bytes.

@@ -8,26 +8,19 @@
 use std::{
     ffi::OsString,
     fs::{self, File, Metadata},
-    io::{self, PipeReader, PipeWriter},
-    os::windows::{
-        fs::MetadataExt,
-        io::{AsHandle, AsRawHandle, OwnedHandle, RawHandle},
-    },
+    io::{self, PipeWriter},
+    os::windows::io::{AsHandle, AsRawHandle, OwnedHandle, RawHandle},
     path::{Path, PathBuf},
 };
 
 use tokio::process::Command;
-pub(crate) use tokio::signal::windows::CtrlC as Signal;
 
-use super::file_info::FileInfo;
+pub(crate) use tokio::signal::windows::CtrlC as Signal;
 
 const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
 /// `ENABLE_PROCESSED_INPUT`, `ENABLE_LINE_INPUT` and `ENABLE_ECHO_INPUT`.
 const COOKED_INPUT: u32 = 0x7;
 const ENABLE_VIRTUAL_TERMINAL_INPUT: u32 = 0x200;
-/// File times count units of 100 ns since 1601.
-const TICKS_PER_SECOND: i64 = 10_000_000;
-const SECONDS_BEFORE_1970: i64 = 11_644_473_600;
 
 #[expect(unsafe_code, reason = "the standard library has no console API")]
 #[link(name = "kernel32")]
@@ -104,10 +97,6 @@ pub(crate) fn duplicate(stream: impl AsHandle) -> io::Result<tokio::fs::File> {
     Ok(File::from(stream.as_handle().try_clone_to_owned()?).into())
 }
 
-pub(crate) fn async_reader(reader: PipeReader) -> io::Result<tokio::fs::File> {
-    Ok(File::from(OwnedHandle::from(reader)).into())
-}
-
 pub(crate) fn async_writer(writer: PipeWriter) -> io::Result<tokio::fs::File> {
     Ok(File::from(OwnedHandle::from(writer)).into())
 }
@@ -124,40 +113,12 @@ pub(crate) fn path_to_bytes(path: PathBuf) -> Vec<u8> {
     path.to_string_lossy().replace('\\', "/").into_bytes()
 }
 
-/// Windows has no permission to execute, so every file gets it, as with Docker.
-pub(crate) fn file_info(metadata: &Metadata) -> FileInfo {
-    let kind = if metadata.is_symlink() {
-        0o120_000
-    } else if metadata.is_dir() {
-        0o040_000
-    } else {
-        0o100_000
-    };
-    let ticks = i64::try_from(metadata.last_write_time()).unwrap_or(i64::MAX);
-    let seconds = ticks / TICKS_PER_SECOND - SECONDS_BEFORE_1970;
-    let modified = (seconds, ticks % TICKS_PER_SECOND * 100);
-    FileInfo {
-        mode: kind | 0o755,
-        id: metadata.creation_time(),
-        modified,
-        changed: modified,
-    }
-}
-
-pub(crate) fn file_owner(_metadata: &Metadata) -> (u32, u32) {
-    (0, 0)
-}
-
 pub(crate) fn hard_link_id(_metadata: &Metadata) -> Option<(u64, u64)> {
     None
 }
 
 pub(crate) fn is_socket(_metadata: &Metadata) -> bool {
     false
-}
-
-pub(crate) fn open_regular_file(path: &Path) -> io::Result<File> {
-    File::open(path)
 }
 
 pub(crate) fn home_directory() -> Option<PathBuf> {
@@ -180,9 +141,4 @@ pub(crate) fn ssh_control_directory() -> Option<PathBuf> {
 
 pub(crate) fn ignore_terminal_signals(command: &mut Command) {
     command.creation_flags(CREATE_NEW_PROCESS_GROUP);
-}
-
-/// Windows has no local daemon.
-pub(crate) fn rootless_exec_root() -> Option<PathBuf> {
-    None
 }

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Project;
 use crate::{
-    deploy::lease::{POLL, check_idle},
+    engine::run::queue::{POLL, check_idle},
     error::Result,
     output,
 };

@@ -3,28 +3,28 @@
 use std::time::Duration;
 
 use clap::Args;
-use shoal_api_types::{
-    client::Client,
-    wire::{ErrorCode, ForkRequest, ForkStatus},
-};
-use shoal_types::object::{Fork, ForkPurpose};
-use tokio::time::{Instant, sleep};
+use shoal_api_types::wire::ForkRequest;
 
 use super::Project;
 use crate::{
-    deploy::lease::local_user,
+    engine::{
+        error::unsupported,
+        model::stack::Stack,
+        ops::restore,
+        run::{
+            expiry,
+            fork::{create, print_notes, print_plan, read, summary},
+            lease::local_user,
+            ready,
+            retry::retry,
+        },
+        text::printable,
+    },
     error::{CliError, Result},
     opts::Preview,
-    output::{self, human, printable, progress::Board},
-    stack::{convert::Stack, expiry, point, purge::unsupported, ready, retry::retry},
-    status::plural,
+    output::{self, progress::Board},
     token,
 };
-
-const POLL: Duration = Duration::from_millis(100);
-const BUSY_POLL: Duration = Duration::from_secs(2);
-/// Within this time, the lease or the rehearsal of a killed client has ended.
-const BUSY_TIMEOUT: Duration = Fork::ABANDONED.saturating_mul(2);
 
 #[derive(Debug, Args)]
 pub(super) struct ForkArgs {
@@ -37,7 +37,7 @@ pub(super) struct ForkArgs {
     #[command(flatten)]
     preview: Preview,
     /// Seconds to wait for the copy's services to start
-    #[arg(long, value_name = "int", default_value_t = point::DEFAULT_TIMEOUT)]
+    #[arg(long, value_name = "int", default_value_t = restore::DEFAULT_TIMEOUT)]
     timeout: u32,
     #[arg(value_name = "NAME")]
     fork: String,
@@ -90,119 +90,4 @@ pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
         "{name} is not ready, perhaps because it needs outside access. See: shoal project -p {name} logs\n  {}",
         printable::lines(&problems.join("\n  "))
     )))
-}
-
-pub(crate) fn print_plan(api: &Client, plan: &ForkStatus) -> Result {
-    output::line(format!(
-        "Plan for {} on {}:\n  copy the services of {}, without outside access",
-        plan.name,
-        api.endpoint(),
-        plan.source
-    ))?;
-    for volume in &plan.volumes {
-        let size = human::size(volume.bytes, 3);
-        let line = format!("copy {} ({size}) on {}", volume.source, volume.node);
-        output::line(format!("  {}", printable::one_line(&line)))?;
-    }
-    print_notes(plan)
-}
-
-fn print_notes(status: &ForkStatus) -> Result {
-    let mut notes = status.notes.iter();
-    notes.try_for_each(|note| output::line(format!("  {}", printable::one_line(note))))
-}
-
-/// Creates the fork `name`, and returns when it has its data. Its services may not run yet.
-pub(crate) async fn create(api: &Client, name: &str, request: &ForkRequest) -> Result<ForkStatus> {
-    let api = &api.clone().with_stack(name);
-    start(api, name, request).await?;
-    wait(api, name).await
-}
-
-/// Returns when the fork has its data.
-pub(crate) async fn wait(api: &Client, name: &str) -> Result<ForkStatus> {
-    let mut renewed = Instant::now();
-    loop {
-        let status = read(api, name).await?;
-        if status.is_ready {
-            return Ok(status);
-        }
-        // After a failure, the next status has the reason.
-        if renewed.elapsed() >= Fork::RENEWAL && api.renew_fork(name).await.is_ok() {
-            renewed = Instant::now();
-        }
-        sleep(POLL).await;
-    }
-}
-
-async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
-    // A token can select its rehearsal only once that exists.
-    let is_rehearsal = request.purpose == ForkPurpose::Rehearsal.as_str();
-    let creator = api.clone().with_stack(if is_rehearsal {
-        request.source.as_str()
-    } else {
-        name
-    });
-    let is_started = |own: ForkStatus| {
-        own.source == request.source && own.error.is_empty() && (is_rehearsal || !own.is_ready)
-    };
-
-    let mut busy_since = None;
-    loop {
-        let result = retry(async |is_repeated| {
-            if !(is_repeated && api.fork_status(name).await.is_ok_and(is_started)) {
-                creator
-                    .create_fork(name, request, false)
-                    .await
-                    .map_err(unsupported("forks"))?;
-            }
-            Ok(())
-        });
-        let error = match result.await {
-            Err(error) if error.code() == Some(ErrorCode::Conflict) => error,
-            result => return result,
-        };
-
-        let since = busy_since.get_or_insert_with(|| {
-            output::note(format!(
-                "Waiting for another deployment or rehearsal of {}",
-                request.source
-            ));
-            Instant::now()
-        });
-        if since.elapsed() >= BUSY_TIMEOUT {
-            return Err(error);
-        }
-        sleep(BUSY_POLL).await;
-    }
-}
-
-/// Fails if the fork has ended.
-async fn read(api: &Client, name: &str) -> Result<ForkStatus> {
-    let status = retry(async |_| Ok(api.fork_status(name).await?)).await?;
-    if status.error.is_empty() {
-        return Ok(status);
-    }
-    Err(CliError::message(format!(
-        "failed to copy {} as {name}: {}",
-        status.source,
-        printable::one_line(&status.error)
-    )))
-}
-
-pub(crate) fn summary(status: &ForkStatus) -> String {
-    let bytes: u64 = status.volumes.iter().map(|volume| volume.bytes).sum();
-    let mut size = human::size(bytes, 3);
-    size.insert(size.trim_end_matches(char::is_alphabetic).len(), ' ');
-
-    let empty = match &status.empty[..] {
-        [] => String::new(),
-        names => format!(" Left empty: {}.", printable::one_line(&names.join(", "))),
-    };
-
-    format!(
-        "Copied {} with {} ({size}).{empty} The copy has no outside access.",
-        status.source,
-        plural(status.volumes.len() as u64, "volume")
-    )
 }

@@ -23,9 +23,9 @@ use tokio::{
 use super::{Project, run::explain_old_release};
 use crate::{
     container::Signals,
+    engine::text::printable,
     error::{CliError, Result, lower_os},
-    output::{self, printable},
-    platform,
+    output, platform,
 };
 
 const MAX_PORTS: usize = 64;

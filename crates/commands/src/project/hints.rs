@@ -4,12 +4,10 @@ use shoal_api_types::{client::Client, wire::TaskState};
 use tokio::time::timeout;
 
 use crate::{
+    engine::model::stack::Stack,
     names::TIMEOUT,
     output,
-    stack::{
-        compose::{Outline, Sources},
-        convert::Stack,
-    },
+    stack::compose::{Outline, Sources},
 };
 
 fn stack_here() -> Option<String> {

@@ -7,9 +7,10 @@ use shoal_api_types::wire::{DeploymentCommit, DeploymentEntry, FollowPhase, json
 
 use super::Project;
 use crate::{
+    engine::text::{human, printable},
     error::{CliError, Result},
     opts::TableFormat,
-    output::{self, Columns, Row, human, printable, table},
+    output::{self, Columns, Row, table},
 };
 
 #[derive(Debug, Args)]
@@ -52,7 +53,7 @@ const COLUMNS: Columns = Columns {
 
 pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
     if args.dismiss {
-        return super::dismiss::run(project).await;
+        return crate::project::dismiss::run(project).await;
     }
 
     let (api, name) = (&project.session.api, &project.name);
@@ -96,7 +97,7 @@ pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
     }
 
     if let Some(status) = &follow {
-        super::follow::show::after_history(name, status)?;
+        crate::project::follow::show::after_history(name, status)?;
     }
     if history.is_partial {
         output::note(

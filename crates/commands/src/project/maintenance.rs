@@ -6,8 +6,9 @@ use shoal_types::spec::Cidr;
 
 use super::Project;
 use crate::{
+    engine::text::printable,
     error::{CliError, Result},
-    output::{self, printable},
+    output,
 };
 
 #[derive(Debug, Args)]

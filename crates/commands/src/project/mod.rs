@@ -14,7 +14,7 @@ pub(crate) mod maintenance;
 mod outdated;
 mod ps;
 mod remove;
-mod rename;
+pub(crate) mod rename;
 mod restart;
 mod restore;
 mod run;
@@ -26,14 +26,11 @@ use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Service, Variable};
 
 use crate::{
+    engine::model::{held, stack::Stack},
     error::{CliError, Result},
     session::Session,
     spelling::nearest,
-    stack::{
-        compose::{self, Loaded, Sources},
-        convert::Stack,
-        held,
-    },
+    stack::compose::{self, Loaded, Sources},
 };
 
 #[derive(Debug, Args)]

@@ -6,7 +6,7 @@ use shoal_types::image::{digest_of, tag_of};
 
 use super::Project;
 use crate::{
-    deploy::updates,
+    engine::{ops::images, plan},
     error::Result,
     opts::TableFormat,
     output::{self, Columns, Row, table},
@@ -35,7 +35,7 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(super) async fn run(project: &Project<'_>, args: &OutdatedArgs) -> Result {
-    let images = updates::look_up(&project.session.api, &project.name).await?;
+    let images = images::look_up(&project.session.api, &project.name).await?;
     if images.is_empty() {
         return Err(project.not_deployed());
     }
@@ -52,7 +52,7 @@ pub(super) async fn run(project: &Project<'_>, args: &OutdatedArgs) -> Result {
             project.name
         ));
     }
-    updates::check_answers(&images)
+    plan::images::check_answers(&images)
 }
 
 fn row(project: &Project<'_>, image: &ImageStatus) -> Row {
@@ -67,6 +67,6 @@ fn row(project: &Project<'_>, image: &ImageStatus) -> Row {
         .with("Newest", short(newest))
         .with("NewestDigest", newest)
         .with("State", &image.state)
-        .with("Status", updates::describe(image))
+        .with("Status", images::describe(image))
         .with("Error", &image.error)
 }

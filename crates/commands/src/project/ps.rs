@@ -11,11 +11,15 @@ use shoal_types::spec::Route;
 
 use super::Project;
 use crate::{
+    engine::{
+        model::reference,
+        run::expiry,
+        text::{human, printable},
+    },
     error::Result,
-    opts::{TableFormat, reference},
-    output::{self, Columns, Row, human, printable, table},
+    opts::TableFormat,
+    output::{self, Columns, Row, table},
     service::port_hosts,
-    stack::expiry,
 };
 
 const STATES: [&str; 6] = [

@@ -4,6 +4,7 @@ use clap::Args;
 
 use super::Project;
 use crate::{
+    engine::run::expiry,
     error::Result,
     opts::Confirmation,
     output,
@@ -24,7 +25,7 @@ pub(super) struct RemoveArgs {
 
 pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     let (session, name) = (project.session, &project.name);
-    let deletes_data = args.volumes || stack::expiry::is_fork(&session.api, name).await;
+    let deletes_data = args.volumes || expiry::is_fork(&session.api, name).await;
     let services = session
         .api
         .services(&project.stack().filters(), false)
@@ -34,7 +35,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         .map(|service| format!("remove service {}", project.short_name(&service.spec.name)))
         .collect();
     lines.sort();
-    let source = super::follow::source(&session.api, name).await?;
+    let source = crate::project::follow::source(&session.api, name).await?;
     lines.extend(source.map(|source| format!("stop following {source}")));
     if deletes_data {
         lines.extend(purge::preview(session, name).await?);

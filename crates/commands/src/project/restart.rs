@@ -7,11 +7,15 @@ use shoal_api_types::wire::{Service, ServiceSpec};
 
 use super::{Project, ps::idle_reason};
 use crate::{
-    deploy::one_shot::serves,
+    engine::{
+        error::failed,
+        model::{pre_start, spec::has_stopped},
+        run::retry::retry,
+        translate::one_shot::serves,
+    },
     error::{CliError, Result},
     output,
     service::{Operation, WaitFlags, Watch},
-    stack::{objects::failed, plan::has_stopped, pre_start, retry::retry},
 };
 
 /// A running deployment renews its lease within this time.

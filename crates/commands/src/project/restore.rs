@@ -6,11 +6,14 @@ use shoal_api_types::wire::{ProjectRestoreRequest, RestorePoint};
 
 use super::Project;
 use crate::{
-    deploy::lease::local_user,
+    engine::{
+        ops::restore::{self, Options},
+        run::lease::local_user,
+        text::human,
+    },
     error::{CliError, Result},
     opts::{Consent, TableFormat},
-    output::{self, Columns, Row, human, table},
-    stack::point::{self, Options},
+    output::{self, Columns, Row, table},
     time::{Clock, TypedTime},
 };
 
@@ -39,7 +42,7 @@ pub(crate) struct RestoreArgs {
     #[arg(short, long)]
     quiet: bool,
     /// Seconds to wait for the restored services to start
-    #[arg(long, value_name = "int", default_value_t = point::DEFAULT_TIMEOUT)]
+    #[arg(long, value_name = "int", default_value_t = restore::DEFAULT_TIMEOUT)]
     timeout: u32,
     /// Return to the state that the last restore replaced
     #[arg(long, group = "action")]
@@ -72,7 +75,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
     if args.cancel {
         api.cancel_project_restore(name)
             .await
-            .map_err(point::explained)?;
+            .map_err(restore::explained)?;
         return output::line(format!("Cancelled the restore of {name}"));
     }
 
@@ -111,17 +114,17 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         quiet: args.quiet,
         timeout: args.timeout,
     };
-    point::restore(api, &project.stack(), request, options).await
+    restore::restore(api, &project.stack(), request, options).await
 }
 
 async fn list(project: &Project<'_>, args: &RestoreArgs) -> Result {
     let (api, name) = (&project.session.api, &project.name);
-    let listed = api.restore_points(name).await.map_err(point::explained)?;
+    let listed = api.restore_points(name).await.map_err(restore::explained)?;
     let rows: Vec<Row> = listed.points.iter().map(row).collect();
     table::print(&args.format, args.quiet, &COLUMNS, &rows)?;
 
     if let Ok(last) = api.project_restore_status(name).await {
-        output::note(match point::check(name, &last) {
+        output::note(match restore::check(name, &last) {
             Err(error) => format!("WARNING: {error}"),
             Ok(()) if last.phase.is_empty() => {
                 format!("The last restore returned {name} to point {}", last.point)
@@ -142,7 +145,7 @@ async fn list(project: &Project<'_>, args: &RestoreArgs) -> Result {
 fn row(point: &RestorePoint) -> Row {
     Row::default()
         .with("ID", &point.id)
-        .with("Time", point::local_time(point))
+        .with("Time", restore::local_time(point))
         .with("Age", human::ago(point.time.to_jiff(), Timestamp::now()))
         .with("Cause", &point.cause)
         .with(

@@ -20,11 +20,10 @@ use crate::{
         Output, Signals, ended_by,
         terminal::{self, RawMode},
     },
-    deploy::undeployed,
+    engine::{ops::undeployed, text::printable},
     error::{CliError, Result, USAGE},
     opts::{list, shell_words::ShellWords},
-    output::{self, printable},
-    platform,
+    output, platform,
     service::registry_auth,
 };
 

@@ -12,11 +12,11 @@ use super::{
     restart::{last_deployment, wait},
 };
 use crate::{
+    engine::{error::failed, model::spec, run::retry::retry},
     error::{CliError, Result},
     opts::BadValue,
     output::{self, progress::POLL},
     service::WaitFlags,
-    stack::{changes, objects::failed, retry::retry},
 };
 
 #[derive(Debug, Args)]
@@ -143,9 +143,9 @@ async fn scale(project: &Project<'_>, name: &str, count: u64) -> Result {
             .warnings,
     );
 
-    let mut mounts = changes::mounts(&service.spec).iter();
+    let mut mounts = spec::mounts(&service.spec).iter();
     let shared = mounts.find(|m| {
-        m.kind == "volume" && changes::holds_data(m) && !m.read_only && !m.source.contains("{{")
+        m.kind == "volume" && spec::holds_data(m) && !m.read_only && !m.source.contains("{{")
     });
     if let Some(mount) = shared.filter(|_| before == 1 && count > 1) {
         output::note(format!(

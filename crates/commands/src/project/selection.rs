@@ -7,13 +7,11 @@ use crate::{
     cli::TopCommand,
     config::Config,
     deploy::DeployArgs,
+    engine::model::stack::check_new_name,
     error::{CliError, Result},
     output,
     remote::{Selection, Target},
-    stack::{
-        compose::{Outline, Sources},
-        deploy::check_new_name,
-    },
+    stack::compose::{Outline, Sources},
 };
 
 // The IDs differ from those of the subcommands' own flags.
@@ -82,7 +80,7 @@ pub(crate) fn apply(
             }
             flags.check_variables(&values(matches, "env"))?;
 
-            if let super::ProjectCommand::Follow(follow) = &mut args.command {
+            if let crate::project::ProjectCommand::Follow(follow) = &mut args.command {
                 follow.files.clone_from(&flags.files);
                 follow.environment.clone_from(&flags.environment);
                 // The files may exist only in the repository.
@@ -92,12 +90,13 @@ pub(crate) fn apply(
             }
 
             let (name, cluster) = flags.resolve(target, config)?;
-            let is_env = matches!(args.command, super::ProjectCommand::Env(_));
+            let is_env = matches!(args.command, crate::project::ProjectCommand::Env(_));
             check_new_name(name.strip_suffix("-*").filter(|_| is_env).unwrap_or(&name))?;
             if is_env
                 || matches!(
                     args.command,
-                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
+                    crate::project::ProjectCommand::Rename(_)
+                        | crate::project::ProjectCommand::Run(_)
                 )
             {
                 *args.sources = flags.sources();

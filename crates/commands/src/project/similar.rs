@@ -6,12 +6,11 @@ use shoal_api_types::client::Filters;
 
 use super::Project;
 use crate::{
-    error::{CliError, Result},
-    names::NAMESPACE,
-    stack::{
-        convert::Stack,
+    engine::model::{
+        stack::{NAMESPACE, Stack},
         variables::{Layout, Uses},
     },
+    error::{CliError, Result},
 };
 
 /// Returns the stacks with a related name, and the short names of their services.

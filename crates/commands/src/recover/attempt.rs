@@ -13,10 +13,10 @@ use shoal_types::{
 
 use crate::{
     backup::credentials,
+    engine::run::retry::retry,
     error::{CliError, Result},
     opts::Confirmation,
     output,
-    stack::retry::retry,
 };
 
 pub(crate) struct Attempt {

@@ -15,18 +15,22 @@ use shoal_api_types::{
 };
 use shoal_types::object::RecoveryFile;
 
-pub(crate) use self::attempt::Attempt;
 use crate::{
     deploy::urls,
+    engine::{
+        run::retry::retry,
+        text::{human, printable::one_line},
+    },
     error::{CliError, Result},
     input_files,
     node::add::{self, ServerArgs},
     opts::Confirmation,
-    output::{self, human, printable::one_line},
+    output,
     session::Session,
-    stack::retry::retry,
     time::{Clock, TimeError, TypedTime},
 };
+
+pub(crate) use self::attempt::Attempt;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArgs {

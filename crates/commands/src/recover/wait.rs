@@ -6,9 +6,12 @@ use shoal_api_types::{client::Client, wire::RecoveryPlan};
 use tokio::time::sleep;
 
 use crate::{
+    engine::{
+        model::event::Fraction,
+        run::{ready, retry::retry},
+    },
     error::Result,
-    output::progress::{Board, Fraction},
-    stack::{ready, retry::retry},
+    output::progress::Board,
 };
 
 const POLL: Duration = Duration::from_millis(500);

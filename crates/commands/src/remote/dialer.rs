@@ -19,11 +19,11 @@ use tokio::{
     sync::Mutex,
 };
 
-use super::{
-    search::Search,
-    ssh::{Ssh, quote},
+use super::{search::Search, ssh::Ssh};
+use crate::{
+    engine::text::{printable::one_line, shell::quote},
+    error::Result,
 };
-use crate::{error::Result, output::printable::one_line};
 
 /// The exit status of a shell that did not find the command.
 const NOT_FOUND: i32 = 127;

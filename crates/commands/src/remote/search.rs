@@ -15,9 +15,10 @@ use super::{
     address::SshAddress,
     dialer::{Selected, identify},
     managers::{Known, logins_of, managers_of},
-    ssh::{Ssh, quote},
+    ssh::Ssh,
 };
 use crate::{
+    engine::text::shell::quote,
     error::{CliError, Result},
     output,
 };

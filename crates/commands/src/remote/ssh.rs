@@ -5,9 +5,10 @@ use std::{
     process::{Output, Stdio},
     time::{Duration, SystemTime},
 };
+use tokio::io::AsyncWriteExt as _;
 
 use shoal_image_name::digest::Digest;
-use tokio::{io::AsyncWriteExt, process::Command};
+use tokio::process::Command;
 
 use super::address::SshAddress;
 use crate::{
@@ -207,26 +208,10 @@ pub(super) fn parse_persistence(text: &str) -> Result<Option<Duration>> {
     }
 }
 
-/// Quotes a word for a POSIX shell.
-pub(crate) fn quote(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-/// Like [`quote`], for a command that a user reads.
-pub(crate) fn quote_if_needed(word: &str) -> String {
-    let is_plain = word
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_.:/=@".contains(c));
-    if is_plain {
-        word.to_owned()
-    } else {
-        quote(word)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::text::shell::quote;
 
     #[test]
     fn a_connection_is_never_kept_without_a_limit() {

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     config::Config,
+    engine::platform,
     error::{CliError, Result},
     output,
 };
@@ -178,7 +179,7 @@ fn variable(name: &str) -> Option<String> {
 /// Returns the socket of the user's rootless daemon, or else that of the system's daemon. A stopped
 /// rootless daemon counts too, so that its commands never reach another daemon.
 fn local_socket() -> PathBuf {
-    crate::platform::rootless_exec_root()
+    platform::rootless_exec_root()
         .filter(|root| root.join("shoal-rootless").exists())
         .map_or_else(|| SHOAL_SOCKET.into(), |root| root.join("shoal.sock"))
 }

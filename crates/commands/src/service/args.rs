@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use shoal_api_types::wire::{PlacementPreference, Spread};
+use shoal_api_types::wire::PlacementPreference;
 use shoal_types::spec::VolumePolicy;
 
-use super::{schedule::ScheduleFlags, wait::WaitFlags};
-use crate::opts::{
-    BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
-    PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list, uint,
+use super::schedule::ScheduleFlags;
+use crate::{
+    engine::{model::spec::preference, run::converge::WaitFlags, text::number::uint},
+    opts::{
+        BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
+        PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list,
+    },
 };
 
 /// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.
@@ -441,14 +444,6 @@ pub(crate) struct UpdateArgs {
     pub(crate) ulimit_rm: Vec<String>,
     #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
-}
-
-/// Spreads tasks evenly over the values of a node label.
-pub(crate) fn preference(label: &str) -> PlacementPreference {
-    let spread_descriptor = label.to_owned();
-    PlacementPreference {
-        spread: Some(Spread { spread_descriptor }),
-    }
 }
 
 fn spread(text: &str) -> Result<PlacementPreference, BadValue> {

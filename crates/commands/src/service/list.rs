@@ -10,9 +10,10 @@ use shoal_api_types::{
 
 use super::unplaced::explain_unplaced;
 use crate::{
+    engine::{model::reference, text::human},
     error::Result,
-    opts::{self, ListArgs, reference},
-    output::{Columns, Row, human, table},
+    opts::{self, ListArgs},
+    output::{Columns, Row, table},
     session::Session,
 };
 
@@ -205,7 +206,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn the_table_is_docker_s() {

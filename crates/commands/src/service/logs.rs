@@ -11,9 +11,10 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     log_search::{self, Filter, Format},
-    output::{self, human},
+    output,
     session::Session,
 };
 

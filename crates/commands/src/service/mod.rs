@@ -3,28 +3,24 @@
 mod args;
 mod list;
 mod logs;
-mod lookup;
+pub(crate) mod lookup;
 mod pretty;
-mod progress;
 mod ps;
-mod rollout;
 mod schedule;
 mod spec;
 mod unplaced;
 mod update;
-mod wait;
-mod watch;
 
 use clap::Subcommand;
 use shoal_api_types::client::Client;
 
 use crate::{
+    engine::run::dry_run::require_protection,
     error::{CliError, Result},
     inspect,
     opts::{ListArgs, ObjectFormat},
     output,
     session::{Session, for_each_name},
-    volume::support::require_protection,
 };
 
 #[derive(Debug, Subcommand)]
@@ -85,15 +81,16 @@ pub(crate) enum ServiceCommand {
     Update(Box<args::UpdateArgs>),
 }
 
-pub(crate) use args::{DEFAULTS, preference};
+pub(crate) use self::args::DEFAULTS;
+pub(crate) use self::lookup::{node_id, registry_auth};
+pub(crate) use crate::engine::model::spec::no_healthcheck;
+pub(crate) use crate::engine::model::step::Operation;
+pub(crate) use crate::engine::run::converge::{WaitFlags, wait};
+pub(crate) use crate::engine::run::pin::pin_image;
+pub(crate) use crate::engine::run::watch::Watch;
 pub(crate) use list::{list, port_hosts, print as print_list};
-pub(crate) use lookup::{is_rebuilt, node_id, pin_image, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
-pub(crate) use rollout::Operation;
-pub(crate) use spec::no_healthcheck;
 pub(crate) use unplaced::explain_unplaced;
-pub(crate) use wait::{WaitFlags, wait};
-pub(crate) use watch::{Watch, task_cause};
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
     let api = &session.api;

@@ -11,11 +11,15 @@ use shoal_api_types::{
     },
 };
 
-use super::{list, schedule};
+use super::list;
 use crate::{
+    engine::{
+        plan::schedule,
+        text::{human, printable},
+    },
     error::Result,
     opts::GoDuration,
-    output::{self, human},
+    output,
 };
 
 pub(super) async fn run(api: &Client, services: &[String]) -> Result {
@@ -59,7 +63,7 @@ impl Page {
             let separator = if value.is_empty() { "" } else { separator };
             self.line(
                 indent,
-                output::printable::one_line(&format!("{key}{separator}{value}")),
+                printable::one_line(&format!("{key}{separator}{value}")),
             );
         }
     }

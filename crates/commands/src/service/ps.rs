@@ -9,13 +9,12 @@ use shoal_api_types::{
     wire::{NodeState, Service, ServiceSpec, Task, TaskState},
 };
 
-use super::{
-    list::port_hosts, lookup::node_id, progress::pull_progress, unplaced::explain_unplaced,
-};
+use super::{list::port_hosts, lookup::node_id, unplaced::explain_unplaced};
 use crate::{
+    engine::{model::reference, plan::progress::pull_progress, text::human},
     error::{CliError, Result},
-    opts::{self, Filter, reference},
-    output::{self, Columns, Row, human, table},
+    opts::{self, Filter},
+    output::{self, Columns, Row, table},
     session::Session,
 };
 
@@ -329,7 +328,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::{json::typed, output::table};
 
     #[test]
     fn a_host_port_is_shown_with_its_addresses() {

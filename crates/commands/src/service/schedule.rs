@@ -1,12 +1,7 @@
 //! Scheduled jobs: their flags and the status of their runs.
 
 use clap::Args;
-use shoal_api_types::{
-    convert::options,
-    wire::{Map, RunState, ScheduleStatus, Service},
-};
-
-use super::rollout::Status;
+use shoal_api_types::{convert::options, wire::Map};
 
 // No doc comment, because clap would use it as the help text of each command.
 #[derive(Debug, Args, Default)]
@@ -40,23 +35,5 @@ impl ScheduleFlags {
         ] {
             labels.extend(value.clone().map(|value| (label.to_owned(), value)));
         }
-    }
-}
-
-pub(super) fn status(service: &Service) -> Option<&ScheduleStatus> {
-    service.job_status.as_ref()?.schedule.as_ref()
-}
-
-/// Returns the progress of run `number`.
-pub(super) fn run_status(service: &Service, number: u64) -> Status {
-    let mut runs = status(service).into_iter().flat_map(|status| &status.runs);
-    let Some(run) = runs.find(|run| run.number == number) else {
-        return Status::Failed(format!("run {number} is no longer in the job's history"));
-    };
-    match &run.state {
-        RunState::Running => Status::InProgress,
-        RunState::Succeeded => Status::Done(format!("run {number} succeeded")),
-        RunState::Failed => Status::Aborted(format!("run {number} failed")),
-        other => Status::Failed(format!("run {number} did not complete: {other}")),
     }
 }

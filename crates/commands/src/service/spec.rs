@@ -6,8 +6,8 @@ use shoal_api_types::{
     client::{Client, DataKind},
     convert::options,
     wire::{
-        ContainerSpec, DnsConfig, DriverConfig, EndpointSpec, Global, HealthConfig, Placement,
-        Replicated, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
+        ContainerSpec, DnsConfig, DriverConfig, EndpointSpec, Global, Placement, Replicated,
+        ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
     },
 };
 
@@ -16,8 +16,12 @@ use super::{
     lookup,
 };
 use crate::{
+    engine::model::{
+        route,
+        spec::{self, no_healthcheck},
+    },
     error::{CliError, Result},
-    opts::{assign, generic, list, route},
+    opts::{assign, generic, list},
     router,
 };
 
@@ -90,7 +94,7 @@ fn container(args: &CreateArgs) -> Result<ContainerSpec> {
         .split_first()
         .expect("the image is a required argument");
     let env = list::env_files(&args.env_file)?;
-    let (capability_add, capability_drop) = list::capabilities(&common.cap_add, &common.cap_drop);
+    let (capability_add, capability_drop) = spec::capabilities(&common.cap_add, &common.cap_drop);
     // The last limit of each name wins.
     let ulimits: BTreeMap<_, _> = args
         .ulimit
@@ -105,7 +109,7 @@ fn container(args: &CreateArgs) -> Result<ContainerSpec> {
         groups: args.group.clone(),
         init: Some(false),
         mounts: args.mount.iter().map(|mount| mount.0.clone()).collect(),
-        hosts: list::hosts_lines(&args.host),
+        hosts: spec::hosts_lines(&args.host),
         dns_config: Some(DnsConfig {
             nameservers: args.dns.clone(),
             search: args.dns_search.clone(),
@@ -324,14 +328,6 @@ pub(super) fn apply_health(
         assign(&mut health.retries, common.health_retries);
     }
     Ok(())
-}
-
-/// Disables the health check of the image.
-pub(crate) fn no_healthcheck() -> HealthConfig {
-    HealthConfig {
-        test: vec!["NONE".into()],
-        ..HealthConfig::default()
-    }
 }
 
 /// Applies the `--update-*` or the `--rollback-*` flags. A service without such settings starts from SwarmKit's defaults.

@@ -10,17 +10,19 @@ use shoal_api_types::{
     wire::{GenericResource, PortConfig, ServiceSpec, TaskSpec},
 };
 
-pub(super) use self::unmatched::unmatched;
 use self::{
     container::{edit_map, edit_sorted},
     unmatched::is_same_port,
 };
 use super::{args::UpdateArgs, lookup, spec};
 use crate::{
+    engine::model::route,
     error::{CliError, Result},
-    opts::{generic, route},
+    opts::generic,
     router,
 };
+
+pub(super) use self::unmatched::unmatched;
 
 pub(crate) async fn apply(api: &Client, args: &UpdateArgs, spec: &mut ServiceSpec) -> Result {
     edit_map(&mut spec.labels, &args.label_rm, &args.label_add);

@@ -1,30 +1,27 @@
 //! `stack deploy`: creates or updates a project's networks, secrets, configs and services, in that order.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
-use shoal_api_types::{
-    client::{Client, DataKind, Filters},
-    wire::{Secret, Service},
-};
+use shoal_api_types::{client::Client, wire::DeploymentCheck};
 
-use super::{
-    compose::{self, Condition},
-    conflicts,
-    convert::{self, Stack},
-    desired::Desired,
-    dry_run, migrated,
-    plan::{self, Existing, Mode},
-    rollout::Rollout,
-    route_order,
-    submit::Submitter,
-    traefik,
-};
+use super::compose::{self, Condition, Loaded};
 use crate::{
+    engine::{
+        model::{
+            desired::Desired,
+            stack::{Stack, check_new_name},
+            variables,
+        },
+        plan::steps::{self, Mode},
+        run::{
+            dry_run, outside::Deployment, rollout::Rollout, submit::Submitter,
+            survey::read_existing,
+        },
+        translate::{migrated, migration_record, route_order, traefik::completed},
+    },
     error::{CliError, Result},
     opts::Preview,
-    output, router,
-    session::{Session, concurrently},
+    output,
+    session::Session,
 };
 
 #[derive(Debug, Args)]
@@ -74,7 +71,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     let session = &session.for_stack(&name);
     let stack = Stack(&name);
-    traefik::complete_stack(&session.api, &mut loaded).await;
+    complete_stack(&session.api, &mut loaded).await;
     let desired = Desired::of(&mut loaded, &stack)?;
     compose::print_warnings(&loaded);
     if !session.api.info().await?.swarm.control_available {
@@ -95,7 +92,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     migrated::check_finished(&existing.services)?;
     migrated::keep_in_stack(&mut deployment.desired, &existing);
     let mut specs = existing.services.iter().map(|service| &service.spec);
-    if specs.any(|spec| !super::variables::values(spec).is_empty()) {
+    if specs.any(|spec| !variables::values(spec).is_empty()) {
         return Err(CliError::message(format!(
             "{name} has stored variables, which stack deploy would drop. Use shoal deploy, or remove them with shoal project env unset"
         )));
@@ -130,10 +127,10 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let notes = submitter
         .pin_all(&mut deployment.desired, &existing)
         .await?;
-    migrated::record::keep(&mut deployment.desired, &existing);
-    migrated::record::check_stack(&deployment.desired, &existing)?;
+    migration_record::keep(&mut deployment.desired, &existing);
+    migration_record::check_stack(&deployment.desired, &existing)?;
     let (desired, detach) = (&deployment.desired, args.detach.unwrap_or(true));
-    let plan = plan::plan(desired, &existing, Mode::Stack { detach }, args.prune);
+    let plan = steps::plan(desired, &existing, Mode::Stack { detach }, args.prune);
     if args.preview.plan {
         match plan.lines().as_slice() {
             [] => output::line("Nothing would change.")?,
@@ -161,168 +158,33 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     Ok(())
 }
 
-/// The stack's name is a prefix of service and network names, so it must follow their rules.
-pub(crate) fn check_new_name(stack: &str) -> Result {
-    let is_inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if stack.chars().all(is_inner) && stack.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        return Ok(());
-    }
-    Err(CliError::message(format!(
-        "invalid stack name: {stack:?}. It must begin with a letter or digit, and contain only letters, digits, \"-\" and \"_\""
-    )))
-}
-
-pub(crate) struct Deployment<'a> {
-    pub(crate) api: &'a Client,
-    pub(crate) stack: Stack<'a>,
-    pub(crate) desired: Desired,
-}
-
-/// The objects outside a stack that its deployment refers to, or may conflict with.
-pub(crate) struct Outside {
-    /// The services of all stacks.
-    pub(crate) services: Vec<Service>,
-    /// The external secrets that exist.
-    secrets: Vec<Secret>,
-    configs: Vec<Secret>,
-    /// The scope of each external network, or `None` if it is missing.
-    network_scopes: Vec<(String, Option<String>)>,
-    /// The warning for a deployment with routes, if the daemon has no router.
-    router_warning: Option<String>,
-}
-
-impl Outside {
-    /// Adds the external secrets and configs to the stack's own.
-    pub(crate) fn add_data(&self, existing: &mut Existing) {
-        existing.secrets.extend(self.secrets.iter().cloned());
-        existing.configs.extend(self.configs.iter().cloned());
+/// Completes `deploy.labels`, unless they are meant for a real Traefik.
+pub(crate) async fn complete_stack(api: &Client, loaded: &mut Loaded) {
+    let mut changed = completed(loaded, |service| &service.deploy.labels);
+    let services = &mut loaded.project.services.0;
+    changed.retain(|name, member| {
+        member.own_routes.is_empty()
+            && (member.fault.is_some() || member.labels != services[name].deploy.labels)
+    });
+    if changed.is_empty() {
+        return;
     }
 
-    fn check_networks(&self) -> Result {
-        for (name, scope) in &self.network_scopes {
-            let Some(scope) = scope else {
-                return Err(CliError::message(format!(
-                    "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
-                )));
-            };
-            if scope != "swarm" {
-                return Err(CliError::message(format!(
-                    "network {name:?} is declared as external, but it is not in the right scope: {scope:?} instead of \"swarm\"; remove it, and create it with --driver overlay"
-                )));
+    // Docker lacks this route. After any other failure, the cluster refuses incomplete labels.
+    let features = api.check_deployment(&DeploymentCheck::default()).await;
+    if !features.is_ok_and(|features| features.traefik_labels && features.supports_changes) {
+        return;
+    }
+
+    for (name, service) in services {
+        if let Some(member) = changed.remove(name) {
+            member.notes.iter().for_each(output::note);
+            if let Some(fault) = member.fault {
+                loaded
+                    .report
+                    .problem(&["services", name.as_str(), "deploy", "labels"], fault);
             }
-        }
-        Ok(())
-    }
-}
-
-/// Reads the stack's own objects, and all networks.
-pub(crate) async fn read_existing(api: &Client, stack: &Stack<'_>) -> Result<Existing> {
-    let own = stack.filters();
-    let (networks, secrets, configs, services) = tokio::try_join!(
-        api.networks(&Filters::default()),
-        api.data_objects(DataKind::Secret, &own),
-        api.data_objects(DataKind::Config, &own),
-        api.services(&own, true),
-    )?;
-
-    Ok(Existing {
-        networks,
-        secrets,
-        configs,
-        services,
-        ..Existing::default()
-    })
-}
-
-impl Deployment<'_> {
-    pub(crate) async fn read_outside(&self) -> Result<Outside> {
-        let all = self.api.services(&Filters::default(), false);
-        let (services, secrets, configs, network_scopes, router_warning) = tokio::join!(
-            all,
-            self.external_data(DataKind::Secret),
-            self.external_data(DataKind::Config),
-            self.network_scopes(),
-            self.router_warning(),
-        );
-
-        Ok(Outside {
-            services: services?,
-            secrets: secrets?,
-            configs: configs?,
-            network_scopes: network_scopes?,
-            router_warning,
-        })
-    }
-
-    async fn external_data(&self, kind: DataKind) -> Result<Vec<Secret>> {
-        let external = self.desired.external_data(kind);
-        if external.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        let names = external
-            .iter()
-            .fold(Filters::default(), |names, name| names.with("name", *name));
-        let mut found = self.api.data_objects(kind, &names).await?;
-        found.retain(|object| external.contains(object.spec.name.as_str()));
-        Ok(found)
-    }
-
-    async fn network_scopes(&self) -> Result<Vec<(String, Option<String>)>> {
-        let names = self.desired.external.iter();
-        let names = names.filter(|name| convert::is_user_defined(name));
-        let scopes = names.map(async |name| match self.api.network(name).await {
-            Err(error) if error.is_not_found() => Ok((name.clone(), None)),
-            network => Ok((name.clone(), Some(network?.scope))),
-        });
-        concurrently(scopes).await.into_iter().collect()
-    }
-
-    /// Docker and older releases store the labels of routes without effect.
-    async fn router_warning(&self) -> Option<String> {
-        self.desired.routes().next()?;
-        let error = self.api.router().await.err()?;
-        (error.status() == Some(404)).then(|| format!("WARNING: {}", router::explain(error)))
-    }
-
-    /// Fails if the deployment would stop halfway.
-    pub(crate) fn check(&self, existing: &Existing, outside: &Outside) -> Result {
-        outside.check_networks()?;
-        outside.router_warning.iter().for_each(output::note);
-        for kind in DataKind::ALL {
-            self.check_data(kind, existing)?;
-        }
-
-        conflicts::networks(&self.desired.networks, &existing.networks)
-            .iter()
-            .for_each(output::note);
-        let found = conflicts::find(&self.desired, existing, &outside.services);
-        CliError::all(found.into_iter().map(CliError::message).collect())
-    }
-
-    fn check_data(&self, kind: DataKind, existing: &Existing) -> Result {
-        for service in &self.desired.services {
-            let files = match kind {
-                DataKind::Secret => &service.secrets,
-                DataKind::Config => &service.configs,
-            };
-            let mut targets = BTreeSet::new();
-            if let Some(file) = files.iter().find(|file| !targets.insert(&file.target)) {
-                let (service, kind, name) = (&service.spec.name, kind.singular(), &file.source);
-                return Err(CliError::message(format!(
-                    "service {service}: duplicate {kind} target for {name} not allowed"
-                )));
-            }
-        }
-
-        let mut missing = self.desired.external_data(kind);
-        missing.retain(|name| existing.data(kind, name).is_none());
-        let kind = kind.singular();
-        match missing.first() {
-            Some(name) => Err(CliError::message(format!(
-                "{kind} {name:?} is declared as external, but could not be found. Create it before the stack is deployed: shoal {kind} create {name} FILE"
-            ))),
-            None => Ok(()),
+            service.deploy.labels = member.labels;
         }
     }
 }

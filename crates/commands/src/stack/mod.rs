@@ -2,51 +2,30 @@
 //!
 //! The daemon has no stack object. A stack's objects carry its name in a label and as a name prefix.
 
-pub(crate) mod changes;
 pub(crate) mod compose;
-pub(crate) mod convert;
 pub(crate) mod deploy;
-pub(crate) mod dry_run;
 
-mod conflicts;
-mod dependencies;
-pub(crate) mod desired;
-pub(crate) mod expiry;
-mod file_keys;
-pub(crate) mod held;
-pub(crate) mod internals;
-pub(crate) mod migrated;
-pub(crate) mod migrated_ports;
 pub(crate) mod objects;
-mod order;
-pub(crate) mod plan;
-pub(crate) mod point;
-pub(crate) mod pre_start;
 pub(crate) mod purge;
-pub(crate) mod ready;
-pub(crate) mod retry;
-pub(crate) mod rollout;
-pub(crate) mod route_order;
-mod settings;
-pub(crate) mod step;
-pub(crate) mod submit;
-pub(crate) mod traefik;
-pub(crate) mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use shoal_api_types::client::{Client, DataKind, Filters};
+use shoal_api_types::client::{DataKind, Filters};
 
-use self::{
-    convert::Stack,
-    objects::{Kind, remove},
-};
+use self::objects::{Kind, remove};
 use crate::{
+    engine::{
+        model::{
+            desired,
+            stack::{NAMESPACE, Stack},
+        },
+        run::{expiry, stopped::wait_until_ended},
+        text::human,
+    },
     error::{CliError, Result},
-    names::NAMESPACE,
     opts::{self, Confirmation, ListArgs, TableFormat},
-    output::{self, Columns, Row, human, progress, table},
+    output::{self, Columns, Row, table},
     service::{self, TaskListArgs},
     session::Session,
     suggest,
@@ -339,19 +318,4 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
 async fn warn_empty(session: &Session, stack: &str) {
     let printed = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
     output::note(suggest::with_names(&session.api, printed).await.to_string());
-}
-
-/// Waits until all tasks of the stack have ended, or only those of the service with the ID `service`.
-pub(crate) async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
-    loop {
-        let tasks = api.tasks(&Stack(stack).filters()).await?;
-        if tasks
-            .iter()
-            .filter(|task| service.is_none_or(|id| task.service_id == id))
-            .all(|task| task.status.state.is_terminal())
-        {
-            return Ok(());
-        }
-        tokio::time::sleep(progress::POLL).await;
-    }
 }

@@ -4,11 +4,7 @@ use std::time::Duration;
 
 use shoal_api_types::client::{Client, DataKind, Filters};
 
-use crate::{
-    error::{CliError, Result},
-    output,
-    session::refusal,
-};
+use crate::{error::Result, output, session::refusal};
 
 /// If removing a network takes longer than this, the command explains why it is waiting.
 const SLOW: Duration = Duration::from_secs(2);
@@ -74,17 +70,4 @@ pub(crate) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -
         }
     }
     Ok(all)
-}
-
-/// Prefixes an error with the operation and the object.
-pub(crate) fn failed<'a, E: Into<CliError>>(
-    verb: &'a str,
-    noun: &'a str,
-    name: &'a str,
-) -> impl FnOnce(E) -> CliError + 'a {
-    move |error| {
-        error
-            .into()
-            .wrap(format!("failed to {verb} {noun} {name}: "), "")
-    }
 }

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use shoal_api_types::client::ClientError;
-
-use super::retry::retry;
 use crate::{
+    engine::{error::unsupported, run::retry::retry},
     error::{CliError, Result},
     output,
     session::Session,
@@ -83,7 +81,7 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
         ));
     }
     if removal == Default::default() {
-        super::warn_empty(session, stack).await;
+        crate::stack::warn_empty(session, stack).await;
     }
 
     let errors = removal.errors.iter().map(|(node, error)| {
@@ -92,16 +90,4 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
         ))
     });
     CliError::all(errors.collect())
-}
-
-/// Explains the response of a daemon that lacks a route.
-pub(crate) fn unsupported(feature: &'static str) -> impl Fn(ClientError) -> CliError {
-    move |error| {
-        if error.is_not_found() {
-            return CliError::message(format!(
-                "the cluster does not support {feature}: upgrade its nodes to the release of this client"
-            ));
-        }
-        error.into()
-    }
 }

@@ -7,14 +7,14 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::{model::event::Fraction, run::retry::retry},
     error::{CliError, Result, lower_os},
     opts::{BadValue, GoDuration, assign, csv},
     output::{
         self,
-        progress::{Board, Fraction, POLL},
+        progress::{Board, POLL},
     },
     session::Session,
-    stack::retry::retry,
 };
 
 /// Settings of the certificate authority.

@@ -6,10 +6,11 @@ use shoal_api_types::wire::DiskUsage;
 
 use crate::{
     container,
+    engine::text::human,
     error::{CliError, Result},
     image,
     opts::TableFormat,
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     session::Session,
     volume,
 };
@@ -199,6 +200,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::output::table;
 
     #[test]
     fn shared_layers_count_once_and_used_space_is_not_reclaimable() {

@@ -8,7 +8,7 @@ use super::{
     parse::{Base, Branch, Call, MAX_DEPTH, Named, Node, Operand, Pipeline},
     print,
 };
-use crate::{opts::GoDuration, output::human};
+use crate::{engine::text::human, opts::GoDuration};
 
 /// The limits of one evaluation.
 #[derive(Debug, Clone, Copy)]

@@ -4,14 +4,14 @@
 //! loops and text by [`Limits`].
 
 mod eval;
-mod functions;
+pub(crate) mod functions;
 mod lex;
 mod parse;
 mod print;
 
 use serde_json::{Map, Value};
 
-pub(crate) use self::{eval::Limits, functions::truth};
+pub(crate) use self::eval::Limits;
 
 /// A parsed template.
 #[derive(Debug, Clone)]

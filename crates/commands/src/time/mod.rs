@@ -3,7 +3,7 @@
 mod parse;
 #[cfg(test)]
 mod tests;
-mod zone;
+pub(crate) mod zone;
 
 use std::fmt;
 

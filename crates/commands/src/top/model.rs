@@ -10,7 +10,7 @@ use super::{
     keys::Key,
     rows::{self, Row, Target},
 };
-use crate::output::human;
+use crate::engine::text::human;
 
 /// The tables that the number keys select.
 pub(super) const TABS: [OverviewTable; 5] = [

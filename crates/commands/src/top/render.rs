@@ -8,7 +8,7 @@ use super::{
     rows::{self, Row},
 };
 use crate::{
-    output::{human, printable, tabs},
+    engine::text::{human, printable, tabs},
     status,
 };
 

@@ -6,7 +6,7 @@ use shoal_api_types::wire::{
     ServiceRow, StackRow, TaskRow, TaskState, Time, UpdateState,
 };
 
-use crate::output::human;
+use crate::engine::text::human;
 
 /// The object that the keys of a row act on.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,9 +29,9 @@ use crate::{
         Signals, ended_by,
         terminal::{self, RawMode},
     },
+    engine::text::tabs,
     error::{CliError, Result},
-    output::{self, tabs},
-    platform,
+    output, platform,
     session::Session,
     status,
 };

@@ -9,7 +9,7 @@ use super::{
     render::render,
     rows::Target,
 };
-use crate::{json::typed, output::tabs};
+use crate::{engine::text::tabs, json::typed};
 
 const HOSTILE: &str = "a\x1b[2J\n日本語の名前はとても長いです日本語の名前はとても長いです";
 

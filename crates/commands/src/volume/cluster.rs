@@ -4,16 +4,16 @@ use clap::Args;
 use shoal_api_types::wire::{SwarmVolume, VolumeCopy};
 
 use crate::{
+    engine::{run::retry::retry, text::human},
     error::{CliError, Result},
     opts::{self, ListArgs},
     output::{
-        self, Columns, Row, human,
+        self, Columns, Row,
         progress::{Board, POLL},
         table,
     },
     service::node_id,
     session::Session,
-    stack::retry::retry,
 };
 
 #[derive(Debug, Args)]
@@ -150,7 +150,7 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
     };
     if let Some(home) = volume.home.filter(|home| home.id == target) {
         if !volume.replicas.is_empty() {
-            super::failover::wait_for_promotion(session, name, &target).await?;
+            crate::volume::failover::wait_for_promotion(session, name, &target).await?;
         }
         return board.show(name, &format!("moved to {}", home.hostname), None);
     }

@@ -4,12 +4,12 @@ use clap::Args;
 use shoal_api_types::wire::{VolumeFailover, VolumeState};
 
 use crate::{
+    engine::{run::retry::retry, text::human},
     error::{CliError, Result},
     opts::{Consent, Preview},
-    output::{self, human, progress::POLL},
+    output::{self, progress::POLL},
     service::node_id,
     session::Session,
-    stack::retry::retry,
 };
 
 #[derive(Debug, Args)]

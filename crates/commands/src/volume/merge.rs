@@ -11,8 +11,8 @@ use shoal_api_types::{
 use tokio::time::{Instant, sleep};
 use tokio_util::io::StreamReader;
 
-use super::archive::REPORT_TIMEOUT;
 use crate::{
+    engine::run::volumes::REPORT_TIMEOUT,
     error::{CliError, Result},
     opts::Preview,
     output::{self, progress::POLL},

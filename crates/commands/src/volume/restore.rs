@@ -9,14 +9,14 @@ use shoal_api_types::{
 use shoal_types::wire::SnapshotKind;
 
 use crate::{
+    engine::{model::event::Fraction, run::retry::retry, text::human},
     error::{CliError, Result},
     opts::Preview,
     output::{
-        self, human,
-        progress::{Board, Fraction, POLL},
+        self,
+        progress::{Board, POLL},
     },
     service::node_id,
-    stack::retry::retry,
     time::{Clock, TimeError, TypedTime, display_zone},
 };
 

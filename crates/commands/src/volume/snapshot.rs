@@ -4,9 +4,10 @@ use clap::Subcommand;
 use shoal_api_types::wire::{SnapshotCreate, VolumeSnapshot};
 
 use crate::{
+    engine::text::human,
     error::{CliError, Result},
     opts::TableFormat,
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     session::{Session, for_each_name},
 };
 

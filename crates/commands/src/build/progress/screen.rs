@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::steps::{End, Step, Steps};
-use crate::output::{human::ellipsis, tabs};
+use crate::engine::text::{human::ellipsis, tabs};
 
 /// Lines of output below a running step.
 const OUTPUT: usize = 6;

@@ -7,7 +7,7 @@ use std::{
 
 use shoal_buildkit::messages::{StatusResponse, Vertex, VertexStatus};
 
-use crate::output::{human, printable};
+use crate::engine::text::{human, printable};
 
 /// Lines of output that are kept for the report of a failure.
 const KEPT: usize = 20;

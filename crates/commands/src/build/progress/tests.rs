@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use shoal_buildkit::messages::{Timestamp, Vertex, VertexLog};
 
 use super::{screen::frame, *};
-use crate::output::tabs;
+use crate::engine::text::tabs;
 
 fn step(name: &str, end: Option<&str>) -> StatusResponse {
     let vertex = Vertex {

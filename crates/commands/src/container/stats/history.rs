@@ -7,8 +7,9 @@ use shoal_types::wire::Period;
 use super::services::service_id;
 use crate::{
     container::find,
+    engine::text::human,
     error::{CliError, Result},
-    output::{self, Columns, Row, human, table},
+    output::{self, Columns, Row, table},
     time::display_zone,
 };
 

@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::TaskState,
 };
 
-use crate::{error::Result, output};
+use crate::{engine::text::human, error::Result, output};
 
 /// Each task takes a connection, so only this many are shown.
 const MAX_TASKS: usize = 200;
@@ -71,9 +71,7 @@ impl Services {
             // A token that is limited to a stack may not list the nodes. Their IDs are shown instead.
             let nodes = api.nodes(&Filters::default()).await.unwrap_or_default();
             let ids = tasks.iter().map(|task| &task.node_id);
-            self.nodes = ids
-                .map(|id| (id.clone(), output::human::short_id(id)))
-                .collect();
+            self.nodes = ids.map(|id| (id.clone(), human::short_id(id))).collect();
             let named = nodes
                 .into_iter()
                 .map(|node| (node.id, node.description.hostname));
@@ -92,7 +90,7 @@ impl Services {
             })
         });
         let mut running: Vec<RunningTask> = running.collect();
-        running.sort_by(|a, b| output::human::natural(&a.name, &b.name));
+        running.sort_by(|a, b| human::natural(&a.name, &b.name));
         if running.len() > MAX_TASKS && !std::mem::replace(&mut self.has_warned, true) {
             let count = running.len();
             output::note(format!("showing the first {MAX_TASKS} of {count} tasks"));

@@ -2,8 +2,6 @@
 //!
 //! Such a process has one job and one report, so they are not passed through the deployment.
 
-pub(super) mod checks;
-
 use std::{cell::RefCell, sync::OnceLock};
 
 use clap::{Args as _, Command};
@@ -14,13 +12,19 @@ use shoal_api_types::{
 };
 use shoal_types::unattended::{Job, OpenHazard, Outcome, Report, SOCKET};
 
-use super::{DeployArgs, hazards::Hazard, safety::Safety};
+use super::DeployArgs;
 use crate::{
     config::Config,
+    engine::{
+        error::is_transient,
+        model::hazard::Hazard,
+        ops::{deploy, images},
+        plan::safety::Safety,
+    },
     error::{CliError, Result},
     output,
     session::{self, Session},
-    stack::{compose::Outline, retry::is_transient},
+    stack::compose::Outline,
 };
 
 static JOB: OnceLock<Job> = OnceLock::new();
@@ -30,7 +34,7 @@ thread_local! {
 }
 
 /// Returns `None` in an ordinary client.
-pub(super) fn job() -> Option<&'static Job> {
+pub(crate) fn job() -> Option<&'static Job> {
     JOB.get()
 }
 
@@ -67,9 +71,9 @@ fn deploy(job: &Job) -> Result {
     let work = if job.commit.is_some() {
         select_files(job, &mut args)?;
         args.prune = true;
-        super::release::run(&session, &args).boxed_local()
+        deploy::run(&session, &args).boxed_local()
     } else {
-        super::updates::run(&session, &args, &job.stack, &job.images).boxed_local()
+        images::run(&session, &args, &job.stack, &job.images).boxed_local()
     };
 
     let runtime = session::runtime()?;
@@ -115,7 +119,7 @@ fn outcome_of(error: &CliError) -> Outcome {
 }
 
 /// The leader lets only one of its deployments rehearse at a time.
-pub(super) fn check_may_rehearse() -> Result {
+pub(crate) fn check_may_rehearse() -> Result {
     if job().is_none_or(|job| job.may_rehearse) {
         return Ok(());
     }
@@ -144,12 +148,12 @@ pub(super) fn record_plan(has_changes: bool, hazards: &[Hazard], safety: &Safety
     });
 }
 
-pub(super) fn record_need_for_files() {
+pub(crate) fn record_need_for_files() {
     REPORT.with_borrow_mut(|report| report.needs_files = true);
 }
 
 /// Records what the grant lacks for an object that the leader would refuse.
-pub(super) fn record_problem(problem: &DeploymentProblem) {
+pub(crate) fn record_problem(problem: &DeploymentProblem) {
     REPORT.with_borrow_mut(|report| {
         report.needs_admin |=
             problem.code == Some(ErrorCode::Forbidden) && problem.allow.is_empty();

@@ -25,9 +25,11 @@ use super::{
     storage::Storage,
 };
 use crate::{
-    deploy::hazards::{Hazard, Kind},
+    engine::{
+        model::hazard::{Hazard, Kind},
+        translate::migrated_ports,
+    },
     json::text,
-    stack::migrated_ports,
 };
 
 const FIRST_EPHEMERAL: u32 = 32768;

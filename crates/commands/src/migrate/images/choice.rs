@@ -4,7 +4,7 @@ use serde_json::Value;
 use shoal_api_types::wire::{Platform, ServiceSpec};
 
 use crate::{
-    deploy::hazards::Kind,
+    engine::model::hazard::Kind,
     error::Result,
     json::text,
     migrate::{

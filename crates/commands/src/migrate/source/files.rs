@@ -17,9 +17,15 @@ use super::{
     variables::{self, Containers},
 };
 use crate::{
-    deploy::{
-        after_migration::{build_inputs, source_name},
-        paths::{fingerprint, relative},
+    engine::{
+        model::stack::Stack,
+        text::shell::quote_if_needed,
+        translate::{
+            after_migration::{build_inputs, source_name},
+            migrated::Fingerprint,
+            migration_record::file_path,
+            paths::{fingerprint, relative},
+        },
     },
     json::text,
     migrate::{
@@ -28,12 +34,7 @@ use crate::{
         plan,
         protocol::{Survey, is_running, is_task, label},
     },
-    remote::ssh::quote_if_needed,
-    stack::{
-        compose::{self, Build, FileObject, FileUse, Loaded, Service, Sources},
-        convert::Stack,
-        migrated::{Fingerprint, record::file_path},
-    },
+    stack::compose::{self, Build, FileObject, FileUse, Loaded, Service, Sources},
 };
 
 pub(super) fn read_all(survey: &Survey, projects: &[String]) -> BTreeMap<String, Definition> {
@@ -305,6 +306,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::{
+        migrate::{plan, source::variables},
+        stack::compose,
+    };
 
     const BASE: &str = "services:
   web:

@@ -7,12 +7,14 @@ use shoal_types::project_files::{MIGRATED_LABEL, PATH_LABEL};
 
 use super::originals;
 use crate::{
-    deploy::paths::{fingerprint, holds_files},
-    migrate::protocol::Entry,
-    stack::{
-        changes,
-        migrated::{CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL},
+    engine::{
+        model::spec,
+        translate::{
+            migrated::labels::{CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL},
+            paths::{fingerprint, holds_files},
+        },
     },
+    migrate::protocol::Entry,
 };
 
 /// Returns `entries` with labels on the mounts of the Compose `projects`.
@@ -20,7 +22,7 @@ pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {
     let is_written = |volume: &str| {
         let starts = entries.iter().flat_map(|entry| &entry.starts);
         starts
-            .flat_map(|start| changes::mounts(&start.spec))
+            .flat_map(|start| spec::mounts(&start.spec))
             .any(|mount| mount.source == volume && !mount.read_only)
     };
 

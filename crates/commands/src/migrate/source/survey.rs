@@ -12,13 +12,13 @@ use shoal_api_types::client::{Client, DataKind};
 
 use super::{find, list};
 use crate::{
+    engine::model::stack::NAMESPACE,
     error::{CliError, Result},
     json::text,
     migrate::protocol::{
         MAX_SECRET_BYTES, PathFacts, Survey, below, directory_of, is_running, is_system, is_task,
         items, label, project_of,
     },
-    names::NAMESPACE,
 };
 
 pub(super) async fn read(
@@ -60,7 +60,7 @@ pub(super) async fn read(
             continue;
         };
         if is_wanted(project_of(&container)) {
-            super::images::add(docker, &mut survey, &container).await?;
+            crate::migrate::source::images::add(docker, &mut survey, &container).await?;
             mounts.extend_from_slice(items(&container["Mounts"]));
             if is_running(&container) {
                 container["Changes"] = find(docker, &["containers", id, "changes"])
@@ -103,7 +103,7 @@ pub(super) async fn read(
             survey.paths.extend(facts(&path).map(|facts| (path, facts)));
         }
     }
-    survey.firewall = super::firewall::read(&survey);
+    survey.firewall = crate::migrate::source::firewall::read(&survey);
     Ok(survey)
 }
 

@@ -14,16 +14,14 @@ use shoal_types::{
 
 use super::originals::is_committed;
 use crate::{
+    engine::model::variables::{DEFAULT_FILE, Uses, uses::key_of},
     json::text,
     migrate::protocol::{below, fields, is_running, items},
-    stack::{
-        compose::{
-            self, Loaded, input_files,
-            node::{Data, Node},
-            stored::{INDIRECT, TESTED, is_local},
-            syntax::shell_words::ShellWords,
-        },
-        variables::{DEFAULT_FILE, Uses, uses::key_of},
+    stack::compose::{
+        self, Loaded, input_files,
+        node::{Data, Node},
+        stored::{INDIRECT, TESTED, is_local},
+        syntax::shell_words::ShellWords,
     },
 };
 

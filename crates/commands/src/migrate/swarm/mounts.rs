@@ -6,6 +6,7 @@ use serde_json::Value;
 use shoal_api_types::wire::{Mount, ServiceSpec};
 
 use crate::{
+    engine::model::spec,
     json::text,
     migrate::{
         nodes::hostname,
@@ -13,7 +14,6 @@ use crate::{
         protocol::{Survey, below, fields, is_active, is_set, is_system, items},
         storage::{Storage, is_anonymous},
     },
-    stack::changes,
 };
 
 /// Rewrites the mounts of the service with this `id`, and plans their copies.
@@ -92,7 +92,7 @@ pub(super) fn rewrite(
     }
 
     if !active.is_empty()
-        && changes::mounts(spec)
+        && spec::mounts(spec)
             .iter()
             .any(|mount| !mount.source.is_empty() && !is_system(&mount.source))
     {
@@ -223,7 +223,7 @@ fn anonymous(storage: &mut Storage<'_>, id: &str, spec: &ServiceSpec, others: &s
     let mut targets: BTreeSet<&str> = declared
         .map(|(path, _)| path.trim_end_matches('/'))
         .collect();
-    for mount in changes::mounts(spec) {
+    for mount in spec::mounts(spec) {
         let target = mount.target.trim_end_matches('/');
         if mount.kind == "volume" && mount.source.is_empty() {
             targets.insert(target);

@@ -11,15 +11,18 @@ use shoal_api_types::{
 use shoal_types::spec::Constraint;
 
 use crate::{
+    engine::{
+        model::spec,
+        translate::migrated::{
+            labels::{PLACEMENT_LABEL, WORKERS_LABEL},
+            selects_workers,
+        },
+    },
     json::text,
     migrate::{
         nodes::hostname,
         plan::Project,
         storage::{Destination, Storage},
-    },
-    stack::{
-        changes,
-        migrated::{PLACEMENT_LABEL, WORKERS_LABEL, selects_workers},
     },
 };
 
@@ -202,7 +205,7 @@ fn keep_with_data(
             > 1
     });
     let is_per_slot = homes.len() > 1
-        && changes::mounts(spec)
+        && spec::mounts(spec)
             .iter()
             .any(|mount| mount.source.contains(".Task.Slot"));
     if is_per_node && is_per_slot {

@@ -5,9 +5,10 @@ use shoal_api_types::wire::ServiceSpec;
 
 use super::{container, convert, survey};
 use crate::{
+    engine::model::spec,
     json::typed,
     migrate::{images::choice, losses, plan::Project, settings, storage::Storage, trial},
-    stack::{changes, compose},
+    stack::compose,
 };
 
 fn hazards(check: impl FnOnce(&mut Storage<'_>)) -> Vec<String> {
@@ -135,7 +136,7 @@ fn a_trial_touches_no_copied_data_or_block_device() {
     let spec: ServiceSpec = typed(json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}));
 
     let job = trial::job(&spec, "old").unwrap();
-    let sources: Vec<_> = changes::mounts(&job)
+    let sources: Vec<_> = spec::mounts(&job)
         .iter()
         .map(|mount| &mount.source)
         .collect();

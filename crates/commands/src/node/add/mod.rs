@@ -35,12 +35,12 @@ use self::{
     swarm::{LOCKED, Swarm},
 };
 use crate::{
+    engine::run::retry::retry,
     error::{CliError, Result},
     output,
     recover::Attempt,
     remote::address::SshAddress,
     session::Session,
-    stack::retry::retry,
 };
 
 const MAX_SERVERS: usize = 50;
@@ -407,7 +407,7 @@ async fn upgrade(
     let mut order: Vec<usize> = (0..servers.len())
         .filter(|at| members[*at].is_some())
         .collect();
-    order.sort_by_key(|at| members[*at].and_then(super::health::restart_order));
+    order.sort_by_key(|at| members[*at].and_then(crate::node::health::restart_order));
     for at in order {
         let server = &servers[at];
         server.install(false).await?;

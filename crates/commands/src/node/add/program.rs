@@ -8,7 +8,10 @@ use std::{
 use shoal_image_name::digest::Digest;
 
 use super::release::Release;
-use crate::error::{CliError, Result};
+use crate::{
+    engine::platform,
+    error::{CliError, Result},
+};
 
 /// The address of this client's release, which `deploy/release.sh --url` sets.
 const OWN_RELEASE: Option<&str> = option_env!("SHOAL_RELEASE_URL");
@@ -71,9 +74,8 @@ impl Program {
                 let paths =
                     [name.as_str(), "shoal-restic"].map(|name| program.with_file_name(name));
                 // In a directory such as /tmp, another user may have created the file.
-                let owner = |path: &Path| {
-                    Some(crate::platform::file_owner(&path.symlink_metadata().ok()?).0)
-                };
+                let owner =
+                    |path: &Path| Some(platform::file_owner(&path.symlink_metadata().ok()?).0);
                 for path in paths
                     .iter()
                     .filter(|path| path.is_file() && owner(path) == owner(program))

@@ -11,9 +11,9 @@ use super::{
     survey::{INSTALLED, Survey},
 };
 use crate::{
+    engine::text::printable::one_line,
     error::{CliError, Result},
-    output::{self, printable::one_line},
-    probe,
+    output, probe,
     remote::{address::SshAddress, dialer::endpoint, ssh::Ssh},
 };
 

@@ -22,9 +22,10 @@ use self::{
     server::Server,
 };
 use crate::{
+    engine::{run::expiry, text::printable::one_line},
     error::{CliError, Result},
     opts::{BadValue, Consent, GoDuration},
-    output::{self, printable::one_line},
+    output,
     session::Session,
 };
 
@@ -114,7 +115,7 @@ async fn read(api: &Client) -> Result<View> {
     )?;
 
     // A fork may be broken on purpose, so no reboot waits for it.
-    for fork in crate::stack::expiry::forks(api).await {
+    for fork in expiry::forks(api).await {
         services.retain(|own| {
             shoal_types::spec::stack_of(&own.spec.labels) != Some(fork.name.as_str())
         });
@@ -213,5 +214,5 @@ async fn check_recovered(
 
 async fn set_label(api: &Client, server: &Server, is_rebooting: bool) -> Result {
     let boot = is_rebooting.then_some(server.boot.as_str());
-    super::set_label(api, &server.node.id, LABEL, boot).await
+    crate::node::set_label(api, &server.node.id, LABEL, boot).await
 }

@@ -5,8 +5,8 @@ use std::{fs, sync::Arc};
 use shoal_api_types::{client::Client, wire::Node};
 
 use crate::{
+    engine::text::printable::one_line,
     error::{CliError, Result},
-    output::printable::one_line,
     remote::{DEFAULT, Store, address::SshAddress, dialer::endpoint, ssh::Ssh},
     session::Session,
 };

@@ -16,15 +16,16 @@ use tokio::time::{Instant, sleep};
 
 use super::reboot::parse_timeout;
 use crate::{
+    engine::{
+        error::{is_transient, unsupported},
+        run::retry::retry,
+        text::printable::one_line,
+    },
     error::{CliError, Result},
     opts::Consent,
-    output::{self, printable::one_line},
+    output,
     service::node_id,
     session::Session,
-    stack::{
-        purge::unsupported,
-        retry::{is_transient, retry},
-    },
 };
 
 const POLL: Duration = Duration::from_millis(300);

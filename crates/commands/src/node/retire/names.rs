@@ -8,10 +8,10 @@ use shoal_api_types::{
 };
 
 use crate::{
-    deploy::probe::resolve,
+    engine::run::{probe::resolve, retry::concurrently},
     error::Result,
     remote::address::SshAddress,
-    session::{Session, concurrently},
+    session::Session,
 };
 
 /// Adds them to the losses and notes of `plan`.

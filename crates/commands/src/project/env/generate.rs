@@ -8,11 +8,11 @@ use shoal_api_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
-    stack::{
-        convert::Stack,
+    engine::model::{
+        stack::Stack,
         variables::{Layout, Uses, find, uses::entry},
     },
+    error::{CliError, Result},
 };
 
 /// Returns 256 random bits as hexadecimal digits, which need no quoting in a URL or a shell.

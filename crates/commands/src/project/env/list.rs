@@ -4,16 +4,19 @@ use clap::Args;
 use shoal_api_types::wire::{ServiceSpec, Variable};
 
 use crate::{
+    engine::{
+        model::{
+            pre_start,
+            variables::{Layout, Uses, applies, find, values},
+        },
+        text::human,
+    },
     error::{CliError, Result},
     output::{
-        self, human,
+        self,
         table::{self, Columns, Row},
     },
     project::Project,
-    stack::{
-        pre_start,
-        variables::{Layout, Uses, applies, find, values},
-    },
 };
 
 #[derive(Debug, Args)]
@@ -42,7 +45,7 @@ const PENDING: &str = " (pending)";
 pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
     let stack = project.stack();
     let services = project.session.api.services(&stack.filters(), false);
-    let (mut stored, services) = tokio::try_join!(super::stored(project), async {
+    let (mut stored, services) = tokio::try_join!(crate::project::env::stored(project), async {
         services.await.map_err(CliError::from)
     })?;
     if stored.is_empty() && services.is_empty() {

@@ -2,7 +2,6 @@
 
 mod generate;
 mod list;
-mod recipients;
 pub(crate) mod set;
 
 use clap::{Args, Subcommand};
@@ -11,11 +10,15 @@ use shoal_types::variable::{MAX_NAME, is_name};
 
 use super::Project;
 use crate::{
-    deploy::variables::{self, change::Current},
+    engine::{
+        model::variables::values,
+        ops::variables,
+        plan::{self, variables::change::Current},
+        run,
+    },
     error::{CliError, Result},
     output,
     spelling::nearest,
-    stack::variables::values,
 };
 
 #[derive(Debug, Args)]
@@ -38,7 +41,7 @@ enum EnvCommand {
 #[derive(Debug, Args)]
 struct ChangeFlags {
     #[command(flatten)]
-    rollout: variables::change::Flags,
+    rollout: variables::Flags,
     /// Change the variables of this service only
     #[arg(short, long, value_name = "list", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Vec<String>,
@@ -66,9 +69,9 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     } else {
         let (local, services) = (set::local_uses(project, &mut given), current.services());
         if services.is_empty() && stored.is_empty() {
-            super::similar::check(project, &local).await?;
+            crate::project::similar::check(project, &local).await?;
         }
-        let (mut changes, notes) = set::changes(
+        let (mut changes, notes) = plan::variables::set::changes(
             &stack,
             &flags.scopes(),
             &given,
@@ -96,12 +99,14 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
 
 async fn stored(project: &Project<'_>) -> Result<Vec<Variable>> {
     let api = &project.session.api;
-    variables::read(api, &project.name).await?.ok_or_else(|| {
-        CliError::message(format!(
-            "a node of {} is too old to store variables: upgrade all nodes",
-            api.endpoint()
-        ))
-    })
+    run::variables::read(api, &project.name)
+        .await?
+        .ok_or_else(|| {
+            CliError::message(format!(
+                "a node of {} is too old to store variables: upgrade all nodes",
+                api.endpoint()
+            ))
+        })
 }
 
 impl ChangeFlags {

@@ -14,12 +14,11 @@ use shoal_api_types::{
 use super::Project;
 use crate::{
     backup::ssh_keys,
+    engine::{error::unsupported, run::retry::retry, text::shell::quote_if_needed},
     error::{CliError, Result},
     input_files,
     opts::Consent,
     output,
-    remote::ssh::quote_if_needed,
-    stack::{purge::unsupported, retry::retry},
 };
 
 const NOT_FOLLOWED: &str = "Nothing was changed";

@@ -6,10 +6,11 @@ use shoal_api_types::wire::{
 
 use super::{flags, sync};
 use crate::{
+    engine::text::{human, printable},
     error::Result,
     inspect,
     opts::GoDuration,
-    output::{self, human, printable},
+    output,
 };
 
 pub(super) fn keys(keys: &FollowKeys) -> Result {

@@ -10,11 +10,11 @@ use shoal_api_types::wire::{FollowPhase, FollowStatus, SyncRequest, UpdateOutcom
 
 use super::{flags, needs, show, status};
 use crate::{
-    deploy::safety::hazard_id,
+    engine::{run::retry::retry, text::printable},
     error::{CliError, Result},
-    output::{self, printable},
+    opts::consent::hazard_id,
+    output,
     project::Project,
-    stack::retry::retry,
 };
 
 const POLL: Duration = Duration::from_millis(250);

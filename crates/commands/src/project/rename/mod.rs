@@ -7,12 +7,6 @@
 //!
 //! Each step is safe to repeat. The old project stays as the way back, until the user removes it.
 
-mod names;
-mod plan;
-mod steps;
-#[cfg(test)]
-mod tests;
-
 use clap::Args;
 use shoal_api_types::{
     client::{Client, Filters},
@@ -20,22 +14,20 @@ use shoal_api_types::{
 };
 use shoal_types::{object::is_deployment_config, spec::stack_of};
 
-use self::{
-    plan::{Facts, Side},
-    steps::Steps,
-};
 use super::Project;
 use crate::{
-    deploy::variables,
+    engine::{
+        model::{
+            held::{self, Phase},
+            stack::{Stack, check_new_name},
+        },
+        ops::rename::{self, Steps},
+        plan::rename::facts::{Facts, Side},
+        run::{expiry, survey::read_existing, variables},
+        translate::migrated,
+    },
     error::{CliError, Result},
     output,
-    stack::{
-        convert::Stack,
-        deploy::{check_new_name, read_existing},
-        expiry,
-        held::{self, Phase},
-        migrated,
-    },
 };
 
 #[derive(Debug, Args)]
@@ -78,7 +70,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RenameArgs) -> Result {
     }
 
     for name in [old, new] {
-        if let Some(source) = super::follow::source(api, name).await? {
+        if let Some(source) = crate::project::follow::source(api, name).await? {
             return Err(CliError::message(format!(
                 "{name} follows {source}: run shoal project -p {name} unfollow first, and follow again after the rename"
             )));
@@ -129,7 +121,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RenameArgs) -> Result {
 }
 
 /// Reads the cluster's part of the facts.
-async fn read(api: &Client, facts: &mut Facts) -> Result {
+pub(crate) async fn read(api: &Client, facts: &mut Facts) -> Result {
     for Side {
         name,
         existing,
@@ -191,7 +183,7 @@ async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
     let specs = old
         .lasting()
         .map(|service| names.service(&held::release(&service.spec)));
-    let services = steps::in_order(specs).map(|spec| DeployedService { id: None, spec });
+    let services = rename::in_order(specs).map(|spec| DeployedService { id: None, spec });
     let replaced = old
         .existing
         .services
@@ -199,7 +191,7 @@ async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
         .chain(&facts.new.existing.services);
     let request = DeploymentCheck {
         remove: replaced.map(|service| service.id.clone()).collect(),
-        networks: steps::missing_networks(facts, &names),
+        networks: rename::missing_networks(facts, &names),
         services: services.collect(),
         ..DeploymentCheck::default()
     };

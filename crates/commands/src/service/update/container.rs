@@ -8,6 +8,7 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::model,
     error::{CliError, Result},
     opts::{
         assign,
@@ -160,7 +161,7 @@ fn hosts(container: &mut ContainerSpec, args: &UpdateArgs) {
             hosts.push(format!("{ip} {}", names.join(" ")));
         }
     }
-    hosts.extend(list::hosts_lines(&args.host_add));
+    hosts.extend(model::spec::hosts_lines(&args.host_add));
     let mut seen = BTreeSet::new();
     hosts.retain(|line| seen.insert(line.clone()));
     container.hosts = hosts;
@@ -172,7 +173,10 @@ fn capabilities(container: &mut ContainerSpec, add: &[String], drop: &[String]) 
         return;
     }
     let set = |texts: &[String]| -> BTreeSet<String> {
-        texts.iter().map(|text| list::capability(text)).collect()
+        texts
+            .iter()
+            .map(|text| model::spec::capability(text))
+            .collect()
     };
     let mut added = set(&container.capability_add);
     let mut dropped = set(&container.capability_drop);
@@ -193,8 +197,8 @@ fn capabilities(container: &mut ContainerSpec, add: &[String], drop: &[String]) 
             added.insert(capability);
         }
     }
-    container.capability_add = Vec::from_iter(list::collapse_all(added));
-    container.capability_drop = Vec::from_iter(list::collapse_all(dropped));
+    container.capability_add = Vec::from_iter(model::spec::collapse_all(added));
+    container.capability_drop = Vec::from_iter(model::spec::collapse_all(dropped));
 }
 
 /// Updates the secrets, the configs and the credential spec.

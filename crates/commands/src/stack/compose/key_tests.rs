@@ -3,8 +3,6 @@
 use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use serde_json::{Value, json};
-
-use crate::stack::{convert::Stack, desired::Desired};
 use shoal_compose::{
     Sources,
     keys::{KEYS, Role},
@@ -12,6 +10,8 @@ use shoal_compose::{
     node::{Data, Node},
     yaml::document,
 };
+
+use crate::engine::model::{desired::Desired, stack::Stack};
 
 const FILES: &str = include_str!("../testdata/every_key.yml");
 

@@ -1,0 +1,94 @@
+//! A change that may damage production, and that needs consent.
+
+use shoal_api_types::wire::DataEntry;
+
+use crate::engine::text::printable;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// A service would no longer see its data.
+    Detach,
+    /// Two servers would open data that had one.
+    Writers,
+    /// An older image would open the data.
+    Downgrade,
+    /// Another major version, or another program, would open a database.
+    Upgrade,
+    /// A secret returns to an earlier value.
+    Secret,
+    /// The checkout lacks the live commit.
+    Behind,
+    /// A login or an address restriction disappears.
+    Expose,
+    /// A migrated service still uses Docker's socket or files.
+    Docker,
+    /// A migrated service may get another image than the one that ran.
+    Image,
+    /// A migrated or followed service loses a setting or file that it may depend on.
+    Setting,
+}
+
+impl Kind {
+    /// In the order of the variants.
+    pub(crate) const NAMES: &[&str] = &[
+        "detach",
+        "writers",
+        "downgrade",
+        "upgrade",
+        "secret",
+        "behind",
+        "expose",
+        "docker",
+        "image",
+        "setting",
+    ];
+
+    pub(crate) fn id(self, subject: &str) -> String {
+        format!(
+            "{}:{}",
+            Self::NAMES[self as usize],
+            printable::one_line(subject)
+        )
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Hazard {
+    pub(crate) kind: Kind,
+    /// The argument of `--accept`. It names the change, so it accepts no other one in a later release.
+    pub(crate) id: String,
+    pub(crate) service: String,
+    pub(crate) text: String,
+    /// What the cluster records if the plan goes ahead.
+    pub(crate) detached: Option<DataEntry>,
+    /// The alias that would avoid the hazard.
+    pub(crate) carry: Option<DataEntry>,
+}
+
+impl Hazard {
+    pub(crate) fn new(kind: Kind, subject: &str, service: &str, text: &str) -> Self {
+        Self {
+            kind,
+            id: kind.id(subject),
+            service: service.to_owned(),
+            text: printable::one_line(text).into_owned(),
+            detached: None,
+            carry: None,
+        }
+    }
+}
+
+/// A checkout that lacks the live commit.
+#[derive(Debug, Clone)]
+pub(crate) struct Behind {
+    pub(crate) checkout: String,
+    pub(crate) live: String,
+}
+
+/// Data that stays on a node while its service moves to another one.
+#[derive(Debug, Clone)]
+pub(crate) struct Stranded {
+    pub(crate) source: String,
+    pub(crate) from: String,
+    pub(crate) to: String,
+}

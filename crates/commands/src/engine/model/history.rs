@@ -1,0 +1,114 @@
+//! The last successful deployments of a stack.
+
+use shoal_api_types::wire::{DeploymentCommit, Lease, Service, ServiceSpec, Time};
+use shoal_types::{fork::Fork, object::Deployer};
+
+use super::{places::Storage, spec};
+use crate::engine::{
+    error::{CliError, Result},
+    text::human,
+};
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Record {
+    pub(crate) id: String,
+    pub(crate) number: u64,
+    pub(crate) created_at: Time,
+    pub(crate) deployer: Deployer,
+    /// In the order of deployment. Services that run once are not recorded, because a rollback must
+    /// not run them.
+    pub(crate) services: Vec<ServiceSpec>,
+    /// The marks of a record that is a config, or empty.
+    pub(crate) confined: String,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History {
+    pub(crate) storage: Storage,
+    pub(crate) recipe: Option<shoal_api_types::wire::Recipe>,
+    /// The commit of the last successful deployment.
+    pub(crate) commit: Option<DeploymentCommit>,
+    /// Oldest first.
+    pub(crate) records: Vec<Record>,
+    /// The lease of a deployment that has changed the stack, and has not finished.
+    pub(crate) unfinished: Option<Lease>,
+    /// A node runs release 0.3.0; see [`configs`].
+    pub(crate) uses_configs: bool,
+    /// The newest record is the return to a restore point.
+    pub(crate) follows_restore: bool,
+    pub(crate) follows_git: bool,
+    /// The project follows Git or its images.
+    pub(crate) has_updates: bool,
+    /// The rules for the stack's objects, if it is a fork.
+    pub(crate) fork: Option<Fork>,
+}
+
+impl History {
+    /// Selects the deployment `number`. The default is the deployment before the running one. If the tasks have changed since
+    /// the newest record, as after an interrupted deployment, that record is the previous one.
+    pub(crate) fn target(&self, number: Option<u64>, running: &[Service]) -> Result<&Record> {
+        let Some((newest, older)) = self.records.split_last() else {
+            return Err(CliError::message(
+                "shoal deploy has recorded no deployment of this stack; check the project name with: shoal stack ls",
+            ));
+        };
+        let is_running = |spec: &ServiceSpec| {
+            let mut services = running.iter().map(|service| &service.spec);
+            services.any(|other| {
+                other.name == spec.name
+                    && other.task_template.container_spec == spec.task_template.container_spec
+            })
+        };
+        let found = match number {
+            Some(number) => self.records.iter().find(|record| record.number == number),
+            None if self.unfinished.is_none() && newest.services.iter().all(is_running) => {
+                older.last().filter(|_| !self.follows_restore)
+            }
+            None => Some(newest),
+        };
+        found.ok_or_else(|| {
+            let mut text = match number {
+                Some(number) => format!("there is no deployment {number}"),
+                None if self.follows_restore => "the project was restored, so its previous deployment is the one \
+                    that the restore replaced. Give --rollback a number, or run shoal project restore --undo".to_owned(),
+None => "there is no earlier deployment".to_owned(),
+            };
+            text.push_str(". The recorded deployments are:");
+            for record in &self.records {
+                text.push_str(&format!("\n  {}  {}", record.number, record.origin()));
+            }
+            CliError::Message(text)
+        })
+    }
+
+    /// Returns whether a deployment after `record` created `service`. An older service ran beside that deployment, for example
+    /// from another profile.
+    pub(crate) fn was_added_after(&self, record: &Record, service: &Service) -> bool {
+        let name = &service.spec.name;
+        // A migration that is still running must not be stopped halfway.
+        let is_unrecorded = !spec::runs_once(&service.spec)
+            && self
+                .unfinished
+                .iter()
+                .any(|lease| lease.created.contains(&service.id));
+        !record.has(name)
+            && service.created_at.to_jiff() > record.created_at.to_jiff()
+            && (is_unrecorded || self.records.iter().any(|other| other.has(name)))
+    }
+}
+
+impl Record {
+    /// Describes when it was deployed, and by whom if that is known.
+    pub(crate) fn origin(&self) -> String {
+        let age = human::ago(self.created_at.to_jiff(), jiff::Timestamp::now()).to_lowercase();
+        if self.deployer == Deployer::default() {
+            age
+        } else {
+            format!("{age} by {}", self.deployer)
+        }
+    }
+
+    fn has(&self, service: &str) -> bool {
+        self.services.iter().any(|spec| spec.name == service)
+    }
+}

@@ -1,0 +1,55 @@
+//! Compares what runs with what would run, and finds the changes that may damage production.
+//!
+//! A hazard may be intended, so it is not an error. [`safety`](crate::engine::plan::safety) decides whether
+//! the plan goes ahead. Only [`lookup`] performs IO.
+
+pub(crate) mod access;
+pub(crate) mod data;
+pub(crate) mod images;
+pub(crate) mod secrets;
+#[cfg(test)]
+mod tests;
+pub(crate) mod view;
+
+use self::view::View;
+use crate::engine::model::hazard::{Behind, Hazard, Kind};
+
+/// Returns the hazards of a change, those about data first.
+pub(crate) fn find(view: &View<'_>) -> Vec<Hazard> {
+    let mut hazards = access::routes_opened(view);
+    let lineage = view.lineage();
+    for &(old, new) in &lineage {
+        hazards.extend(data::detached(view, old, new));
+        hazards.extend(data::writers(view, old));
+        if let Some(new) = new.filter(|new| *new != old) {
+            hazards.extend(secrets::reverted(view, old, new));
+            hazards.extend(access::service_opened(old, new));
+            hazards.extend(access::labels_activated(old, new));
+        }
+    }
+
+    for new in &view.after {
+        let old = lineage
+            .iter()
+            .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
+        hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
+        hazards.extend(data::intruder(view, new));
+        hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
+    }
+    hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {
+        let text = format!("this checkout ({checkout}) lacks the live commit {live}, so it would revert that release. Pull or merge it first");
+        Hazard::new(Kind::Behind, live, "", &text)
+    }));
+
+    // Services that share a volume or a secret need only one answer.
+    let key = |hazard: &Hazard| {
+        (
+            hazard.kind,
+            hazard.id.clone(),
+            hazard.detached.as_ref().map(|entry| entry.subpath.clone()),
+        )
+    };
+    hazards.sort_by_cached_key(key);
+    hazards.dedup_by_key(|hazard| key(hazard));
+    hazards
+}

@@ -1,0 +1,6 @@
+//! Plans the rename of a project.
+
+pub(crate) mod facts;
+pub(crate) mod names;
+#[cfg(test)]
+mod tests;

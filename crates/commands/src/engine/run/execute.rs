@@ -1,0 +1,48 @@
+//! The loop that performs the steps of a plan.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    engine::{
+        error::{CliError, Result},
+        model::step::{Plan, Step},
+    },
+    output,
+};
+
+/// Performs steps on a cluster.
+pub(crate) trait Effects {
+    /// Returns `false` if the step's service has failed, but other services should continue.
+    async fn perform(&mut self, step: &Step) -> Result<bool>;
+}
+
+impl Plan {
+    /// Performs the steps in order, except those of failed services. Stops at the first error.
+    pub(crate) async fn execute(&self, effects: &mut impl Effects) -> Result {
+        let mut failed = BTreeSet::new();
+        for step in &self.steps {
+            let has_succeeded = match step {
+                _ if failed.contains(&step.service()) => continue,
+                Step::Require {
+                    service,
+                    dependency,
+                } if failed.contains(&Some(dependency.as_str())) => {
+                    output::note(format!(
+                        "{service}: not deployed, because its dependency {dependency} failed"
+                    ));
+                    false
+                }
+                _ => Box::pin(effects.perform(step)).await?,
+            };
+            if !has_succeeded {
+                failed.insert(step.service());
+            }
+        }
+
+        if failed.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::SAID)
+        }
+    }
+}

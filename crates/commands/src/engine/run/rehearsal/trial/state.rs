@@ -1,0 +1,38 @@
+//! The state that the phases of a rehearsal share.
+
+use std::{cell::RefCell, time::Duration};
+
+use shoal_api_types::{client::Client, wire::Task};
+use shoal_compose::rehearse::Settings;
+use shoal_types::fork::Fork;
+
+use crate::engine::{
+    error::ServiceFailure,
+    model::{existing::Snapshot, journal::Mask},
+    run::{rehearsal::readiness::Expectations, transaction::Transaction},
+};
+
+/// The limit for a request that a node answers.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Trial<'a> {
+    pub(crate) production: &'a Transaction<'a>,
+    pub(crate) settings: &'a Settings,
+    pub(crate) expected: Expectations,
+    pub(crate) fork: &'a Fork,
+    /// The client for the fork.
+    pub(crate) api: &'a Client,
+    pub(crate) mask: &'a Mask,
+    /// What the running phase is waiting for.
+    pub(crate) obstacle: RefCell<Option<ServiceFailure>>,
+}
+
+pub(crate) fn name_of(now: &Snapshot, task: &Task) -> String {
+    let service = now
+        .services
+        .iter()
+        .find(|service| service.id == task.service_id);
+    service
+        .map_or(&task.service_id, |service| &service.spec.name)
+        .clone()
+}

@@ -1,0 +1,169 @@
+//! Pins the image of one service of a stack, and creates or updates the service.
+
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{DeploymentCheck, Service, ServiceSpec},
+};
+
+use super::{pin, retry::concurrently};
+use crate::{
+    engine::{
+        error::{Result, failed},
+        model::{desired::Desired, existing::Existing, order, spec::IMAGE},
+    },
+    output,
+    service::lookup,
+    session::Session,
+};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Submitter<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) api: &'a Client,
+    /// The value of `--resolve-image`.
+    pub(crate) resolve_image: &'a str,
+    pub(crate) with_registry_auth: bool,
+    /// The marks of a restored record that is a config. Otherwise the cluster has them.
+    pub(crate) confined: &'a str,
+}
+
+impl Submitter<'_> {
+    /// Pins the images of all services. Returns the notes for the user, each with whether its image
+    /// has a digest now.
+    pub(crate) async fn pin_all(
+        &self,
+        desired: &mut Desired,
+        existing: &Existing,
+    ) -> Result<Vec<(String, bool)>> {
+        let pins = desired.services.iter_mut().map(async |service| {
+            let spec = &mut service.spec;
+            let note = self.pin(existing.service(&spec.name), spec).await?;
+            Ok(note.map(|note| (note, spec.image().contains('@'))))
+        });
+        let notes = concurrently(pins).await.into_iter();
+        notes.filter_map(Result::transpose).collect()
+    }
+
+    /// Pins the image of `spec`, which is about to replace the spec of `old`. Returns a note for the user.
+    pub(crate) async fn pin(
+        &self,
+        old: Option<&Service>,
+        spec: &mut ServiceSpec,
+    ) -> Result<Option<String>> {
+        let auth = lookup::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let Some(service) = old else {
+            let ask = self.resolve_image != "never";
+            let note = pin::pin_image(self.api, spec, ask, auth.as_deref()).await;
+            // A failed lookup is not reported for a new service.
+            return Ok(note.filter(|_| spec.image().contains('@')));
+        };
+        let (old, name) = (&service.spec, &service.spec.name);
+        let is_same = old
+            .labels
+            .get(IMAGE)
+            .is_some_and(|image| image == spec.image());
+        let is_stale =
+            is_same && !spec.image().contains('@') && pin::is_rebuilt(self.api, old.image()).await;
+        let ask = match self.resolve_image {
+            "always" => true,
+            "changed" => !is_same || is_stale,
+            _ => is_stale,
+        };
+        if is_same && !ask {
+            // Keep the digest from the last deployment, so that the tasks are not replaced.
+            old.image().clone_into(&mut spec.container_mut().image);
+        }
+        // Without its platforms, an image that is not looked up again could run on any node.
+        if is_same && let Some(placement) = &old.task_template.placement {
+            let new = spec.task_template.placement.get_or_insert_default();
+            new.platforms.clone_from(&placement.platforms);
+        }
+        spec.task_template.force_update = old.task_template.force_update;
+        order::keep(old, spec);
+        let mut warning = pin::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let image = spec.image();
+        let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
+        if is_stale || forces {
+            let image = image.split('@').next().unwrap_or(image);
+            warning = Some(format!(
+                "The image {image} was rebuilt: replacing the tasks of {name}"
+            ));
+        }
+        spec.task_template.force_update += u64::from(forces);
+        Ok(warning)
+    }
+
+    /// Updates `old`, or creates the service.
+    pub(crate) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+        let name = &spec.name;
+        let auth = lookup::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let warnings = if let Some(old) = old {
+            output::line(format!("Updating service {name} (id: {})", old.id))?;
+            let update = self
+                .api
+                .replace_service(old, spec)
+                .query("confined", self.confined);
+            let updated = update.registry_auth(auth.as_deref()).await;
+            updated.map_err(failed("update", "service", name))?.warnings
+        } else {
+            output::line(format!("Creating service {name}"))?;
+            let create = self.api.create_service(spec, auth.as_deref());
+            let created = create.query("confined", self.confined).await;
+            created.map_err(failed("create", "service", name))?.warnings
+        };
+        output::warnings(warnings);
+        Ok(())
+    }
+
+    /// With `--with-registry-auth`, sends the current credentials to services that need no update.
+    pub(crate) async fn renew_credentials(&self, unchanged: &[&Service]) -> Result {
+        if !self.with_registry_auth || unchanged.is_empty() {
+            return Ok(());
+        }
+        if !self
+            .api
+            .check_deployment(&DeploymentCheck::default())
+            .await?
+            .supports_projects
+        {
+            output::note(
+                "WARNING: unchanged services keep their old registry credentials until all nodes run release 0.4.0 or later. Send new ones with: shoal service update --with-registry-auth SERVICE",
+            );
+            return Ok(());
+        }
+
+        let renewals = unchanged.iter().map(async |old| -> Result<bool> {
+            let auth = lookup::registry_auth(self.session, &old.spec, true)?.unwrap_or_default();
+            let set = self.api.set_registry_auth(old, &auth).await;
+            let failure = failed(
+                "renew the registry credentials of",
+                "service",
+                &old.spec.name,
+            );
+            Ok(set.map_err(failure)?.changed)
+        });
+        for (old, has_changed) in unchanged.iter().zip(concurrently(renewals).await) {
+            if has_changed? {
+                let name = &old.spec.name;
+                output::line(format!("Renewed the registry credentials of {name}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a local container of the service uses an older image than `image` now refers to. This detects a change of an image
+    /// that is not pinned.
+    async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
+        let filters =
+            Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
+        let (Ok(image), Ok(running)) = tokio::join!(
+            self.api.image(image),
+            self.api.containers(false).filters(&filters),
+        ) else {
+            return false;
+        };
+        running
+            .iter()
+            .any(|container| container.image_id != image.id)
+    }
+}

@@ -1,0 +1,37 @@
+//! Turns Compose files and facts about the cluster into the desired objects.
+
+pub(crate) mod adapt;
+pub(crate) mod addresses;
+pub(crate) mod after_migration;
+pub(crate) mod builds;
+pub(crate) mod carry;
+pub(crate) mod checkout;
+pub(crate) mod convert;
+pub(crate) mod defaults;
+pub(crate) mod dependencies;
+pub(crate) mod dormant;
+pub(crate) mod file_modes;
+pub(crate) mod forked;
+pub(crate) mod groups;
+pub(crate) mod host_paths;
+pub(crate) mod ignored;
+pub(crate) mod isolation;
+pub(crate) mod labels;
+pub(crate) mod migrated;
+pub(crate) mod migrated_ports;
+pub(crate) mod migration_record;
+pub(crate) mod objects;
+pub(crate) mod one_shot;
+pub(crate) mod paths;
+pub(crate) mod platforms;
+pub(crate) mod project;
+pub(crate) mod proxies;
+pub(crate) mod pull_policy;
+pub(crate) mod rehearse;
+pub(crate) mod renames;
+pub(crate) mod route_keys;
+pub(crate) mod route_order;
+pub(crate) mod subset;
+pub(crate) mod traefik;
+pub(crate) mod upgraded;
+pub(crate) mod variables;

@@ -8,19 +8,18 @@ use shoal_api_types::{
     client::{Client, Endpoint},
     wire::{AccessToken, ApiAccess, ApiListener},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{
-    engine::{error::unsupported, run::retry::retry, text::human},
+    engine::{error::unsupported, run::wait::Wait, text::human},
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
     session::Session,
     stack::compose::{Outline, Sources},
     token,
 };
 
 const DEFAULT_PORT: u16 = 2376;
-const POLL: Duration = Duration::from_millis(200);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -168,35 +167,36 @@ async fn set_port(api: &Client, port: u16) -> Result<ApiAccess> {
         .await
         .map_err(unsupported("shoal ci"))?;
 
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    loop {
-        let access = retry(async |_| Ok(api.api_access().await?)).await?;
-        let mut up = access.managers.iter().filter(|own| !own.is_down);
-        let Some(late) = up.find(|own| own.port != port || !own.error.is_empty()) else {
-            for own in access.managers.iter().filter(|own| own.is_down) {
-                output::note(format!(
-                    "WARNING: {} is down, and follows when it returns",
-                    own.hostname
-                ));
-            }
-            return Ok(access);
-        };
+    Wait::within(&Terminal, SETTLE_TIMEOUT)
+        .until(async |is_late| {
+            let access = api.api_access().await?;
+            let mut up = access.managers.iter().filter(|own| !own.is_down);
+            let Some(late) = up.find(|own| own.port != port || !own.error.is_empty()) else {
+                for own in access.managers.iter().filter(|own| own.is_down) {
+                    output::note(format!(
+                        "WARNING: {} is down, and follows when it returns",
+                        own.hostname
+                    ));
+                }
+                return Ok(Some(access));
+            };
 
-        let ApiListener {
-            hostname, error, ..
-        } = late;
-        if late.port == port {
-            return Err(CliError::message(format!(
-                "{hostname} {error}\nChoose another port with --port"
-            )));
-        }
-        if Instant::now() >= deadline {
-            return Err(CliError::message(format!(
-                "{hostname} has not applied the setting: check it with shoal ci status"
-            )));
-        }
-        sleep(POLL).await;
-    }
+            let ApiListener {
+                hostname, error, ..
+            } = late;
+            if late.port == port {
+                return Err(CliError::message(format!(
+                    "{hostname} {error}\nChoose another port with --port"
+                )));
+            }
+            if is_late {
+                return Err(CliError::message(format!(
+                    "{hostname} has not applied the setting: check it with shoal ci status"
+                )));
+            }
+            Ok(None)
+        })
+        .await
 }
 
 fn free_name(stack: &str, taken: &[&str]) -> String {

@@ -6,6 +6,7 @@ mod reboot;
 mod remove;
 mod retire;
 
+use crate::output::Terminal;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use shoal_api_types::{
@@ -160,7 +161,7 @@ pub(crate) async fn set_label(api: &Client, id: &str, key: &str, value: Option<&
             result => return result,
         }
     };
-    Box::pin(retry(update)).await
+    Box::pin(retry(&Terminal, update)).await
 }
 
 fn edit(spec: &mut NodeSpec, args: &UpdateArgs) -> Result {

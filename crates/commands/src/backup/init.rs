@@ -22,7 +22,7 @@ use crate::{
     error::{CliError, Result},
     input_files,
     opts::Confirmation,
-    output::{self, Columns, Row, table},
+    output::{self, Columns, Row, Terminal, table},
     platform,
 };
 
@@ -111,7 +111,10 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
     }
     let name = path.display();
     let request = setup(&file, args);
-    let enabled = retry(async |_| Ok(api.enable_backups(&request).await?)).await;
+    let enabled = retry(&Terminal, async |_| {
+        Ok(api.enable_backups(&request).await?)
+    })
+    .await;
     let enabled = enabled
         .map_err(|error| error.wrap("", format!("\nKeep {name}, and run the command again.")))?;
     // Working credentials are replaced only by ones that every node has tested.

@@ -18,13 +18,13 @@ use shoal_types::object::PROJECT_BACKUP;
 
 use crate::{
     engine::{
-        run::retry::retry,
+        run::{retry::retry, wait::Wait},
         text::{human, printable},
     },
     error::{CliError, Result},
     opts::Confirmation,
     output::{
-        self,
+        self, Terminal,
         progress::{self, Board},
     },
     session::Session,
@@ -187,23 +187,31 @@ async fn verify(api: &Client, overview: BackupOverview, args: VerifyArgs) -> Res
 
 /// Returns what was proved. A verification changes no data, so it is repeated after an election.
 async fn verify_one(api: &Client, name: &str, args: &VerifyArgs) -> Result<String> {
-    for _ in 0..VERIFY_ATTEMPTS {
-        let attempt = async |_| {
-            let call = api
-                .verify_backup(name)
-                .query("id", args.id.as_deref().unwrap_or_default())
-                .flag("start", args.start)
-                .flag("all-data", args.all_data);
-            progress::stream(call, Board::on_stderr(false)).await
-        };
-        if let serde_json::Value::String(proof) = retry(attempt).await? {
-            return Ok(proof);
-        }
-        tokio::time::sleep(ELECTION_DELAY).await;
-    }
-    Err(CliError::message(format!(
-        "the verification of {name} was interrupted: run the command again"
-    )))
+    let mut attempts = 0;
+    Wait::unlimited(&Terminal)
+        .every(ELECTION_DELAY)
+        .until(async |_| {
+            let attempt = async |_| {
+                let call = api
+                    .verify_backup(name)
+                    .query("id", args.id.as_deref().unwrap_or_default())
+                    .flag("start", args.start)
+                    .flag("all-data", args.all_data);
+                progress::stream(call, Board::on_stderr(false)).await
+            };
+            if let serde_json::Value::String(proof) = retry(&Terminal, attempt).await? {
+                return Ok(Some(proof));
+            }
+
+            attempts += 1;
+            if attempts < VERIFY_ATTEMPTS {
+                return Ok(None);
+            }
+            Err(CliError::message(format!(
+                "the verification of {name} was interrupted: run the command again"
+            )))
+        })
+        .await
 }
 
 fn warn_of_uncovered(overview: &BackupOverview) {

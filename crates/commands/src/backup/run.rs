@@ -7,12 +7,15 @@ use shoal_api_types::{
     client::Client,
     wire::{BackupOverview, BackupRepository, BackupRunRequest},
 };
-use tokio::time::{Instant, sleep};
 
 use crate::{
-    engine::{model::event::Fraction, text::human},
+    engine::{
+        model::event::{Fraction, ProgressLines as _},
+        run::wait::Wait,
+        text::human,
+    },
     error::{CliError, Result},
-    output::progress::{Board, POLL},
+    output::{Terminal, progress::Board},
 };
 
 /// How long the cluster may fail to answer, as during an election.
@@ -52,33 +55,36 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
 
     let mut board = Board::on_stderr(args.quiet);
     let (mut saved, mut errors) = (Vec::new(), Vec::new());
-    while !pending.is_empty() {
-        let overview = poll(api).await?;
-        let repositories = [overview.repositories, overview.projects].concat();
-        for (name, number) in std::mem::take(&mut pending) {
-            let found = repositories.iter().find(|r| r.name == name);
-            let ended = found.filter(|repository| repository.runs >= number);
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let overview = poll(api).await?;
+            let repositories = [overview.repositories, overview.projects].concat();
+            for (name, number) in std::mem::take(&mut pending) {
+                let found = repositories.iter().find(|r| r.name == name);
+                let ended = found.filter(|repository| repository.runs >= number);
 
-            if ended.is_none()
-                && let Some(progress) = found.and_then(|r| r.progress.as_ref())
-            {
-                let fraction = (progress.total_bytes > 0).then_some(Fraction {
-                    current: progress.bytes,
-                    total: progress.total_bytes,
-                    counts: true,
-                });
-                board.show(&name, &progress.phase, fraction)?;
-                pending.insert(name, number);
-                continue;
-            }
+                if ended.is_none()
+                    && let Some(progress) = found.and_then(|r| r.progress.as_ref())
+                {
+                    let fraction = (progress.total_bytes > 0).then_some(Fraction {
+                        current: progress.bytes,
+                        total: progress.total_bytes,
+                        counts: true,
+                    });
+                    board.show(&name, &progress.phase, fraction)?;
+                    pending.insert(name, number);
+                    continue;
+                }
 
-            board.remove(&name);
-            match outcome(&name, ended) {
-                Ok(line) => saved.push((name, line)),
-                Err(error) => errors.push(error),
+                board.remove(&name);
+                match outcome(&name, ended) {
+                    Ok(line) => saved.push((name, line)),
+                    Err(error) => errors.push(error),
+                }
             }
-        }
-    }
+            Ok(pending.is_empty().then_some(()))
+        })
+        .await?;
 
     saved
         .iter()
@@ -87,18 +93,16 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
 }
 
 async fn poll(api: &Client) -> Result<BackupOverview> {
-    let started = Instant::now();
-    loop {
-        sleep(POLL).await;
-        match api.backup_overview().await {
-            Ok(overview) => return Ok(overview),
-            Err(_) if started.elapsed() < OUTAGE_TIMEOUT => {}
+    Wait::within(&Terminal, OUTAGE_TIMEOUT)
+        .until(async |is_late| match api.backup_overview().await {
+            Ok(overview) => return Ok(Some(overview)),
+            Err(_) if !is_late => Ok(None),
             Err(error) => {
                 let hint = "\nThe backups may still complete: see \"shoal backup ls\"";
                 return Err(CliError::from(error).wrap("", hint));
             }
-        }
-    }
+        })
+        .await
 }
 
 fn outcome(name: &str, ended: Option<&BackupRepository>) -> Result<String> {

@@ -12,19 +12,19 @@ use shoal_api_types::{
 };
 use shoal_image_name::reference::HELLO_REFERENCE;
 use shoal_types::{check, spec::NetworkSpec};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::plan::{Container, Layout, Outcome, Site};
 use crate::{
+    engine::run::wait::Wait,
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
 };
 
 /// Each node contacts every other, and takes an address in the ingress network.
 const MAX_NODES: usize = 100;
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(100);
 
 struct Network {
     name: String,
@@ -186,19 +186,20 @@ impl Setup {
             ids.push(id);
         }
 
-        let deadline = Instant::now() + START_TIMEOUT;
-        let tasks = loop {
-            let tasks = self.api.tasks(&filters).await?;
-            let is_settled = |node: &Node| {
-                ids.iter()
-                    .all(|id| find(&tasks, id, node).is_some_and(has_settled))
-            };
-            let mut available = self.nodes.iter().filter(|node| is_available(node));
-            if available.all(is_settled) || Instant::now() >= deadline {
-                break tasks;
-            }
-            sleep(POLL).await;
-        };
+        let tasks = Wait::within(&Terminal, START_TIMEOUT)
+            .until(async |is_late| {
+                let tasks = self.api.tasks(&filters).await?;
+                let is_settled = |node: &Node| {
+                    ids.iter()
+                        .all(|id| find(&tasks, id, node).is_some_and(has_settled))
+                };
+                let mut available = self.nodes.iter().filter(|node| is_available(node));
+                if available.all(is_settled) || is_late {
+                    return Ok(Some(tasks));
+                }
+                Ok(None)
+            })
+            .await?;
 
         let ports = self.api.service(&ids[0], false).await?.endpoint.ports;
         let sites = self.nodes.iter().map(|node| {
@@ -260,12 +261,7 @@ impl Setup {
             return;
         }
 
-        let removal = async {
-            // A network is in use until its tasks have ended.
-            while self.try_remove().await.is_err() {
-                sleep(POLL).await;
-            }
-        };
+        let removal = Wait::unlimited(&Terminal).until(async |_| Ok(self.try_remove().await.ok()));
         if timeout(REMOVE_TIMEOUT, removal).await.is_err() {
             output::note(format!(
                 "WARNING: failed to remove the services and networks {}*. The managers remove them later",

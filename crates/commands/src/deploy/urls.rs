@@ -18,18 +18,16 @@ use tokio::time::{Instant, sleep};
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
     engine::{
-        model::{changes::port_scope, desired::Desired, stack::Stack},
+        model::{changes::port_scope, desired::Desired, event::ProgressLines as _, stack::Stack},
         run::{
             probe::{self, Answer, Request},
             ready::is_broken,
             retry::retry,
+            wait::Wait,
         },
     },
     error::{CliError, Result, lower_os},
-    output::{
-        self,
-        progress::{Board, POLL},
-    },
+    output::{self, Terminal, progress::Board},
 };
 
 /// The timeout for the first certificate of a host.
@@ -104,7 +102,7 @@ impl Report {
         known: Result<Addresses>,
     ) -> Result {
         let mut known = Some(known);
-        retry(async |_| {
+        retry(&Terminal, async |_| {
             let mut addresses = match known.take() {
                 Some(addresses) => addresses?,
                 None => Addresses::read(api, stack).await?,
@@ -229,24 +227,26 @@ async fn read_routes(api: &Client, stack: &Stack<'_>) -> Result<Vec<Route>> {
 async fn wait_for_routes(api: &Client, stack: &Stack<'_>, quiet: bool) -> Result<Vec<Route>> {
     let (mut board, since) = (Board::new(quiet), Instant::now());
     let mut hosts: BTreeMap<String, CertificateWait> = BTreeMap::new();
-    loop {
-        let routes = read_routes(api, stack).await?;
-        let mut is_pending = false;
-        for route in routes.iter().filter(|route| is_broken(route)) {
-            let wait = hosts.entry(route.host.clone()).or_default();
-            let timeout = timeout(api, route, wait).await?;
-            if since.elapsed() < timeout {
-                is_pending = true;
-                let reason = route.reasons.first().map_or("", String::as_str);
-                board.show(&route.url, &format!("waiting: {reason}"), None)?;
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let routes = read_routes(api, stack).await?;
+            let mut is_pending = false;
+            for route in routes.iter().filter(|route| is_broken(route)) {
+                let wait = hosts.entry(route.host.clone()).or_default();
+                let timeout = timeout(api, route, wait).await?;
+                if since.elapsed() < timeout {
+                    is_pending = true;
+                    let reason = route.reasons.first().map_or("", String::as_str);
+                    board.show(&route.url, &format!("waiting: {reason}"), None)?;
+                }
             }
-        }
-        if !is_pending {
-            board.clear();
-            return Ok(routes);
-        }
-        sleep(POLL).await;
-    }
+            if !is_pending {
+                board.clear();
+                return Ok(Some(routes));
+            }
+            Ok(None)
+        })
+        .await
 }
 
 /// Returns how long to wait for a broken route. Requests a new order if its certificate has

@@ -24,16 +24,19 @@ use tokio::{
 };
 
 use super::{
-    PARALLEL, POLL,
+    PARALLEL,
     host::{self, Host},
     plan::Plan,
     storage::{Destination, Origin},
     target::Target,
 };
 use crate::{
-    engine::text::{human, printable},
+    engine::{
+        run::wait::Wait,
+        text::{human, printable},
+    },
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
 };
 
 /// After a longer pass, enough may have changed to make another one worthwhile.
@@ -94,8 +97,7 @@ pub(super) async fn live(target: &Target<'_>, host: &Host, all: &[Transfer]) -> 
         }
     }
 
-    let deadline = Instant::now() + IDLE_TIMEOUT;
-    loop {
+    Wait::within(&Terminal, IDLE_TIMEOUT).until(async |is_late| {
         let known = target
             .session
             .api
@@ -112,16 +114,16 @@ pub(super) async fn live(target: &Target<'_>, host: &Host, all: &[Transfer]) -> 
                 .any(|volume| volume.name == name && volume.copies.len() == nodes.len())
         };
         match all.iter().find(|transfer| !is_known(&transfer.volume)) {
-            None => return Ok(()),
-            Some(transfer) if Instant::now() > deadline => {
+            None => return Ok(Some(())),
+            Some(transfer) if is_late => {
                 return Err(CliError::message(format!(
                     "volume {} is not on exactly the planned nodes: see shoal volume ls --cluster",
                     transfer.volume
                 )));
             }
-            Some(_) => tokio::time::sleep(POLL).await,
+            Some(_) => Ok(None),
         }
-    }
+    }).await
 }
 
 /// The final pass compares every block of both copies, and fails if a file changes meanwhile.
@@ -146,20 +148,21 @@ pub(super) async fn pass(
                 )
             })
         });
-    let watch = async {
-        let (mut seen, mut since) = (0, Instant::now());
-        while since.elapsed() < IDLE_TIMEOUT {
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
+    let (mut seen, mut since) = (0, Instant::now());
+    let watch = Wait::unlimited(&Terminal)
+        .every(PROGRESS_INTERVAL)
+        .until(async |_| {
             if traffic.get() != seen {
                 (seen, since) = (traffic.get(), Instant::now());
                 output::note(format!("  {} sent in this pass", human::size(seen, 3)));
             }
-        }
-    };
+            Ok((since.elapsed() >= IDLE_TIMEOUT).then_some(()))
+        });
 
     tokio::select! {
+        biased;
+        _ = watch => Err(CliError::message("the copy has made no progress for two minutes")),
         result = passes => result,
-        () = watch => Err(CliError::message("the copy has made no progress for two minutes")),
     }
 }
 

@@ -28,7 +28,7 @@ mod trial;
 mod undo;
 mod variables;
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{FutureExt as _, future::join_all};
@@ -56,7 +56,6 @@ use crate::{
 pub const HELPER: &str = "migration-source";
 /// By default, sshd allows ten sessions on a connection.
 const PARALLEL: usize = 4;
-const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {

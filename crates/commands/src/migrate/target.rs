@@ -1,9 +1,6 @@
 //! Creates a project's objects in the cluster, and later starts its services.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_api_types::{
     client::{DataKind, Filters},
@@ -13,7 +10,7 @@ use shoal_api_types::{
 use shoal_image_name::digest::Digest;
 
 use super::{
-    MigrateArgs, POLL, decode,
+    MigrateArgs, decode,
     host::Host,
     nodes,
     plan::Project,
@@ -24,13 +21,14 @@ use super::{
 use crate::{
     engine::{
         model::{stack::Stack, step::Submission},
-        run::retry::retry,
+        run::{retry::retry, wait::Wait},
         translate::migrated::labels::HELD_LABEL,
     },
     error::{CliError, Result},
     json::text,
     node::set_label,
-    output, service,
+    output::{self, Terminal},
+    service,
     session::Session,
 };
 
@@ -133,7 +131,10 @@ impl<'a> Target<'a> {
 
     pub(super) async fn services(&self, stack: &str) -> Result<Vec<Service>> {
         let filters = Stack(stack).filters();
-        retry(async |_| Ok(self.session.api.services(&filters, true).await?)).await
+        retry(&Terminal, async |_| {
+            Ok(self.session.api.services(&filters, true).await?)
+        })
+        .await
     }
 
     pub(super) fn holds(&self, service: &Service) -> bool {
@@ -247,9 +248,7 @@ impl<'a> Target<'a> {
     /// Gives each service that is still held its real spec.
     pub(super) async fn start(&self, entry: &Entry) -> Result {
         let api = &self.session.api;
-        let mut services = self.services(&entry.project).await?;
         for start in &entry.starts {
-            let deadline = Instant::now() + DEPENDENCY_TIMEOUT;
             let is_awaited = |other: &Service| {
                 start.after.contains(&other.spec.name)
                     && other
@@ -257,12 +256,14 @@ impl<'a> Target<'a> {
                         .iter()
                         .all(|status| status.running_tasks == 0)
             };
-            while services.iter().any(is_awaited) && Instant::now() < deadline {
-                tokio::time::sleep(POLL).await;
-                services = self.services(&entry.project).await?;
-            }
+            Wait::within(&Terminal, DEPENDENCY_TIMEOUT)
+                .until(async |is_late| {
+                    let services = self.services(&entry.project).await?;
+                    Ok((is_late || !services.iter().any(is_awaited)).then_some(()))
+                })
+                .await?;
 
-            retry(async |_| {
+            retry(&Terminal, async |_| {
                 let old = api.service(&start.spec.name, false).await?;
                 if self.holds(&old) {
                     api.replace_service(&old, &start.spec).await?;

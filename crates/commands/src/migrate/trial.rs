@@ -17,7 +17,7 @@ use shoal_api_types::{
 use shoal_types::{TaskStatus, spec::ContainerOptions};
 
 use super::{
-    POLL, decode,
+    decode,
     fit::{bind, homes},
     plan::Project,
     protocol::{below, is_system},
@@ -25,9 +25,10 @@ use super::{
     target::{Target, is_usable},
 };
 use crate::{
-    engine::text::printable,
+    engine::{run::wait::Wait, text::printable},
     error::{CliError, Result},
-    output, service,
+    output::{self, Terminal},
+    service,
 };
 
 /// No image has this program, so a task ends after all other steps of its start.
@@ -190,31 +191,35 @@ async fn perform(target: &Target<'_>, job: &ServiceSpec) -> Result<Outcomes> {
 async fn watch(target: &Target<'_>, job: &str) -> Result<Outcomes> {
     let (api, started) = (&target.session.api, Instant::now());
     let (all, own) = (Filters::default(), Filters::default().with("service", job));
-    loop {
-        let (mut tasks, nodes) =
-            tokio::try_join!(api.tasks(&own).into_future(), api.nodes(&all).into_future())?;
-        tasks.retain(|task| {
-            nodes
-                .iter()
-                .any(|node| node.id == task.node_id && is_usable(node))
-        });
-        // The scheduler keeps the service off these nodes too.
-        tasks.retain(|task| task.status.state != TaskState::Pending || task.status.err.is_empty());
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let (mut tasks, nodes) =
+                tokio::try_join!(api.tasks(&own).into_future(), api.nodes(&all).into_future())?;
+            tasks.retain(|task| {
+                nodes
+                    .iter()
+                    .any(|node| node.id == task.node_id && is_usable(node))
+            });
+            // The scheduler keeps the service off these nodes too.
+            tasks.retain(|task| {
+                task.status.state != TaskState::Pending || task.status.err.is_empty()
+            });
 
-        let age = started.elapsed();
-        let outcomes = tasks
-            .iter()
-            .map(|task| Some((task.node_id.clone(), outcome(task, age)?)));
-        match outcomes.collect::<Option<Outcomes>>() {
-            Some(outcomes) if !outcomes.is_empty() => return Ok(outcomes),
-            Some(_) if age > TIMEOUT => {
-                return Err(CliError::message(
-                    "no active node has its platform and devices, and meets its constraints",
-                ));
+            let age = started.elapsed();
+            let outcomes = tasks
+                .iter()
+                .map(|task| Some((task.node_id.clone(), outcome(task, age)?)));
+            match outcomes.collect::<Option<Outcomes>>() {
+                Some(outcomes) if !outcomes.is_empty() => return Ok(Some(outcomes)),
+                Some(_) if age > TIMEOUT => {
+                    return Err(CliError::message(
+                        "no active node has its platform and devices, and meets its constraints",
+                    ));
+                }
+                _ => Ok(None),
             }
-            _ => tokio::time::sleep(POLL).await,
-        }
-    }
+        })
+        .await
 }
 
 /// Returns `None` while the task may still get further.

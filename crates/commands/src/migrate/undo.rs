@@ -11,9 +11,12 @@ use super::{
     variables,
 };
 use crate::{
-    engine::run::stopped::wait_until_ended,
+    engine::run::{
+        stopped::{DownNodes, until_ended},
+        wait::Wait,
+    },
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
 };
 
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
@@ -96,8 +99,9 @@ pub(super) async fn run(
         api.remove_service(&service.id).await?;
     }
     for name in &committed {
-        let ended = tokio::time::timeout(STOP_TIMEOUT, wait_until_ended(api, name, None)).await;
-        ended.map_err(|_| CliError::message(format!("tasks of {name} may still run, so Docker's containers stay stopped. Check shoal node ls, and run the command again")))??;
+        let wait = Wait::within(&Terminal, STOP_TIMEOUT);
+        let ended = until_ended(api, wait, name, DownNodes::Awaited, &|_| true).await;
+        ended.map_err(|_| CliError::message(format!("tasks of {name} may still run, so Docker's containers stay stopped. Check shoal node ls, and run the command again")))?;
     }
     host.ask(&Request::Restart(committed)).await?;
     let restored = entries.iter().flat_map(|entry| &entry.services);

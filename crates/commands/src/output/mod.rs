@@ -7,6 +7,8 @@ pub(crate) mod progress;
 pub(crate) mod secret;
 pub(crate) mod table;
 
+use self::progress::Board;
+use crate::engine::model::event::{Channel, Event, ProgressLines, Reporter};
 use std::{
     cell::Cell,
     io::{self, IsTerminal, Write},
@@ -149,4 +151,26 @@ pub(crate) fn ask(question: &str) -> Result<String> {
         .read_line(&mut answer)
         .map_err(CliError::file("standard input"))?;
     Ok(answer.trim().to_owned())
+}
+
+/// Prints the events of an operation.
+pub(crate) struct Terminal;
+
+impl Reporter for Terminal {
+    fn report(&self, event: Event<'_>) -> Result {
+        match event {
+            Event::Line(text) => line(text)?,
+            Event::Note(text) => note(text),
+            Event::Started | Event::Refused(_) => {}
+        }
+        Ok(())
+    }
+
+    fn progress(&self, channel: Channel) -> Box<dyn ProgressLines> {
+        Box::new(match channel {
+            Channel::Lines => Board::new(false),
+            Channel::Notes => Board::on_stderr(false),
+            Channel::Transient => Board::new(!is_terminal()),
+        })
+    }
 }

@@ -1,10 +1,10 @@
 //! Progress lines. A terminal redraws them in place; other outputs get one line per change.
 
+use crate::engine::model::event::ProgressLines;
 use futures_util::TryStreamExt as _;
 use std::{
     collections::HashMap,
     io::{self, IsTerminal},
-    time::Duration,
 };
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -61,8 +61,19 @@ impl Board {
         }
     }
 
+    /// Freezes the lines.
+    pub(crate) fn finish(&mut self) {
+        let mut bars: Vec<_> = self.bars.drain().collect();
+        bars.sort_by(|a, b| a.0.cmp(&b.0));
+        for (_, bar) in bars {
+            bar.abandon();
+        }
+    }
+}
+
+impl ProgressLines for Board {
     /// Shows `text` in the line of `name`.
-    pub(crate) fn show(&mut self, name: &str, text: &str, fraction: Option<Fraction>) -> Result {
+    fn show(&mut self, name: &str, text: &str, fraction: Option<Fraction>) -> Result {
         if self.quiet {
             return Ok(());
         }
@@ -94,7 +105,7 @@ impl Board {
     }
 
     /// Removes the line of `name` from a terminal.
-    pub(crate) fn remove(&mut self, name: &str) {
+    fn remove(&mut self, name: &str) {
         if let (Some(terminal), Some(bar)) = (&self.terminal, self.bars.remove(name)) {
             bar.finish_and_clear();
             terminal.remove(&bar);
@@ -102,7 +113,7 @@ impl Board {
     }
 
     /// Removes all lines from a terminal.
-    pub(crate) fn clear(&mut self) {
+    fn clear(&mut self) {
         let names: Vec<String> = self.bars.keys().cloned().collect();
         for name in names {
             self.remove(&name);
@@ -110,7 +121,7 @@ impl Board {
     }
 
     /// Freezes the existing lines and prints a message below them.
-    pub(crate) fn message(&mut self, text: &str) -> Result {
+    fn message(&mut self, text: &str) -> Result {
         if self.quiet {
             return Ok(());
         }
@@ -127,7 +138,7 @@ impl Board {
     }
 
     /// Freezes the lines without redrawing them, because the terminal's echo of Ctrl-C has moved the cursor.
-    pub(crate) fn leave(&mut self) -> Result {
+    fn leave(&mut self) -> Result {
         let Some(terminal) = self.terminal.take() else {
             return Ok(());
         };
@@ -135,15 +146,6 @@ impl Board {
         let is_empty = self.bars.is_empty();
         self.finish();
         if is_empty { Ok(()) } else { self.line("") }
-    }
-
-    /// Freezes the lines.
-    pub(crate) fn finish(&mut self) {
-        let mut bars: Vec<_> = self.bars.drain().collect();
-        bars.sort_by(|a, b| a.0.cmp(&b.0));
-        for (_, bar) in bars {
-            bar.abandon();
-        }
     }
 }
 
@@ -236,9 +238,6 @@ pub(crate) async fn stream(call: Call<JsonStream<Progress>>, mut board: Board) -
     }
     Ok(aux)
 }
-
-/// The interval at which commands poll the daemon while they wait.
-pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {

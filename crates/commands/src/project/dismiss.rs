@@ -1,32 +1,36 @@
 //! `shoal project history --dismiss`: forgets an unfinished deployment.
 
 use shoal_api_types::client::DataKind;
-use shoal_types::object::LeaseState;
-use tokio::time::{Instant, sleep};
 
 use super::Project;
 use crate::{
-    engine::run::queue::{POLL, check_idle},
+    engine::run::{
+        queue::{LeaseObserver, POLL},
+        wait::Wait,
+    },
     error::Result,
-    output,
+    output::{self, Terminal},
 };
 
 /// Fails if the deployment is still running, because the loss of its lease would interrupt it.
 pub(super) async fn run(project: &Project<'_>) -> Result {
     let (api, name) = (&project.session.api, &project.name);
-    let (mut first, start) = (None, Instant::now());
-    let holder = loop {
-        let Some(lease) = api.deployments(name).await?.lease else {
-            project.services().await?;
-            return output::line(format!("{name} has no unfinished deployment"));
-        };
-        if !lease.is_released {
-            check_idle(&lease, &mut first, name)?;
-        }
-        if lease.is_released || start.elapsed() >= LeaseState::EXPIRY {
-            break lease.holder;
-        }
-        sleep(POLL).await;
+    let mut observer = LeaseObserver::default();
+    let holder = Wait::unlimited(&Terminal)
+        .every(POLL)
+        .until(async |_| {
+            let Some(lease) = api.deployments(name).await?.lease else {
+                return Ok(Some(None));
+            };
+            if observer.is_free(&Terminal, &lease, name)? {
+                return Ok(Some(Some(lease.holder)));
+            }
+            Ok(None)
+        })
+        .await?;
+    let Some(holder) = holder else {
+        project.services().await?;
+        return output::line(format!("{name} has no unfinished deployment"));
     };
 
     // Every release removes a lease under the name of this config.

@@ -9,7 +9,7 @@ use super::Project;
 use crate::{
     engine::{
         error::unsupported,
-        model::stack::Stack,
+        model::{event::ProgressLines as _, stack::Stack},
         ops::restore,
         run::{
             expiry,
@@ -22,7 +22,7 @@ use crate::{
     },
     error::{CliError, Result},
     opts::Preview,
-    output::{self, progress::Board},
+    output::{self, Terminal, progress::Board},
     token,
 };
 
@@ -70,7 +70,10 @@ pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
     output::line(summary(&status))?;
     print_notes(&status)?;
 
-    let services = retry(async |_| Ok(api.services(&stack.filters(), false).await?)).await?;
+    let services = retry(&Terminal, async |_| {
+        Ok(api.services(&stack.filters(), false).await?)
+    })
+    .await?;
     let ids: Vec<String> = services.into_iter().map(|service| service.id).collect();
     let timeout = Duration::from_secs(args.timeout.into());
     let problems = ready::until_running(api, &ids, false, timeout, &mut board).await?;

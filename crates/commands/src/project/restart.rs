@@ -14,7 +14,7 @@ use crate::{
         translate::one_shot::serves,
     },
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
     service::{Operation, WaitFlags, Watch},
 };
 
@@ -141,7 +141,7 @@ pub(super) async fn wait(project: &Project<'_>, names: &[&str], flags: WaitFlags
         watch.add(name, Operation::Rollout);
     }
     for name in names {
-        retry(async |_| watch.wait(name, None).await).await?;
+        retry(&Terminal, async |_| watch.wait(name, None).await).await?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use shoal_api_types::{
     client::{Client, Filters, Hijacked},
     wire::{OneOffCreated, OneOffRequest, TaskState},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::Project;
 use crate::{
@@ -20,10 +20,11 @@ use crate::{
         Output, Signals, ended_by,
         terminal::{self, RawMode},
     },
-    engine::{ops::undeployed, text::printable},
+    engine::{ops::undeployed, run::wait::Wait, text::printable},
     error::{CliError, Result, USAGE},
     opts::{list, shell_words::ShellWords},
-    output, platform,
+    output::{self, Terminal},
+    platform,
     service::registry_auth,
 };
 
@@ -198,17 +199,15 @@ async fn connect(api: &Client, job: &OneOffCreated) -> Result<Hijacked> {
         job.container_id.clone()
     };
 
-    let deadline = Instant::now() + REPLICATION_TIME;
-    loop {
-        match api.start_one_off(&container).await {
-            Err(error)
-                if matches!(error.status(), Some(403 | 404)) && Instant::now() < deadline =>
-            {
-                sleep(POLL_INTERVAL).await;
-            }
-            result => return result.map_err(|error| failure(&error.to_string())),
-        }
-    }
+    Wait::within(&Terminal, REPLICATION_TIME)
+        .every(POLL_INTERVAL)
+        .until(async |is_late| match api.start_one_off(&container).await {
+            Err(error) if matches!(error.status(), Some(403 | 404)) && !is_late => Ok(None),
+            result => result
+                .map(Some)
+                .map_err(|error| failure(&error.to_string())),
+        })
+        .await
 }
 
 /// Returns the ID of the job's container, and reports what delays it.
@@ -216,35 +215,39 @@ async fn prepared(api: &Client, job: &str) -> Result<String> {
     let filters = Filters::default().with("service", job);
     let not_started = |reason: &str| failure(&format!("the command did not start: {reason}"));
     let mut reported = "its job was removed".to_owned();
-    loop {
-        let mut tasks = match api.tasks(&filters).await {
-            Err(error) if error.is_not_found() => return Err(not_started(&reported)),
-            tasks => tasks?,
-        };
-
-        if let Some(status) = tasks.pop().map(|task| task.status) {
-            let reason = if status.err.is_empty() {
-                status.message
-            } else {
-                status.err
+    Wait::unlimited(&Terminal)
+        .every(POLL_INTERVAL)
+        .until(async |_| {
+            let mut tasks = match api.tasks(&filters).await {
+                Err(error) if error.is_not_found() => return Err(not_started(&reported)),
+                tasks => tasks?,
             };
-            if status.state.is_terminal() {
-                return Err(not_started(&reason));
+
+            if let Some(status) = tasks.pop().map(|task| task.status) {
+                let reason = if status.err.is_empty() {
+                    status.message
+                } else {
+                    status.err
+                };
+                if status.state.is_terminal() {
+                    return Err(not_started(&reason));
+                }
+                if let (TaskState::Starting, Some(container)) =
+                    (status.state, status.container_status)
+                {
+                    return Ok(Some(container.container_id));
+                }
+                if reason != reported {
+                    output::note(format!(
+                        "Waiting for the container: {}",
+                        printable::one_line(&reason)
+                    ));
+                    reported = reason;
+                }
             }
-            if let (TaskState::Starting, Some(container)) = (status.state, status.container_status)
-            {
-                return Ok(container.container_id);
-            }
-            if reason != reported {
-                output::note(format!(
-                    "Waiting for the container: {}",
-                    printable::one_line(&reason)
-                ));
-                reported = reason;
-            }
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+            Ok(None)
+        })
+        .await
 }
 
 /// Relays the streams, signals and terminal size, and returns the command's result.

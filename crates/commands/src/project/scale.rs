@@ -12,10 +12,14 @@ use super::{
     restart::{last_deployment, wait},
 };
 use crate::{
-    engine::{error::failed, model::spec, run::retry::retry},
+    engine::{
+        error::failed,
+        model::spec,
+        run::{retry::retry, wait::Wait},
+    },
     error::{CliError, Result},
     opts::BadValue,
-    output::{self, progress::POLL},
+    output::{self, Terminal},
     service::WaitFlags,
 };
 
@@ -85,29 +89,31 @@ async fn wait_for_surplus(
         counts.push((&project.find(services, short)?.id, *count));
     }
 
-    loop {
-        let (tasks, nodes) = retry(async |_| {
-            Ok(tokio::try_join!(
-                api.tasks(&project.stack().filters()).into_future(),
-                api.nodes(&Filters::default()).into_future(),
-            )?)
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let (tasks, nodes) = retry(&Terminal, async |_| {
+                Ok(tokio::try_join!(
+                    api.tasks(&project.stack().filters()).into_future(),
+                    api.nodes(&Filters::default()).into_future(),
+                )?)
+            })
+            .await?;
+            let is_stopping = |task: &Task| {
+                let is_removed = |count: u64| count == 0 || task.desired_state == TaskState::Remove;
+                matches!(task.status.state, TaskState::Starting | TaskState::Running)
+                    && counts
+                        .iter()
+                        .any(|&(id, count)| *id == task.service_id && is_removed(count))
+                    && nodes
+                        .iter()
+                        .any(|node| node.id == task.node_id && node.status.state != NodeState::Down)
+            };
+            if !tasks.iter().any(is_stopping) {
+                return Ok(Some(()));
+            }
+            Ok(None)
         })
-        .await?;
-        let is_stopping = |task: &Task| {
-            let is_removed = |count: u64| count == 0 || task.desired_state == TaskState::Remove;
-            matches!(task.status.state, TaskState::Starting | TaskState::Running)
-                && counts
-                    .iter()
-                    .any(|&(id, count)| *id == task.service_id && is_removed(count))
-                && nodes
-                    .iter()
-                    .any(|node| node.id == task.node_id && node.status.state != NodeState::Down)
-        };
-        if !tasks.iter().any(is_stopping) {
-            return Ok(());
-        }
-        tokio::time::sleep(POLL).await;
-    }
+        .await
 }
 
 fn obstacle(service: &Service, count: u64) -> Option<&'static str> {

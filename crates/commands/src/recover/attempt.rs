@@ -16,7 +16,7 @@ use crate::{
     engine::run::retry::retry,
     error::{CliError, Result},
     opts::Confirmation,
-    output,
+    output::{self, Terminal},
 };
 
 pub(crate) struct Attempt {
@@ -91,7 +91,7 @@ impl Attempt {
                 check_only: true,
                 ..self.request()
             };
-            match retry(async |_| Ok(api.recover(&request, true).await?)).await {
+            match retry(&Terminal, async |_| Ok(api.recover(&request, true).await?)).await {
                 Err(error) if error.code() == Some(ErrorCode::InvalidArgument) => {
                     self.change_credentials(error)?;
                 }

@@ -25,7 +25,7 @@ use crate::{
     input_files,
     node::add::{self, ServerArgs},
     opts::Confirmation,
-    output,
+    output::{self, Terminal},
     session::Session,
     time::{Clock, TimeError, TypedTime},
 };
@@ -124,7 +124,7 @@ async fn recover(api: Client, args: &RecoverArgs, attempt: &Attempt) -> Result {
     output::note("Loading the images, secrets and services");
     let unfinished =
         |error: CliError| error.wrap("", "\nRun the command again to continue the recovery.");
-    let plan = retry(async |_| Ok(api.recover(request, false).await?))
+    let plan = retry(&Terminal, async |_| Ok(api.recover(request, false).await?))
         .await
         .map_err(unfinished)?;
     // Each plan opens every repository, so none is computed only to be shown.

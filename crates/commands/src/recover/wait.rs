@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use shoal_api_types::{client::Client, wire::RecoveryPlan};
-use tokio::time::sleep;
 
 use crate::{
     engine::{
-        model::event::Fraction,
-        run::{ready, retry::retry},
+        model::event::{Fraction, ProgressLines as _},
+        run::{ready, wait::Wait},
     },
     error::Result,
-    output::progress::Board,
+    output::{Terminal, progress::Board},
 };
 
-const POLL: Duration = Duration::from_millis(500);
 /// The timeout if a volume is missing, so that some services cannot start anyway.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -41,20 +39,24 @@ async fn volumes(api: &Client, plan: &RecoveryPlan, board: &mut Board) -> Result
     let mut problems = Vec::new();
     for planned in plan.volumes.iter().filter(|own| !own.survived) {
         let (name, mut error) = (&planned.name, planned.error.clone());
-        while error.is_empty() {
-            let status = retry(async |_| Ok(api.restore_status(name).await?)).await?;
-            error = status.error;
-            if status.phase.is_empty() {
-                break;
-            }
+        if error.is_empty() {
+            Wait::unlimited(&Terminal)
+                .until(async |_| {
+                    let status = api.restore_status(name).await?;
+                    error = status.error;
+                    if status.phase.is_empty() || !error.is_empty() {
+                        return Ok(Some(()));
+                    }
 
-            let fraction = (status.total_bytes > 0).then_some(Fraction {
-                current: status.bytes,
-                total: status.total_bytes,
-                counts: true,
-            });
-            board.show(name, "restoring", fraction)?;
-            sleep(POLL).await;
+                    let fraction = (status.total_bytes > 0).then_some(Fraction {
+                        current: status.bytes,
+                        total: status.total_bytes,
+                        counts: true,
+                    });
+                    board.show(name, "restoring", fraction)?;
+                    Ok(None)
+                })
+                .await?;
         }
 
         board.remove(name);

@@ -20,12 +20,16 @@ use crate::{
             desired,
             stack::{NAMESPACE, Stack},
         },
-        run::{expiry, stopped::wait_until_ended},
+        run::{
+            expiry,
+            stopped::{DownNodes, until_ended},
+            wait::Wait,
+        },
         text::human,
     },
     error::{CliError, Result},
     opts::{self, Confirmation, ListArgs, TableFormat},
-    output::{self, Columns, Row, table},
+    output::{self, Columns, Row, Terminal, table},
     service::{self, TaskListArgs},
     session::Session,
     suggest,
@@ -306,7 +310,8 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     }
     if args.detach == Some(false) {
         for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
-            wait_until_ended(&session.for_stack(stack).api, stack, None).await?;
+            let (api, wait) = (session.for_stack(stack).api, Wait::unlimited(&Terminal));
+            until_ended(&api, wait, stack, DownNodes::Awaited, &|_| true).await?;
         }
     }
     let error = |stack| format!("failed to remove some resources from stack: {stack}");

@@ -1,17 +1,16 @@
 //! Removes a stack with its volumes. The leader does the work, so an interruption does not stop it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use crate::{
-    engine::{error::unsupported, run::retry::retry},
+    engine::{
+        error::unsupported,
+        run::{retry::retry, wait::Wait},
+    },
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
     session::Session,
 };
-
-const POLL: Duration = Duration::from_millis(200);
-/// The number of polls after which the command explains why it is waiting.
-const SLOW: u32 = 15;
 
 /// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
 pub(crate) async fn preview(session: &Session, stack: &str) -> Result<Vec<String>> {
@@ -37,40 +36,38 @@ pub(crate) fn question(stack: &str) -> String {
 /// Removes the stack, and waits for all nodes that are up.
 pub(crate) async fn run(session: &Session, stack: &str) -> Result {
     let api = session.api.clone().with_stack(stack);
-    retry(async |_| {
+    retry(&Terminal, async |_| {
         api.remove_stack(stack)
             .await
             .map_err(unsupported("--volumes"))
     })
     .await?;
 
-    let (mut printed, mut polls) = (BTreeSet::new(), 0);
-    let removal = loop {
-        let removal = match retry(async |_| Ok(api.stack_removal(stack).await?)).await {
-            Err(error) if error.is_not_found() => {
-                return Err(CliError::message(format!(
-                    "stack {stack} was deployed again during its removal"
-                )));
+    let mut printed = BTreeSet::new();
+    let explanation = "Waiting for the tasks to stop and the nodes to delete the data. This continues if you press Ctrl-C";
+    let removal = Wait::unlimited(&Terminal)
+        .explained(explanation)
+        .until(async |_| {
+            let removal = match api.stack_removal(stack).await {
+                Err(error) if error.is_not_found() => {
+                    return Err(CliError::message(format!(
+                        "stack {stack} was deployed again during its removal"
+                    )));
+                }
+                removal => removal?,
+            };
+            for object in &removal.removed {
+                if printed.insert(object.clone()) {
+                    output::line(format!("Removed {object}"))?;
+                }
             }
-            removal => removal?,
-        };
-        for object in &removal.removed {
-            if printed.insert(object.clone()) {
-                output::line(format!("Removed {object}"))?;
+            if !removal.is_running {
+                return Ok(Some(removal));
             }
-        }
-        if !removal.is_running {
-            break removal;
-        }
 
-        polls += 1;
-        if polls == SLOW {
-            output::note(
-                "Waiting for the tasks to stop and the nodes to delete the data. This continues if you press Ctrl-C",
-            );
-        }
-        tokio::time::sleep(POLL).await;
-    };
+            Ok(None)
+        })
+        .await?;
 
     for (object, reason) in &removal.kept {
         output::line(format!("Kept {object}: {reason}"))?;

@@ -7,13 +7,13 @@ use shoal_api_types::{
 };
 
 use crate::{
-    engine::{model::event::Fraction, run::retry::retry},
+    engine::{
+        model::event::{Fraction, ProgressLines as _},
+        run::wait::Wait,
+    },
     error::{CliError, Result, lower_os},
     opts::{BadValue, GoDuration, assign, csv},
-    output::{
-        self,
-        progress::{Board, POLL},
-    },
+    output::{self, Terminal, progress::Board},
     session::Session,
 };
 
@@ -159,43 +159,45 @@ pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
 async fn await_rotation(session: &Session, quiet: bool) -> Result {
     let mut board = Board::new(quiet);
     let mut has_waited = false;
-    loop {
-        let swarm = retry(async |_| Ok(session.api.swarm().await?)).await?;
-        let nodes = retry(async |_| Ok(session.api.nodes(&Filters::default()).await?)).await?;
-        let (mut renewed, mut finished, mut down) = (0, 0, Vec::new());
-        for node in &nodes {
-            let (own, desired) = (&node.description.tls_info, &swarm.tls_info);
-            renewed += u64::from(own.cert_issuer_public_key == desired.cert_issuer_public_key);
-            finished += u64::from(own == desired);
-            if own != desired && node.status.state == NodeState::Down {
-                down.push(node.description.hostname.as_str());
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let swarm = session.api.swarm().await?;
+            let nodes = session.api.nodes(&Filters::default()).await?;
+            let (mut renewed, mut finished, mut down) = (0, 0, Vec::new());
+            for node in &nodes {
+                let (own, desired) = (&node.description.tls_info, &swarm.tls_info);
+                renewed += u64::from(own.cert_issuer_public_key == desired.cert_issuer_public_key);
+                finished += u64::from(own == desired);
+                if own != desired && node.status.state == NodeState::Down {
+                    down.push(node.description.hostname.as_str());
+                }
             }
-        }
-        let total = nodes.len() as u64;
-        for (label, current) in [
-            ("rotated TLS certificates", renewed),
-            ("rotated CA certificates", finished),
-        ] {
-            let fraction = Fraction {
-                current,
-                total,
-                counts: false,
-            };
-            board.show(label, &format!("{current}/{total} nodes"), Some(fraction))?;
-        }
-        has_waited |= !down.is_empty();
-        if has_waited {
-            let names = match down.as_slice() {
-                [] => "none".to_owned(),
-                names => format!("{} (start or remove them)", names.join(", ")),
-            };
-            board.show("waiting for nodes that are down", &names, None)?;
-        }
-        if !swarm.root_rotation_in_progress {
-            return Ok(());
-        }
-        tokio::time::sleep(POLL).await;
-    }
+            let total = nodes.len() as u64;
+            for (label, current) in [
+                ("rotated TLS certificates", renewed),
+                ("rotated CA certificates", finished),
+            ] {
+                let fraction = Fraction {
+                    current,
+                    total,
+                    counts: false,
+                };
+                board.show(label, &format!("{current}/{total} nodes"), Some(fraction))?;
+            }
+            has_waited |= !down.is_empty();
+            if has_waited {
+                let names = match down.as_slice() {
+                    [] => "none".to_owned(),
+                    names => format!("{} (start or remove them)", names.join(", ")),
+                };
+                board.show("waiting for nodes that are down", &names, None)?;
+            }
+            if !swarm.root_rotation_in_progress {
+                return Ok(Some(()));
+            }
+            Ok(None)
+        })
+        .await
 }
 
 fn print_trust_root(swarm: &Swarm) -> Result {

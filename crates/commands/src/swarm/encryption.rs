@@ -8,21 +8,20 @@ use shoal_api_types::{
 };
 
 use crate::{
+    engine::run::wait::Wait,
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
 };
 
 /// Waits briefly for the node's first assignments, from which a worker derives its warnings.
 pub(super) async fn info_after_join(api: &Client) -> Result<SwarmInfo> {
-    let mut info = api.info().await?.swarm;
-    for attempt in 0..10 {
-        if !info.remote_managers.as_ref().is_some_and(Vec::is_empty) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(2 << attempt)).await;
-        info = api.info().await?.swarm;
-    }
-    Ok(info)
+    let wait = Wait::within(&Terminal, Duration::from_secs(2)).every(Duration::from_millis(10));
+    wait.until(async |is_late| {
+        let info = api.info().await?.swarm;
+        let lacks_managers = info.remote_managers.as_ref().is_some_and(Vec::is_empty);
+        Ok((is_late || !lacks_managers).then_some(info))
+    })
+    .await
 }
 
 pub(super) fn warn(info: &SwarmInfo) {

@@ -7,10 +7,9 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::client::ClientError;
-use tokio::time::timeout;
 
 use crate::{
-    engine::run::volumes::{REPORT_TIMEOUT, wait_until_reported},
+    engine::run::volumes::wait_until_reported,
     error::{CliError, Result},
     image, output,
     service::node_id,
@@ -85,7 +84,7 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
         .tar(archive)
         .await?;
     let reported = wait_until_reported(api, &args.volume, &node);
-    if timeout(REPORT_TIMEOUT, reported).await.is_err() {
+    if reported.await.is_err() {
         output::note(
             "WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it",
         );

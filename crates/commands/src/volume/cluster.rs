@@ -4,14 +4,10 @@ use clap::Args;
 use shoal_api_types::wire::{SwarmVolume, VolumeCopy};
 
 use crate::{
-    engine::{run::retry::retry, text::human},
+    engine::{model::event::ProgressLines as _, run::wait::Wait, text::human},
     error::{CliError, Result},
     opts::{self, ListArgs},
-    output::{
-        self, Columns, Row,
-        progress::{Board, POLL},
-        table,
-    },
+    output::{self, Columns, Row, Terminal, progress::Board, table},
     service::node_id,
     session::Session,
 };
@@ -136,18 +132,20 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         return output::line(name);
     }
     let mut board = Board::new(args.quiet);
-    let volume = loop {
-        let volume = retry(async |_| Ok(api.swarm_volume(name).await?)).await?;
-        if volume
-            .moving
-            .as_ref()
-            .is_none_or(|moving| moving.to.id != target)
-        {
-            break volume;
-        }
-        board.show(name, &status(&volume), None)?;
-        tokio::time::sleep(POLL).await;
-    };
+    let volume = Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let volume = api.swarm_volume(name).await?;
+            if volume
+                .moving
+                .as_ref()
+                .is_none_or(|moving| moving.to.id != target)
+            {
+                return Ok(Some(volume));
+            }
+            board.show(name, &status(&volume), None)?;
+            Ok(None)
+        })
+        .await?;
     if let Some(home) = volume.home.filter(|home| home.id == target) {
         if !volume.replicas.is_empty() {
             crate::volume::failover::wait_for_promotion(session, name, &target).await?;

@@ -4,10 +4,10 @@ use clap::Args;
 use shoal_api_types::wire::{VolumeFailover, VolumeState};
 
 use crate::{
-    engine::{run::retry::retry, text::human},
+    engine::{run::wait::Wait, text::human},
     error::{CliError, Result},
     opts::{Consent, Preview},
-    output::{self, progress::POLL},
+    output::{self, Terminal},
     service::node_id,
     session::Session,
 };
@@ -80,27 +80,28 @@ fn describe(plan: &VolumeFailover) -> String {
 
 /// Fails unless the node with the ID `home` turns its replica into the volume.
 pub(super) async fn wait_for_promotion(session: &Session, name: &str, home: &str) -> Result {
-    loop {
-        let volume = retry(async |_| Ok(session.api.swarm_volume(name).await?)).await?;
-        let failed = volume
-            .replicas
-            .iter()
-            .find(|r| r.node.id == home && !r.error.is_empty());
+    Wait::unlimited(&Terminal)
+        .until(async |_| {
+            let volume = session.api.swarm_volume(name).await?;
+            let failed = volume
+                .replicas
+                .iter()
+                .find(|r| r.node.id == home && !r.error.is_empty());
 
-        let problem = if volume.home.as_ref().is_none_or(|node| node.id != home) {
-            "its home has changed again"
-        } else if volume.status == VolumeState::Unavailable {
-            "its new home is down"
-        } else if volume.status != VolumeState::Promoting {
-            return Ok(());
-        } else if let Some(replica) = failed {
-            replica.error.as_str()
-        } else {
-            tokio::time::sleep(POLL).await;
-            continue;
-        };
-        return Err(CliError::message(format!(
-            "failed to promote the replica of volume {name}: {problem}"
-        )));
-    }
+            let problem = if volume.home.as_ref().is_none_or(|node| node.id != home) {
+                "its home has changed again"
+            } else if volume.status == VolumeState::Unavailable {
+                "its new home is down"
+            } else if volume.status != VolumeState::Promoting {
+                return Ok(Some(()));
+            } else if let Some(replica) = failed {
+                replica.error.as_str()
+            } else {
+                return Ok(None);
+            };
+            return Err(CliError::message(format!(
+                "failed to promote the replica of volume {name}: {problem}"
+            )));
+        })
+        .await
 }

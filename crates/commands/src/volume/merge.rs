@@ -8,14 +8,13 @@ use shoal_api_types::{
     client::{ByteStream, Client},
     wire::{VolumeMergePlan, VolumeMerged, VolumeNode},
 };
-use tokio::time::{Instant, sleep};
 use tokio_util::io::StreamReader;
 
 use crate::{
-    engine::run::volumes::REPORT_TIMEOUT,
+    engine::run::{volumes::REPORT_TIMEOUT, wait::Wait},
     error::{CliError, Result},
     opts::Preview,
-    output::{self, progress::POLL},
+    output::{self, Terminal},
 };
 
 /// How long the containers that use a copy may take to stop.
@@ -126,32 +125,31 @@ async fn merge(api: &Client, plan: &VolumeMergePlan, source: &VolumeNode) -> Res
     }
 
     // The next command should find the copy under its new name.
-    let deadline = Instant::now() + REPORT_TIMEOUT;
-    while api.swarm_volume(&kept).await.is_err() && Instant::now() < deadline {
-        sleep(POLL).await;
-    }
-    Ok(())
+    Wait::within(&Terminal, REPORT_TIMEOUT)
+        .until(async |is_late| Ok((is_late || api.swarm_volume(&kept).await.is_ok()).then_some(())))
+        .await
 }
 
 /// Exports a copy once its containers have stopped, so that the archive has their last writes.
 async fn export_when_idle(api: &Client, name: &str, source: &VolumeNode) -> Result<ByteStream> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
     let mut is_waiting = false;
-    loop {
-        let export = api.export_volume(name, false).query("node", &source.id);
-        match export.flag("idle", true).await {
-            Err(error) if error.status() == Some(409) && Instant::now() < deadline => {}
-            result => return Ok(result?),
-        }
+    Wait::within(&Terminal, STOP_TIMEOUT)
+        .until(async |is_late| {
+            let export = api.export_volume(name, false).query("node", &source.id);
+            match export.flag("idle", true).await {
+                Err(error) if error.status() == Some(409) && !is_late => {}
+                result => return Ok(Some(result?)),
+            }
 
-        if !std::mem::replace(&mut is_waiting, true) {
-            output::line(format!(
-                "{}: waiting for the containers that use its copy to stop",
-                source.hostname
-            ))?;
-        }
-        sleep(POLL).await;
-    }
+            if !std::mem::replace(&mut is_waiting, true) {
+                output::line(format!(
+                    "{}: waiting for the containers that use its copy to stop",
+                    source.hostname
+                ))?;
+            }
+            Ok(None)
+        })
+        .await
 }
 
 /// Sends a copy's archive to the home.

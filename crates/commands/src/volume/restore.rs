@@ -9,13 +9,14 @@ use shoal_api_types::{
 use shoal_types::wire::SnapshotKind;
 
 use crate::{
-    engine::{model::event::Fraction, run::retry::retry, text::human},
+    engine::{
+        model::event::{Fraction, ProgressLines as _},
+        run::wait::Wait,
+        text::human,
+    },
     error::{CliError, Result},
     opts::Preview,
-    output::{
-        self,
-        progress::{Board, POLL},
-    },
+    output::{self, Terminal, progress::Board},
     service::node_id,
     time::{Clock, TimeError, TypedTime, display_zone},
 };
@@ -149,8 +150,8 @@ fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
 
 async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
     let (name, mut board) = (plan.volume.as_str(), Board::new(quiet));
-    loop {
-        let status = retry(async |_| Ok(api.restore_status(name).await?)).await?;
+    Wait::unlimited(&Terminal).until(async |_| {
+        let status = api.restore_status(name).await?;
         if status.epoch != plan.epoch {
             return Err(CliError::message(format!(
                 "the result is unknown, because another restore or conversion of volume {name} has started"
@@ -158,7 +159,7 @@ async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
         }
 
         match (status.phase.as_str(), status.error.as_str()) {
-            ("", "") => break,
+            ("", "") => return Ok(Some(())),
             ("", error) => {
                 return Err(CliError::message(format!(
                     "failed to restore volume {name}: {error}"
@@ -178,8 +179,8 @@ async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
                 )));
             }
         }
-        tokio::time::sleep(POLL).await;
-    }
+        Ok(None)
+    }).await?;
     board.show(name, "restored", None)?;
     board.finish();
 

@@ -293,7 +293,7 @@ pub(crate) fn unsupported(feature: &'static str) -> impl Fn(ClientError) -> CliE
 /// Returns whether `error` says nothing about the request itself, which may have taken effect.
 pub(crate) fn is_transient(error: &CliError) -> bool {
     match error {
-        CliError::Wrapped { error, .. } => is_transient(error),
+        CliError::Wrapped { error, .. } | CliError::Stopped { error, .. } => is_transient(error),
         CliError::Client(error) => matches!(
             error,
             ClientError::Unreachable { .. }

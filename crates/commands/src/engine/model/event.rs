@@ -1,4 +1,6 @@
 //! What the engine reports while it works.
+use crate::engine::error::Result;
+use shoal_api_types::wire::DeploymentProblem;
 
 /// The progress of one line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -8,3 +10,68 @@ pub(crate) struct Fraction {
     /// Whether to show the two numbers as sizes after the bar.
     pub(crate) counts: bool,
 }
+
+/// Something that a caller may show or record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Event<'a> {
+    /// A step or a result.
+    Line(&'a str),
+    /// A warning or an explanation.
+    Note(&'a str),
+    /// The operation holds the project's lease, and begins to change it.
+    Started,
+    /// The leader would refuse this object.
+    Refused(&'a DeploymentProblem),
+}
+
+/// Where progress belongs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Channel {
+    /// Among the events [`Event::Line`].
+    Lines,
+    /// Among the events [`Event::Note`].
+    Notes,
+    /// Only in a display that can erase it.
+    Transient,
+}
+
+pub(crate) trait Reporter {
+    /// An error ends the operation, unless the event is a note.
+    fn report(&self, event: Event<'_>) -> Result;
+
+    fn progress(&self, _channel: Channel) -> Box<dyn ProgressLines> {
+        Box::new(Silent)
+    }
+}
+
+/// Named lines that change while an operation waits.
+pub(crate) trait ProgressLines {
+    fn show(&mut self, _name: &str, _text: &str, _fraction: Option<Fraction>) -> Result {
+        Ok(())
+    }
+
+    fn remove(&mut self, _name: &str) {}
+
+    fn clear(&mut self) {}
+
+    /// Freezes the lines, and adds a message below them.
+    fn message(&mut self, _text: &str) -> Result {
+        Ok(())
+    }
+
+    /// Freezes the lines after an interruption.
+    fn leave(&mut self) -> Result {
+        Ok(())
+    }
+}
+
+/// Discards events and progress.
+pub(crate) struct Silent;
+
+impl Reporter for Silent {
+    fn report(&self, _event: Event<'_>) -> Result {
+        Ok(())
+    }
+}
+
+impl ProgressLines for Silent {}

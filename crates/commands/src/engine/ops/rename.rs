@@ -11,7 +11,6 @@ use shoal_api_types::{
 };
 use shoal_compose::variables::{Uses, find};
 use shoal_types::project_files::{self, Update};
-use tokio::time::{Instant, sleep};
 
 use super::adopt;
 use crate::{
@@ -29,10 +28,14 @@ use crate::{
             facts::{Facts, Side},
             names::Names,
         },
-        run::{retry::retry, volumes},
+        run::{
+            stopped::{DownNodes, until_ended},
+            volumes,
+            wait::Wait,
+        },
         translate::route_order,
     },
-    output::{self, progress::POLL},
+    output::{self, Terminal},
     project::rename::read,
     service::lookup,
     session::Session,
@@ -158,23 +161,10 @@ impl<'a> Steps<'a> {
             }
         }
 
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        let filters = Stack(&side.name).filters();
-        while Instant::now() < deadline {
-            let tasks = retry(async |_| Ok(self.api.tasks(&filters).await?)).await?;
-            // A held job has a task that no node accepts.
-            if tasks.iter().all(|task| {
-                task.status.state.is_terminal()
-                    || (task.node_id.is_empty() && held::has_no_node(&task.spec))
-            }) {
-                return Ok(());
-            }
-            sleep(POLL).await;
-        }
-        Err(CliError::message(format!(
-            "the tasks of {0} have not ended: see shoal stack ps {0}",
-            side.name
-        )))
+        let wait = Wait::within(&Terminal, STOP_TIMEOUT);
+        until_ended(self.api, wait, &side.name, DownNodes::Awaited, &|_| true)
+            .await
+            .map(drop)
     }
 
     async fn copy(&self, facts: &Facts) -> Result {

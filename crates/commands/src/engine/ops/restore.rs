@@ -13,15 +13,16 @@ use shoal_api_types::{
 use crate::{
     engine::{
         error::{CliError, Result},
-        model::{event::Fraction, held, stack::Stack},
-        run::{ready, retry::retry},
+        model::{
+            event::{Fraction, ProgressLines},
+            held,
+            stack::Stack,
+        },
+        run::{ready, wait::Wait},
         text::{human, printable},
     },
     opts::consent::Consent,
-    output::{
-        self,
-        progress::{Board, POLL},
-    },
+    output::{self, Terminal, progress::Board},
     time::zone::display_zone,
 };
 
@@ -133,11 +134,10 @@ async fn wait(
     api: &Client,
     name: &str,
     id: &str,
-    board: &mut Board,
+    board: &mut dyn ProgressLines,
 ) -> Result<ProjectRestoreStatus> {
-    loop {
-        let status = retry(async |_| Ok(api.project_restore_status(name).await?)).await;
-        let status = status.map_err(|error| error.wrap("", "\nThe cluster continues the restore. Check its result with: shoal project restore --list"))?;
+    Wait::unlimited(&Terminal).until(async |_| {
+        let status = api.project_restore_status(name).await?;
         if status.id != id {
             return Err(CliError::message(format!(
                 "the result is unknown, because another restore of {name} has started"
@@ -146,7 +146,7 @@ async fn wait(
         if status.phase.is_empty() {
             board.remove(name);
             board.clear();
-            return Ok(status);
+            return Ok(Some(status));
         }
 
         let fraction = (status.bytes < status.total_bytes).then_some(Fraction {
@@ -161,8 +161,8 @@ async fn wait(
             None => status.phase,
         };
         board.show(name, &text, fraction)?;
-        tokio::time::sleep(POLL).await;
-    }
+        Ok(None)
+    }).await.map_err(|error| error.wrap("", "\nThe cluster continues the restore. Check its result with: shoal project restore --list"))
 }
 
 /// Fails if the restore has failed, and says in which state it has left the project.

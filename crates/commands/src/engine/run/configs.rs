@@ -7,18 +7,23 @@ use shoal_api_types::{
 };
 use shoal_types::{
     image::KEEP_LABEL,
-    object::{CONFINED_LABEL, DEPLOYMENT_LABEL, Deployer, HOLDER_LABEL, LeaseState},
+    object::{CONFINED_LABEL, DEPLOYMENT_LABEL, Deployer, HOLDER_LABEL},
 };
-use tokio::time::{Instant, sleep};
 
-use super::queue::{POLL, check_idle};
-use crate::engine::{
-    error::{CliError, Result, failed},
-    model::{
-        history::{History, Record},
-        spec,
-        stack::{NAMESPACE, Stack},
+use super::{
+    queue::{LeaseObserver, POLL},
+    wait::Wait,
+};
+use crate::{
+    engine::{
+        error::{CliError, Result, failed},
+        model::{
+            history::{History, Record},
+            spec,
+            stack::{NAMESPACE, Stack},
+        },
     },
+    output::Terminal,
 };
 
 /// The number of deployments that are kept.
@@ -127,10 +132,10 @@ pub(crate) async fn acquire(api: &Client, stack: &Stack<'_>, user: &str) -> Resu
 
 /// Returns when the lease `name` no longer exists. It expires if its version stays the same.
 async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result {
-    let (mut first, since) = (None, Instant::now());
-    loop {
+    let mut observer = LeaseObserver::default();
+    Wait::unlimited(&Terminal).every(POLL).until(async |_| {
         let mut config = match api.data_object(DataKind::Config, name).await {
-            Err(error) if error.is_not_found() => return Ok(()),
+            Err(error) if error.is_not_found() => return Ok(Some(())),
             config => config?,
         };
         let Some(holder) = config.spec.labels.remove(HOLDER_LABEL) else {
@@ -144,12 +149,11 @@ async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result 
             holder,
             ..wire::Lease::default()
         };
-        check_idle(&lease, &mut first, stack.0)?;
-        if since.elapsed() >= LeaseState::EXPIRY {
-            return remove(api, &config.id).await;
+        if observer.is_free(&Terminal, &lease, stack.0)? {
+return remove(api, &config.id).await.map(Some);
         }
-        sleep(POLL).await;
-    }
+        Ok(None)
+    }).await
 }
 
 pub(crate) async fn renew(api: &Client, id: &str) -> Result {

@@ -12,11 +12,11 @@ use shoal_api_types::{
 };
 use tokio::time::Instant;
 
-use super::retry::retry;
+use super::wait::Wait;
 use crate::{
     engine::{
         error::{CliError, Result},
-        model::step::Operation,
+        model::{event::ProgressLines, step::Operation},
         plan::{
             convergence::{Rollout, Status},
             progress::{self, last_failed, view},
@@ -24,10 +24,7 @@ use crate::{
         },
         text::human,
     },
-    output::{
-        self,
-        progress::{Board, POLL},
-    },
+    output::{self, Terminal, progress::Board},
     platform::{self, SignalName},
 };
 
@@ -74,7 +71,7 @@ pub(crate) async fn wait(
     }
 
     tokio::select! {
-        copied = retry(async |_| second_copy(api, service, None, &mut board).await) => copied,
+        copied = second_copy(api, service, None, &mut board) => copied,
         _ = interrupt.recv() => Err(CliError::INTERRUPTED),
     }
 }
@@ -85,15 +82,15 @@ pub(crate) async fn second_copy(
     api: &Client,
     service: &str,
     mut known: Option<ImageCopies>,
-    board: &mut Board,
+    board: &mut dyn ProgressLines,
 ) -> Result {
-    loop {
+    Wait::unlimited(&Terminal).until(async |_| {
         let copies = match known.take() {
             Some(copies) => copies,
             None => image_copies(api, service).await?,
         };
         if copies.present.len() >= 2 {
-            return Ok(());
+            return Ok(Some(()));
         }
         if copies.pending.is_empty() {
             if !copies.failed.is_empty() {
@@ -102,7 +99,7 @@ pub(crate) async fn second_copy(
                     copies.failed.join(", ")
                 ));
             }
-            return Ok(());
+            return Ok(Some(()));
         }
         if !copies.present.is_empty() {
             board.show(
@@ -111,8 +108,8 @@ pub(crate) async fn second_copy(
                 None,
             )?;
         }
-        tokio::time::sleep(POLL).await;
-    }
+        Ok(None)
+    }).await
 }
 
 pub(crate) async fn image_copies(api: &Client, service: &str) -> Result<ImageCopies> {
@@ -128,16 +125,16 @@ async fn converge(
     service: &str,
     operation: Operation,
     rollout: &mut Rollout,
-    board: &mut Board,
+    board: &mut dyn ProgressLines,
 ) -> Result {
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
-    loop {
-        let (inspected, tasks, active) = retry(async |_| poll(api, service).await).await?;
+    Wait::unlimited(&Terminal).until(async |_| {
+        let (inspected, tasks, active) = poll(api, service).await?;
         if let Some(schedule) = schedule::status(&inspected)
             && !matches!(operation, Operation::Run(_))
         {
-            return board.message(&format!("next run: {}", human::utc(schedule.next_run)));
+            return board.message(&format!("next run: {}", human::utc(schedule.next_run))).map(Some);
         }
         let status = inspected.update_status.clone().unwrap_or_default();
         let rolls_back = status.state.is_rollback();
@@ -188,16 +185,16 @@ async fn converge(
             }
             Status::TaskFailed => board.show("verify", "Detected task failure", None)?,
             Status::Done(message) if message.is_empty() => {
-                return board.show("verify", &format!("Service {service} converged"), None);
+                return board.show("verify", &format!("Service {service} converged"), None).map(Some);
             }
             Status::Done(message) => {
                 let constraints = progress::constraints(&inspected).filter(|_| view.desired == 0);
                 let why = constraints.map(|list| format!(" the constraints ({list})"));
-                return board.message(&format!("{message}{}", why.unwrap_or_default()));
+                return board.message(&format!("{message}{}", why.unwrap_or_default())).map(Some);
             }
             Status::Failed(why) => return Err(CliError::message(why)),
             Status::Aborted(why) => {
-                let reason = retry(async |_| last_failure(api, &inspected.id).await).await?;
+                let reason = last_failure(api, &inspected.id).await?;
                 let hint = if status.state == UpdateState::Paused {
                     format!(
                         "\nUpdate it again, or roll it back with: shoal service rollback {service}"
@@ -208,8 +205,8 @@ async fn converge(
                 return Err(CliError::message(format!("{why}{reason}{hint}")));
             }
         }
-        tokio::time::sleep(POLL).await;
-    }
+        Ok(None)
+    }).await
 }
 
 /// Returns the service, its tasks that have the current spec, and the IDs of the active nodes.

@@ -7,9 +7,9 @@ use shoal_api_types::{
     wire::{ErrorCode, ForkRequest, ForkStatus},
 };
 use shoal_types::object::{Fork, ForkPurpose};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::retry::retry;
+use super::{retry::retry, wait::Wait};
 use crate::{
     engine::{
         error::{CliError, Result, unsupported},
@@ -18,7 +18,7 @@ use crate::{
             printable,
         },
     },
-    output,
+    output::{self, Terminal},
 };
 
 const POLL: Duration = Duration::from_millis(100);
@@ -58,17 +58,20 @@ pub(crate) async fn create(api: &Client, name: &str, request: &ForkRequest) -> R
 /// Returns when the fork has its data.
 pub(crate) async fn wait(api: &Client, name: &str) -> Result<ForkStatus> {
     let mut renewed = Instant::now();
-    loop {
-        let status = read(api, name).await?;
-        if status.is_ready {
-            return Ok(status);
-        }
-        // After a failure, the next status has the reason.
-        if renewed.elapsed() >= Fork::RENEWAL && api.renew_fork(name).await.is_ok() {
-            renewed = Instant::now();
-        }
-        sleep(POLL).await;
-    }
+    Wait::unlimited(&Terminal)
+        .every(POLL)
+        .until(async |_| {
+            let status = read(api, name).await?;
+            if status.is_ready {
+                return Ok(Some(status));
+            }
+            // After a failure, the next status has the reason.
+            if renewed.elapsed() >= Fork::RENEWAL && api.renew_fork(name).await.is_ok() {
+                renewed = Instant::now();
+            }
+            Ok(None)
+        })
+        .await
 }
 
 async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
@@ -83,39 +86,34 @@ async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
         own.source == request.source && own.error.is_empty() && (is_rehearsal || !own.is_ready)
     };
 
-    let mut busy_since = None;
-    loop {
-        let result = retry(async |is_repeated| {
-            if !(is_repeated && api.fork_status(name).await.is_ok_and(is_started)) {
-                creator
-                    .create_fork(name, request, false)
-                    .await
-                    .map_err(unsupported("forks"))?;
+    let explanation = format!(
+        "Waiting for another deployment or rehearsal of {}",
+        request.source
+    );
+    Wait::within(&Terminal, BUSY_TIMEOUT)
+        .every(BUSY_POLL)
+        .explained(&explanation)
+        .until(async |is_late| {
+            let result = retry(&Terminal, async |is_repeated| {
+                if !(is_repeated && api.fork_status(name).await.is_ok_and(is_started)) {
+                    creator
+                        .create_fork(name, request, false)
+                        .await
+                        .map_err(unsupported("forks"))?;
+                }
+                Ok(())
+            });
+            match result.await {
+                Err(error) if error.code() == Some(ErrorCode::Conflict) && !is_late => Ok(None),
+                result => result.map(Some),
             }
-            Ok(())
-        });
-        let error = match result.await {
-            Err(error) if error.code() == Some(ErrorCode::Conflict) => error,
-            result => return result,
-        };
-
-        let since = busy_since.get_or_insert_with(|| {
-            output::note(format!(
-                "Waiting for another deployment or rehearsal of {}",
-                request.source
-            ));
-            Instant::now()
-        });
-        if since.elapsed() >= BUSY_TIMEOUT {
-            return Err(error);
-        }
-        sleep(BUSY_POLL).await;
-    }
+        })
+        .await
 }
 
 /// Fails if the fork has ended.
 pub(crate) async fn read(api: &Client, name: &str) -> Result<ForkStatus> {
-    let status = retry(async |_| Ok(api.fork_status(name).await?)).await?;
+    let status = retry(&Terminal, async |_| Ok(api.fork_status(name).await?)).await?;
     if status.error.is_empty() {
         return Ok(status);
     }

@@ -10,8 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     configs,
-    queue::{POLL, check_idle},
+    queue::{LeaseObserver, POLL},
     retry::retry,
+    wait::Wait,
 };
 use crate::{
     deploy::unattended,
@@ -22,7 +23,7 @@ use crate::{
             stack::Stack,
         },
     },
-    output,
+    output::{self, Terminal},
 };
 
 const RENEWAL: Duration = Duration::from_secs(3);
@@ -56,9 +57,12 @@ impl<'a> Lease<'a> {
         };
 
         let id = if history.uses_configs {
-            retry(async |_| configs::acquire(api, stack, &spec.user).await).await?
+            retry(&Terminal, async |_| {
+                configs::acquire(api, stack, &spec.user).await
+            })
+            .await?
         } else {
-            retry(async |_| create(api, &spec).await).await?
+            retry(&Terminal, async |_| create(api, &spec).await).await?
         };
         Ok(Self {
             api,
@@ -120,7 +124,10 @@ impl<'a> Lease<'a> {
             services: names.to_vec(),
             ..report
         };
-        retry(async |_| Ok(self.api.release_lease(&self.id, &body).await?.number)).await
+        retry(&Terminal, async |_| {
+            Ok(self.api.release_lease(&self.id, &body).await?.number)
+        })
+        .await
     }
 
     /// Releases the lease without a record. If that fails, the lease expires.
@@ -137,17 +144,20 @@ impl<'a> Lease<'a> {
 }
 
 async fn create(api: &Client, spec: &LeaseSpec) -> Result<String> {
-    let mut first = None;
-    loop {
-        match api.create_lease(spec).await {
-            Err(error) if error.status() == Some(409) => {}
-            created => return Ok(created?.id),
-        }
-        if let Some(lease) = api.deployments(&spec.name).await?.lease {
-            check_idle(&lease, &mut first, &spec.name)?;
-        }
-        sleep(POLL).await;
-    }
+    let mut observer = LeaseObserver::default();
+    Wait::unlimited(&Terminal)
+        .every(POLL)
+        .until(async |_| {
+            match api.create_lease(spec).await {
+                Err(error) if error.status() == Some(409) => {}
+                created => return Ok(Some(created?.id)),
+            }
+            if let Some(lease) = api.deployments(&spec.name).await?.lease {
+                observer.is_free(&Terminal, &lease, &spec.name)?;
+            }
+            Ok(None)
+        })
+        .await
 }
 
 /// Returns the name of the person who runs this command, or who has started its CI job.

@@ -37,4 +37,5 @@ pub(crate) mod transaction;
 pub(crate) mod uploads;
 pub(crate) mod variables;
 pub(crate) mod volumes;
+pub(crate) mod wait;
 pub(crate) mod watch;

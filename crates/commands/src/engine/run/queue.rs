@@ -8,11 +8,15 @@ use shoal_api_types::{
     wire::{self, Version},
 };
 use shoal_types::object::LeaseState;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use super::wait::Wait;
 use crate::{
-    engine::error::{CliError, Result},
-    output,
+    engine::{
+        error::{CliError, Result},
+        model::event::{Event, Reporter},
+    },
+    output::{self, Terminal},
 };
 
 /// Runs `attempt` when the stack is idle, and again whenever another deployment was faster.
@@ -35,56 +39,88 @@ pub(crate) async fn run<'a>(
 }
 
 async fn until_idle(api: &Client, stack: &str, deadline: Instant) -> Result {
-    let (mut version, mut renewed_at) = (None, Instant::now());
-    // After an error, the deployment itself reports it or finds the lease.
-    while let Some(lease) = api
-        .deployments(stack)
-        .await
-        .ok()
-        .and_then(|found| found.lease)
-    {
-        if lease.is_released {
-            break;
-        }
-        let holder = &lease.holder;
-        if version.is_none() {
-            output::note(format!(
-                "Waiting for the deployment of {stack} by {holder} to end"
-            ));
-        }
+    let mut observer = LeaseObserver::default();
+    let wait = Wait::within(
+        &Terminal,
+        deadline.saturating_duration_since(Instant::now()),
+    );
+    wait.every(POLL).until(async |is_late| {
+        // After an error, the deployment itself reports it or finds the lease.
+        let Some(lease) = api.deployments(stack).await.ok().and_then(|found| found.lease) else {
+            return Ok(Some(()));
+        };
 
-        if version.replace(lease.version) != Some(lease.version) {
-            renewed_at = Instant::now();
-        } else if renewed_at.elapsed() >= LeaseState::EXPIRY {
-            break;
+        let holder = &lease.holder;
+        match observer.observe(&lease) {
+            Holder::Gone => return Ok(Some(())),
+            Holder::New => output::note(format!("Waiting for the deployment of {stack} by {holder} to end")),
+            Holder::Alive | Holder::Silent => {}
         }
-        if Instant::now() >= deadline {
+        if is_late {
             return Err(CliError::message(format!(
                 "{holder} is still deploying {stack}, and the time of --lock-wait is over; nothing was deployed"
             )));
         }
-        sleep(POLL).await;
+        Ok(None)
+    }).await
+}
+
+enum Holder {
+    /// The lease is seen for the first time.
+    New,
+    /// It was renewed since the last observation.
+    Alive,
+    Silent,
+    /// It was released, or has expired.
+    Gone,
+}
+
+/// Tells the lease of a running client from that of a killed one, without comparing clocks.
+#[derive(Default)]
+pub(crate) struct LeaseObserver(Option<(Version, Instant)>);
+
+impl LeaseObserver {
+    fn observe(&mut self, lease: &wire::Lease) -> Holder {
+        match self.0 {
+            _ if lease.is_released => Holder::Gone,
+            Some((version, since)) if version == lease.version => {
+                if since.elapsed() >= LeaseState::EXPIRY {
+                    Holder::Gone
+                } else {
+                    Holder::Silent
+                }
+            }
+            earlier => {
+                self.0 = Some((lease.version, Instant::now()));
+                earlier.map_or(Holder::New, |_| Holder::Alive)
+            }
+        }
     }
-    Ok(())
+
+    /// Returns whether the holder of `lease` is gone. Fails if it is seen to be alive.
+    pub(crate) fn is_free(
+        &mut self,
+        reporter: &dyn Reporter,
+        lease: &wire::Lease,
+        stack: &str,
+    ) -> Result<bool> {
+        let holder = &lease.holder;
+        match self.observe(lease) {
+            Holder::Gone => Ok(true),
+            Holder::Silent => Ok(false),
+            Holder::New => {
+                let _ = reporter.report(Event::Note(&format!(
+                    "Waiting up to {} seconds to see whether the deployment by {holder} is still running",
+                    LeaseState::EXPIRY.as_secs()
+                )));
+                Ok(false)
+            }
+            Holder::Alive => Err(CliError::Overtaken(format!(
+                "{holder} is deploying {stack} now; try again when that deployment has ended"
+            ))),
+        }
+    }
 }
 
 /// The time between attempts to acquire a lease.
 pub(crate) const POLL: Duration = Duration::from_secs(1);
-
-/// Fails if another deployment has renewed `lease` since it had the version `first`.
-pub(crate) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack: &str) -> Result {
-    let holder = &lease.holder;
-    if first.is_none() {
-        output::note(format!(
-            "Waiting up to {} seconds to see whether the deployment by {holder} is still running",
-            LeaseState::EXPIRY.as_secs()
-        ));
-    }
-
-    if *first.get_or_insert(lease.version) == lease.version {
-        return Ok(());
-    }
-    Err(CliError::Overtaken(format!(
-        "{holder} is deploying {stack} now; try again when that deployment has ended"
-    )))
-}

@@ -7,12 +7,12 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{CertificateState, Route, RouteState, Service, Task, TaskState},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::retry::retry;
+use super::wait::Wait;
 use crate::{
-    engine::{error::Result, text::printable::one_line},
-    output::progress::Board,
+    engine::{error::Result, model::event::ProgressLines, text::printable::one_line},
+    output::Terminal,
 };
 
 const POLL: Duration = Duration::from_millis(500);
@@ -25,37 +25,40 @@ pub(crate) async fn until_running(
     ids: &[String],
     is_drill: bool,
     timeout: Duration,
-    board: &mut Board,
+    board: &mut dyn ProgressLines,
 ) -> Result<Vec<String>> {
-    let mut problems = Vec::new();
-    let (started, mut stable) = (Instant::now(), (BTreeSet::new(), Instant::now()));
-    loop {
-        let Survey {
-            mut obstacles,
-            permanent,
-            running,
-        } = retry(async |_| survey(api, ids, is_drill).await).await?;
-        if !obstacles.is_empty() || running != stable.0 {
-            stable = (running, Instant::now());
-            if started.elapsed() >= timeout.max(STABLE) {
-                if obstacles.is_empty() {
-                    obstacles.push("tasks keep restarting: see shoal status".to_owned());
-                }
-                problems.extend(obstacles.into_iter().chain(permanent));
-                break;
-            }
-        } else if stable.1.elapsed() >= STABLE {
-            problems.extend(permanent);
-            break;
-        }
+    let started = Instant::now();
+    let mut stable = (BTreeSet::new(), Instant::now());
 
-        board.show(
-            "services",
-            &one_line(obstacles.first().map_or("running", String::as_str)),
-            None,
-        )?;
-        sleep(POLL).await;
-    }
+    // Tasks that start just before the timeout still get the time to prove stable.
+    let problems = Wait::within(&Terminal, timeout.max(STABLE) + STABLE)
+        .every(POLL)
+        .until(async |_| {
+            let Survey {
+                mut obstacles,
+                permanent,
+                running,
+            } = survey(api, ids, is_drill).await?;
+            if !obstacles.is_empty() || running != stable.0 {
+                stable = (running, Instant::now());
+                if started.elapsed() >= timeout.max(STABLE) {
+                    if obstacles.is_empty() {
+                        obstacles.push("tasks keep restarting: see shoal status".to_owned());
+                    }
+                    return Ok(Some([obstacles, permanent].concat()));
+                }
+            } else if stable.1.elapsed() >= STABLE {
+                return Ok(Some(permanent));
+            }
+
+            board.show(
+                "services",
+                &one_line(obstacles.first().map_or("running", String::as_str)),
+                None,
+            )?;
+            Ok(None)
+        })
+        .await?;
     board.clear();
     Ok(problems)
 }

@@ -6,14 +6,18 @@ use shoal_api_types::{
     client::{Client, DataKind},
     wire::{
         ErrorCode, NetworkCreate, NetworkInspect, Secret, SecretSpec, Service, ServiceSpec,
-        SnapshotCreate, Variable,
+        SnapshotCreate, Task, Variable,
     },
 };
-use tokio::time::timeout;
 
 use super::{
-    converge::WaitFlags, execute::Effects, retry::retry, stopped::wait_until_ended,
-    submit::Submitter, watch::Watch,
+    converge::WaitFlags,
+    execute::Effects,
+    retry::retry,
+    stopped::{DownNodes, until_ended},
+    submit::Submitter,
+    wait::Wait,
+    watch::Watch,
 };
 use crate::{
     engine::{
@@ -24,7 +28,7 @@ use crate::{
             step::{Content, Operation, Step, Submission, Until},
         },
     },
-    output,
+    output::{self, Terminal},
 };
 
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
@@ -51,7 +55,10 @@ impl Effects for Rollout<'_> {
         if self.watch.is_none() {
             return Box::pin(self.attempt(step, false)).await;
         }
-        retry(async |is_repeated| self.attempt(step, is_repeated).await).await
+        retry(&Terminal, async |is_repeated| {
+            self.attempt(step, is_repeated).await
+        })
+        .await
     }
 }
 
@@ -150,13 +157,11 @@ impl<'a> Rollout<'a> {
     }
 
     async fn await_stop(&self, service: &Service) -> Result {
-        let ended = wait_until_ended(self.api, self.stack.0, Some(&service.id));
-        timeout(STOP_TIMEOUT, ended).await.map_err(|_| {
-            CliError::message(format!(
-                "the tasks of the removed service {} may still write to their volumes. Check their nodes with: shoal node ls",
-                service.spec.name
-            ))
-        })?
+        let wait = Wait::within(&Terminal, STOP_TIMEOUT);
+        let is_own = |task: &Task| task.service_id == service.id;
+        until_ended(self.api, wait, self.stack.0, DownNodes::Awaited, &is_own)
+            .await
+            .map(drop)
     }
 
     async fn create_network(&self, network: &NetworkCreate) -> Result {

@@ -1,23 +1,54 @@
 //! Waits until tasks can no longer write.
 
-use shoal_api_types::client::Client;
-
-use crate::{
-    engine::{error::Result, model::stack::Stack},
-    output::progress,
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{NodeState, Task},
 };
 
-/// Waits until all tasks of the stack have ended, or only those of the service with the ID `service`.
-pub(crate) async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
-    loop {
-        let tasks = api.tasks(&Stack(stack).filters()).await?;
-        if tasks
-            .iter()
-            .filter(|task| service.is_none_or(|id| task.service_id == id))
-            .all(|task| task.status.state.is_terminal())
-        {
-            return Ok(());
+use super::wait::Wait;
+use crate::engine::{
+    error::{CliError, Result},
+    model::{held, stack::Stack},
+};
+
+/// How a wait treats the tasks of a node that is down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DownNodes {
+    /// They may still write to data that the next step opens or copies.
+    Awaited,
+    Ignored,
+}
+
+/// Waits until the `selected` tasks of `stack` have ended. Returns the names of the nodes whose
+/// tasks it has ignored.
+pub(crate) async fn until_ended(
+    api: &Client,
+    wait: Wait<'_>,
+    stack: &str,
+    down_nodes: DownNodes,
+    selected: &dyn Fn(&Task) -> bool,
+) -> Result<Vec<String>> {
+    wait.until(async |is_late| {
+        let mut tasks = api.tasks(&Stack(stack).filters()).await?;
+        tasks.retain(|task| selected(task) && may_run(task));
+
+        let mut down = Vec::new();
+        if down_nodes == DownNodes::Ignored && !tasks.is_empty() {
+            down = api.nodes(&Filters::default()).await?;
+            down.retain(|node| node.status.state == NodeState::Down && tasks.iter().any(|task| task.node_id == node.id));
+            tasks.retain(|task| down.iter().all(|node| node.id != task.node_id));
         }
-        tokio::time::sleep(progress::POLL).await;
-    }
+
+        if is_late && !tasks.is_empty() {
+            return Err(CliError::message(format!(
+                "tasks of {stack} have not ended, and may still write to their volumes. Check their nodes with: shoal node ls"
+            )));
+        }
+        Ok(tasks.is_empty().then(|| down.iter().map(|node| node.name().to_owned()).collect()))
+    }).await
+}
+
+/// A held job has a task that no node accepts.
+fn may_run(task: &Task) -> bool {
+    !(task.status.state.is_terminal() || (task.node_id.is_empty() && held::has_no_node(&task.spec)))
 }

@@ -20,6 +20,7 @@ use crate::{
             stack::Stack,
         },
     },
+    output::Terminal,
     token,
 };
 
@@ -194,7 +195,7 @@ pub(crate) async fn read_existing(api: &Client, stack: &Stack<'_>) -> Result<Exi
 }
 
 pub(crate) async fn snapshot(api: &Client, stack: &Stack<'_>) -> Result<Snapshot> {
-    retry(async |_| {
+    retry(&Terminal, async |_| {
         let own = stack.filters();
         let (services, tasks) = tokio::try_join!(api.services(&own, true), api.tasks(&own))?;
         Ok(Snapshot { services, tasks })

@@ -40,7 +40,8 @@ use crate::{
         plan::undo::{redo, undo},
         translate::renames,
     },
-    output, platform,
+    output::{self, Terminal},
+    platform,
 };
 
 pub(crate) struct Transaction<'a> {
@@ -220,7 +221,7 @@ impl Transaction<'_> {
         }
 
         let own = self.stack.filters();
-        retry(async |_| {
+        retry(&Terminal, async |_| {
             let (secrets, configs) = tokio::try_join!(
                 api.data_objects(DataKind::Secret, &own),
                 api.data_objects(DataKind::Config, &own),
@@ -251,7 +252,10 @@ impl Transaction<'_> {
             _other => None,
         });
         let unchanged: Vec<&Service> = unchanged.collect();
-        retry(async |_| submitter.renew_credentials(&unchanged).await).await?;
+        retry(&Terminal, async |_| {
+            submitter.renew_credentials(&unchanged).await
+        })
+        .await?;
 
         let recorder = Recorder {
             rollout: Rollout::watched(submitter, self.stack, self.quiet).with_stored(stored),
@@ -293,7 +297,10 @@ impl Transaction<'_> {
         };
 
         if let Some(update) = self.variables() {
-            retry(async |_| Ok(api.update_variables(self.stack.0, &update.undo).await?)).await?;
+            retry(&Terminal, async |_| {
+                Ok(api.update_variables(self.stack.0, &update.undo).await?)
+            })
+            .await?;
         }
         if let Err(error) = self
             .execute(api, &plan, &now, &[], &Report::default())

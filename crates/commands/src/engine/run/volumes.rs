@@ -7,12 +7,12 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::SwarmVolume,
 };
-use tokio::time::{sleep, timeout};
 use tokio_util::io::StreamReader;
 
+use super::wait::Wait;
 use crate::{
     engine::error::{CliError, Result},
-    output::progress::POLL,
+    output::Terminal,
 };
 
 /// How long a command waits for the node to report the volume to the managers.
@@ -39,7 +39,7 @@ pub(crate) async fn copy(api: &Client, from: &SwarmVolume, to: &str, stack: &str
         .tar(StreamReader::new(archive.map_err(std::io::Error::other)))
         .await?;
 
-    let reported = timeout(REPORT_TIMEOUT, wait_until_reported(api, to, node)).await;
+    let reported = wait_until_reported(api, to, node).await;
     reported.map_err(|_| CliError::message(format!("the managers do not list volume {to} yet")))
 }
 
@@ -47,15 +47,16 @@ pub(crate) async fn copy(api: &Client, from: &SwarmVolume, to: &str, stack: &str
 /// first task on another node.
 ///
 /// Returns at once if the daemon cannot list the cluster's volumes, as on a worker.
-pub(crate) async fn wait_until_reported(api: &Client, name: &str, node: &str) {
+pub(crate) async fn wait_until_reported(api: &Client, name: &str, node: &str) -> Result {
     let filters = Filters::default().with("name", name);
     let is_reported = |volume: &SwarmVolume| {
         let mut copies = volume.copies.iter();
         volume.name == name && copies.any(|copy| node.is_empty() || copy.node.id == node)
     };
-    while let Ok(volumes) = api.swarm_volumes(&filters).await
-        && !volumes.iter().any(is_reported)
-    {
-        sleep(POLL).await;
-    }
+    Wait::within(&Terminal, REPORT_TIMEOUT)
+        .until(async |_| match api.swarm_volumes(&filters).await {
+            Err(error) if error.status().is_some() => Ok(Some(())),
+            volumes => Ok(volumes?.iter().any(is_reported).then_some(())),
+        })
+        .await
 }

@@ -1,9 +1,8 @@
 //! Waits for several services at once, with one progress line for each.
 
-use futures_util::TryStreamExt as _;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::{TryStreamExt as _, future::OptionFuture};
 use shoal_api_types::{
     client::{Client, Filters, LogOptions},
     wire::{Service, Task, TaskState, UpdateState},
@@ -13,11 +12,12 @@ use tokio::time::{Instant, timeout};
 use super::{
     converge::{active_nodes, image_copies, second_copy},
     retry::concurrently,
+    wait::Wait,
 };
 use crate::{
     engine::{
         error::{CliError, Result, ServiceFailure},
-        model::step::Operation,
+        model::{event::ProgressLines as _, step::Operation},
         plan::{
             convergence::{Rollout, Status},
             progress::{Obstacle, Progress, pull_progress, view},
@@ -25,7 +25,7 @@ use crate::{
         },
         text::{human, printable},
     },
-    output::progress::{Board, POLL},
+    output::{Terminal, progress::Board},
 };
 
 /// The number of log lines that a failure shows.
@@ -106,13 +106,15 @@ impl<'a> Watch<'a> {
                     .is_none_or(|(at, time)| at.elapsed() < time)
             })
         };
-        let mut result = Ok(());
-        while result.is_ok() && is_pending(self) {
-            result = Box::pin(self.poll()).await;
-            if result.is_ok() && is_pending(self) {
-                tokio::time::sleep(POLL).await;
-            }
-        }
+        let result = Wait::unlimited(&Terminal)
+            .until(async |_| {
+                if is_pending(self) {
+                    Box::pin(self.poll()).await?;
+                }
+                Ok((!is_pending(self)).then_some(()))
+            })
+            .await;
+
         // The caller prints lines of its own.
         self.board.clear();
         result

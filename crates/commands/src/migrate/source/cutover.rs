@@ -1,16 +1,14 @@
 //! Stops Docker's projects, keeps them stopped, or restarts them. The journal is written first.
 
-use std::{
-    cmp::Reverse,
-    time::{Duration, Instant},
-};
+use std::{cmp::Reverse, time::Duration};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use shoal_api_types::client::Client;
 
-use super::{POLL, find, journal::Journal, list};
+use super::{find, journal::Journal, list};
 use crate::{
+    engine::{model::event::Silent, run::wait::Wait},
     error::{CliError, Result},
     json::text,
     migrate::{
@@ -100,16 +98,20 @@ async fn stop_project(docker: &Client, entry: &mut Entry) -> Result<Vec<String>>
     for (id, spec) in &entry.services {
         update_service(docker, id, &without_tasks(spec, entry.shares_server)).await?;
     }
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    while runs(docker, entry).await? {
-        if entry.services.is_empty() || Instant::now() > deadline {
-            return Err(CliError::message(format!(
-                "a container of {} is still running",
-                entry.project
-            )));
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    Wait::within(&Silent, STOP_TIMEOUT)
+        .until(async |is_late| {
+            if !runs(docker, entry).await? {
+                return Ok(Some(()));
+            }
+            if entry.services.is_empty() || is_late {
+                return Err(CliError::message(format!(
+                    "a container of {} is still running",
+                    entry.project
+                )));
+            }
+            Ok(None)
+        })
+        .await?;
     Ok(killed)
 }
 
@@ -131,19 +133,23 @@ fn without_tasks(spec: &Value, frees_ports: bool) -> Value {
 
 async fn update_service(docker: &Client, id: &str, spec: &Value) -> Result {
     let mut attempts = 0;
-    while let Some(now) = find(docker, &["services", id]).await? {
-        let update = docker.post_untyped(&["services", id, "update"], spec);
-        match update
-            .query("version", now["Version"]["Index"].to_string())
-            .await
-        {
-            // Swarm itself changes the version, for example when it allocates a port.
-            Err(_) if attempts < 10 => attempts += 1,
-            result => return Ok(result?),
-        }
-        tokio::time::sleep(POLL).await;
-    }
-    Ok(())
+    Wait::unlimited(&Silent)
+        .until(async |_| {
+            let Some(now) = find(docker, &["services", id]).await? else {
+                return Ok(Some(()));
+            };
+            let update = docker.post_untyped(&["services", id, "update"], spec);
+            match update
+                .query("version", now["Version"]["Index"].to_string())
+                .await
+            {
+                // Swarm itself changes the version, for example when it allocates a port.
+                Err(_) if attempts < 10 => attempts += 1,
+                result => return Ok(result.map(Some)?),
+            }
+            Ok(None)
+        })
+        .await
 }
 
 async fn runs(docker: &Client, entry: &Entry) -> Result<bool> {
@@ -310,17 +316,21 @@ async fn restore_service(docker: &Client, id: &str, spec: &Value, nodes: &[Strin
             .collect();
         update_service(docker, id, &step).await?;
 
-        let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
-        while assigned_nodes(docker, id).await?.len() < count {
-            if Instant::now() > deadline {
-                return Err(CliError::message(format!(
-                    "{} waits for Swarm node {}, which has its data: see docker node ls",
-                    text(&spec, "/Name"),
-                    nodes[count - 1]
-                )));
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        Wait::within(&Silent, ASSIGNMENT_TIMEOUT)
+            .until(async |is_late| {
+                if assigned_nodes(docker, id).await?.len() >= count {
+                    return Ok(Some(()));
+                }
+                if is_late {
+                    return Err(CliError::message(format!(
+                        "{} waits for Swarm node {}, which has its data: see docker node ls",
+                        text(&spec, "/Name"),
+                        nodes[count - 1]
+                    )));
+                }
+                Ok(None)
+            })
+            .await?;
     }
 
     spec["TaskTemplate"]["Placement"]["Constraints"] = constraints.into();
@@ -340,20 +350,24 @@ async fn assigned_nodes(docker: &Client, service: &str) -> Result<Vec<String>> {
 }
 
 pub(super) async fn await_tasks(docker: &Client, services: &[String]) -> Result {
-    let deadline = Instant::now() + START_TIMEOUT;
+    let wait = Wait::within(&Silent, START_TIMEOUT);
     for id in services {
         let is_running =
             |task: &Value| task["ServiceID"] == *id && task["Status"]["State"] == "running";
-        while find(docker, &["services", id]).await?.is_some()
-            && !list(docker, &["tasks"]).await?.iter().any(is_running)
-        {
-            if Instant::now() > deadline {
+        wait.until(async |is_late| {
+            if find(docker, &["services", id]).await?.is_none()
+                || list(docker, &["tasks"]).await?.iter().any(is_running)
+            {
+                return Ok(Some(()));
+            }
+            if is_late {
                 return Err(CliError::message(format!(
                     "a restored service has no running task: see docker service ps {id}"
                 )));
             }
-            tokio::time::sleep(POLL).await;
-        }
+            Ok(None)
+        })
+        .await?;
     }
     Ok(())
 }
@@ -361,7 +375,6 @@ pub(super) async fn await_tasks(docker: &Client, services: &[String]) -> Result 
 /// Lets the tasks that Swarm is starting appear, as after an interrupted migration. Their nodes
 /// decide which data is copied.
 pub(super) async fn settle(docker: &Client) {
-    let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
     let is_starting = |task: &Value| {
         task["DesiredState"] == "running"
             && text(task, "/Status/Err").is_empty()
@@ -371,11 +384,12 @@ pub(super) async fn settle(docker: &Client) {
             )
     };
     // A host that is no manager has no list of tasks.
-    while Instant::now() < deadline
-        && list(docker, &["tasks"])
-            .await
-            .is_ok_and(|tasks| tasks.iter().any(is_starting))
-    {
-        tokio::time::sleep(POLL).await;
-    }
+    let _ = Wait::within(&Silent, ASSIGNMENT_TIMEOUT)
+        .until(async |_| {
+            let Ok(tasks) = list(docker, &["tasks"]).await else {
+                return Ok(Some(()));
+            };
+            Ok((!tasks.iter().any(is_starting)).then_some(()))
+        })
+        .await;
 }

@@ -11,7 +11,7 @@ use std::{
 
 use shoal_fs::Durability;
 
-use super::{POLL, SILENCE};
+use super::SILENCE;
 use crate::{
     error::{CliError, Result},
     migrate::{phase::State, protocol::Entry},
@@ -45,7 +45,7 @@ impl Journal {
                     "another shoal migrate is running on this host",
                 ));
             }
-            thread::sleep(POLL);
+            thread::sleep(std::time::Duration::from_millis(100));
         }
 
         let entries = match fs::read(FILE) {

@@ -33,7 +33,6 @@ use crate::{
 
 /// A client that sends nothing for this long is gone.
 const SILENCE: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(100);
 
 /// Runs the helper. `send` sends a path, and its second argument marks the final pass.
 pub fn run(words: &[std::ffi::OsString], send: fn(&Path, bool) -> io::Result<()>) -> Result {

@@ -3,14 +3,15 @@
 use std::{
     fs,
     io::{self, Read as _},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::json;
 use shoal_api_types::client::{Client, Filters};
 
-use super::{POLL, list};
+use super::list;
 use crate::{
+    engine::{model::event::Silent, run::wait::Wait},
     error::{CliError, Result},
     json::text,
     migrate::protocol::SecretSource,
@@ -74,19 +75,17 @@ async fn from_swarm(docker: &Client, id: &str, name: &str, image: &str) -> Resul
 }
 
 async fn await_reader(docker: &Client, root: &str, id: &str) -> Result<Option<Vec<u8>>> {
-    let deadline = Instant::now() + READER_TIMEOUT;
     let filters = Filters::default().with("service", READER);
-    loop {
-        let content = from_task(docker, root, id).await?;
-        let tasks = docker.get_untyped(&["tasks"]).filters(&filters).await?;
-        if content.is_some()
-            || !text(&tasks, "/0/Status/Err").is_empty()
-            || Instant::now() > deadline
-        {
-            return Ok(content);
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    Wait::within(&Silent, READER_TIMEOUT)
+        .until(async |is_late| {
+            let content = from_task(docker, root, id).await?;
+            let tasks = docker.get_untyped(&["tasks"]).filters(&filters).await?;
+            if content.is_some() || !text(&tasks, "/0/Status/Err").is_empty() || is_late {
+                return Ok(Some(content));
+            }
+            Ok(None)
+        })
+        .await
 }
 
 /// Docker keeps the secrets of a running task in a tmpfs below its data root.

@@ -37,7 +37,7 @@ use self::{
 use crate::{
     engine::run::retry::retry,
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
     recover::Attempt,
     remote::address::SshAddress,
     session::Session,
@@ -218,7 +218,7 @@ async fn find_swarm(
     let Some(at) = states.iter().position(|state| state.control_available) else {
         return Ok(None);
     };
-    let swarm = retry(async |_| Swarm::read(&servers[at].api).await).await;
+    let swarm = retry(&Terminal, async |_| Swarm::read(&servers[at].api).await).await;
     swarm
         .map(Some)
         .map_err(servers[at].failed("read the swarm"))

@@ -8,7 +8,7 @@ use std::{
 use futures_util::FutureExt as _;
 use shoal_api_types::{client::Filters, wire::SwarmInfo};
 use shoal_types::wire::backup::FailureKind;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     plan::{self, Standing},
@@ -16,8 +16,9 @@ use super::{
     swarm::Swarm,
 };
 use crate::{
+    engine::run::wait::Wait,
     error::Result,
-    output,
+    output::{self, Terminal},
     probe::{Path, Port, Request},
     recover::Attempt,
     session::Session,
@@ -26,7 +27,6 @@ use crate::{
 /// How long a worker may take to notice that its manager is gone.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const CONTEXT_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(500);
 
 const ALIVE: &str = "it is in another swarm, which still has a manager. Repair that swarm as \
     docs/recover.md describes, or run \"shoal swarm leave\" on the server";
@@ -122,20 +122,20 @@ async fn check_stranded(
         return Err(server.error(ALIVE));
     }
 
-    let deadline = Instant::now() + SESSION_TIMEOUT;
-    while Instant::now() < deadline {
-        let info = server.api.info().await;
-        if !info
-            .map_err(server.failed("reach the daemon"))?
-            .swarm
-            .error
-            .is_empty()
-        {
-            return Ok(());
-        }
-        sleep(POLL).await;
-    }
-    Err(server.error(ALIVE))
+    Wait::within(&Terminal, SESSION_TIMEOUT)
+        .until(async |is_late| {
+            let info = server.api.info().await;
+            let is_stranded = !info
+                .map_err(server.failed("reach the daemon"))?
+                .swarm
+                .error
+                .is_empty();
+            if is_late && !is_stranded {
+                return Err(server.error(ALIVE));
+            }
+            Ok(is_stranded.then_some(()))
+        })
+        .await
 }
 
 /// Fails if the new swarm would not use the data of `worker`.

@@ -13,19 +13,17 @@ use shoal_api_types::{
     },
 };
 use shoal_types::nat::is_private;
-use tokio::time::{Instant, sleep};
 
 use super::{
     network::{CLUSTER_PORT, Host, Network, VXLAN_PORT},
     plan::Role,
     server::Server,
 };
-use crate::{error::Result, node::health::is_healthy};
+use crate::{engine::run::wait::Wait, error::Result, node::health::is_healthy, output::Terminal};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// A daemon repeats a pending join at least every ten seconds.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(250);
 
 /// A swarm, as one of its managers reported it.
 pub(super) struct Swarm {
@@ -51,12 +49,17 @@ fn data_path(address: IpAddr) -> String {
 /// Updates the states of the servers that an interrupted run has told to join. They complete that
 /// join by themselves once their manager runs again, so they must not be treated as new.
 pub(super) async fn wait_for_joins(servers: &[Server], states: &mut [SwarmInfo]) -> Result {
-    let deadline = Instant::now() + PENDING_TIMEOUT;
+    let wait = Wait::within(&Terminal, PENDING_TIMEOUT);
     for (server, state) in servers.iter().zip(states) {
-        while state.local_node_state == LocalNodeState::Pending && Instant::now() < deadline {
-            sleep(POLL).await;
-            let info = server.api.info().await;
-            *state = info.map_err(server.failed("reach the daemon"))?.swarm;
+        let is_pending = |state: &SwarmInfo| state.local_node_state == LocalNodeState::Pending;
+        if is_pending(state) {
+            *state = wait
+                .until(async |is_late| {
+                    let info = server.api.info().await;
+                    let now = info.map_err(server.failed("reach the daemon"))?.swarm;
+                    Ok((is_late || !is_pending(&now)).then_some(now))
+                })
+                .await?;
         }
     }
     Ok(())
@@ -176,8 +179,7 @@ impl Swarm {
 
     /// Waits until both the server and the managers report that its node is working.
     pub(super) async fn wait_until_healthy(&self, server: &Server) -> Result {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
+        Wait::within(&Terminal, READY_TIMEOUT).until(async |is_late| {
             let reason = match server.api.info().await.map(|info| info.swarm) {
                 Ok(info) if info.local_node_state == LocalNodeState::Locked => {
                     return Err(server.error(LOCKED));
@@ -189,7 +191,7 @@ impl Swarm {
                     format!("it is {}: {}", info.local_node_state, info.error)
                 }
                 Ok(info) => match self.api.node(&info.node_id).await {
-                    Ok(node) if is_healthy(&node) => return Ok(()),
+                    Ok(node) if is_healthy(&node) => return Ok(Some(())),
                     Ok(node) if node.status.state == NodeState::Ready => {
                         "its manager is unreachable".to_owned()
                     }
@@ -198,7 +200,7 @@ impl Swarm {
                 },
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= deadline {
+            if is_late {
                 let log = if server.survey.has_systemd {
                     "journalctl -u shoal"
                 } else {
@@ -208,8 +210,8 @@ impl Swarm {
                     "the node is not ready after a minute ({reason}). See {log} there, then run the command again"
                 )));
             }
-            sleep(POLL).await;
-        }
+            Ok(None)
+        }).await
     }
 }
 

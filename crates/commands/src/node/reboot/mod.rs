@@ -15,17 +15,20 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{LocalNodeState, UnlockKey},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::{
     plan::{LABEL, View},
     server::Server,
 };
 use crate::{
-    engine::{run::expiry, text::printable::one_line},
+    engine::{
+        run::{expiry, wait::Wait},
+        text::printable::one_line,
+    },
     error::{CliError, Result},
     opts::{BadValue, Consent, GoDuration},
-    output,
+    output::{self, Terminal},
     session::Session,
 };
 
@@ -165,19 +168,22 @@ async fn reboot(api: &Client, args: &RebootArgs, before: &View, server: &Server)
 
     let started = Instant::now();
     let mut recovered_at = None;
-    while recovered_at.is_none_or(|at: Instant| at.elapsed() < STABLE_FOR) {
-        sleep(POLL).await;
-        let check = check_recovered(api, before, server, &boot, &key).boxed_local();
-        let result = timeout(POLL_TIMEOUT, check).await;
-        match result.unwrap_or_else(|_| Err(CliError::message("a request timed out"))) {
-            Ok(()) => recovered_at = recovered_at.or_else(|| Some(Instant::now())),
-            Err(_) if started.elapsed() < args.timeout => recovered_at = None,
-            Err(error) => {
-                let seconds = args.timeout.as_secs();
-                return Err(error.wrap(format!("failed to recover within {seconds} s: "), ""));
+    Wait::unlimited(&Terminal)
+        .every(POLL)
+        .until(async |_| {
+            let check = check_recovered(api, before, server, &boot, &key).boxed_local();
+            let result = timeout(POLL_TIMEOUT, check).await;
+            match result.unwrap_or_else(|_| Err(CliError::message("a request timed out"))) {
+                Ok(()) => recovered_at = recovered_at.or_else(|| Some(Instant::now())),
+                Err(_) if started.elapsed() < args.timeout => recovered_at = None,
+                Err(error) => {
+                    let seconds = args.timeout.as_secs();
+                    return Err(error.wrap(format!("failed to recover within {seconds} s: "), ""));
+                }
             }
-        }
-    }
+            Ok(recovered_at.filter(|at: &Instant| at.elapsed() >= STABLE_FOR))
+        })
+        .await?;
 
     set_label(api, server, false).await?;
     let seconds = started.elapsed().as_secs();

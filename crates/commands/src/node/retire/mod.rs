@@ -12,18 +12,18 @@ use shoal_api_types::{
     client::{Client, ClientError},
     wire::{LocalNodeState, RetirePlan, RetireRequest},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::reboot::parse_timeout;
 use crate::{
     engine::{
         error::{is_transient, unsupported},
-        run::retry::retry,
+        run::{retry::retry, wait::Wait},
         text::printable::one_line,
     },
     error::{CliError, Result},
     opts::Consent,
-    output,
+    output::{self, Terminal},
     service::node_id,
     session::Session,
 };
@@ -67,7 +67,7 @@ pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
             .await
             .map_err(explain)
     };
-    let mut plan = retry(preview).await?;
+    let mut plan = retry(&Terminal, preview).await?;
     if plan.steps.is_empty() {
         if !args.consent.preview.plan {
             context::hand_over(session, &plan.id, None).await?;
@@ -169,11 +169,11 @@ impl Run<'_> {
     /// Requests steps until the node is empty or, with `finish`, gone.
     async fn advance(&mut self, api: &Client) -> Result<RetirePlan> {
         let (mut progress_at, mut sound_at) = (Instant::now(), Instant::now());
-        loop {
+        Wait::unlimited(&Terminal).every(POLL).until(async |_| {
             let plan = self.next(api).await?;
             let is_done = plan.is_empty && !self.request.finish;
             let Some(step) = plan.steps.first().filter(|_| !is_done) else {
-                return Ok(plan);
+                return Ok(Some(plan));
             };
 
             if plan.losses.is_empty() || self.args.force {
@@ -200,24 +200,24 @@ impl Run<'_> {
                 }
                 self.request.give_up = true;
             }
-            sleep(POLL).await;
-        }
+            Ok(None)
+        }).await
     }
 
     async fn next(&mut self, api: &Client) -> Result<RetirePlan> {
-        let started = Instant::now();
-        let plan = loop {
-            match api
-                .retire_node(&self.id, &self.request, false)
-                .await
-                .map_err(CliError::from)
-            {
-                Err(error) if is_transient(&error) && started.elapsed() < ERROR_TIMEOUT => {
-                    sleep(POLL).await;
+        let plan = Wait::within(&Terminal, ERROR_TIMEOUT)
+            .every(POLL)
+            .until(async |is_late| {
+                match api
+                    .retire_node(&self.id, &self.request, false)
+                    .await
+                    .map_err(CliError::from)
+                {
+                    Err(error) if is_transient(&error) && !is_late => Ok(None),
+                    result => result.map(Some),
                 }
-                result => break result?,
-            }
-        };
+            })
+            .await?;
 
         if self.args.force {
             for loss in &plan.losses {

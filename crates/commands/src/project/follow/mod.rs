@@ -18,7 +18,7 @@ use crate::{
     error::{CliError, Result},
     input_files,
     opts::Consent,
-    output,
+    output::{self, Terminal},
 };
 
 const NOT_FOLLOWED: &str = "Nothing was changed";
@@ -114,7 +114,7 @@ impl FollowArgs {
 
 async fn status(project: &Project<'_>) -> Result<FollowStatus> {
     let (api, name) = (&project.session.api, &project.name);
-    retry(async |_| {
+    retry(&Terminal, async |_| {
         api.follow_status(name)
             .await
             .map_err(unsupported("automatic updates"))

@@ -10,10 +10,13 @@ use shoal_api_types::wire::{FollowPhase, FollowStatus, SyncRequest, UpdateOutcom
 
 use super::{flags, needs, show, status};
 use crate::{
-    engine::{run::retry::retry, text::printable},
+    engine::{
+        run::{retry::retry, wait::Wait},
+        text::printable,
+    },
     error::{CliError, Result},
     opts::consent::hazard_id,
-    output,
+    output::{self, Terminal},
     project::Project,
 };
 
@@ -59,7 +62,10 @@ pub(crate) async fn run(project: &Project<'_>, args: &SyncArgs) -> Result {
         );
         request.resume = output::confirm(&question)?;
     }
-    let mut now = retry(async |_| Ok(api.sync_project(name, &request).await?)).await?;
+    let mut now = retry(&Terminal, async |_| {
+        Ok(api.sync_project(name, &request).await?)
+    })
+    .await?;
 
     if has_decided {
         // The decision is about the revision that was known before this check.
@@ -98,19 +104,20 @@ pub(super) fn open(status: &FollowStatus) -> impl Iterator<Item = &UpdateResult>
     status.results().filter(|result| !result.is_success())
 }
 
-async fn wait(project: &Project<'_>, mut now: FollowStatus) -> Result<FollowStatus> {
-    let mut shown = String::new();
-    while now.phase == FollowPhase::Deploying {
+async fn wait(project: &Project<'_>, first: FollowStatus) -> Result<FollowStatus> {
+    let (mut first, mut shown) = (Some(first), String::new());
+    Wait::unlimited(&Terminal).every(POLL).until(async |_| {
+let now = match first.take() { Some(first) => first, None => status(project).await?, };
+if now.phase != FollowPhase::Deploying { return Ok(Some(now)); }
+
+
         if shown != now.pending {
             shown = now.pending;
             output::note(format!(
                 "Deploying {shown}. Its output follows when it ends, which can take minutes. The cluster continues if you end this command"
             ));
         }
-        tokio::time::sleep(POLL).await;
-        now = status(project).await?;
-    }
-    Ok(now)
+        Ok(None) }).await
 }
 
 /// Waits for the deployment, and prints the results. Fails unless the newest revision is live.

@@ -9,10 +9,9 @@ use shoal_api_types::{
     convert::{AutoRollback, options},
     wire::Service,
 };
-use tokio::time::{Instant, sleep};
 
 use self::observation::Observation;
-use super::retry::retry;
+use super::wait::Wait;
 use crate::{
     engine::{
         error::{CliError, Result},
@@ -22,7 +21,7 @@ use crate::{
         },
         text::printable,
     },
-    output,
+    output::{self, Terminal},
 };
 
 const POLL: Duration = Duration::from_secs(1);
@@ -51,36 +50,34 @@ pub(crate) fn rules(before: &[Service], plan: &Plan, names: &[String]) -> Rules 
 
 /// Prints and returns the findings, unless they fail the deployment.
 pub(crate) async fn run(api: &Client, stack: &Stack<'_>, rules: Rules) -> Result<Vec<String>> {
-    let read = async || retry(async |_| Ok(api.stack_responses(stack.0).await?)).await;
     let monitor = rules
         .values()
         .map(|rule| rule.monitor)
         .max()
         .unwrap_or_default();
 
-    let (since, mut first) = (Instant::now(), read().await?);
-    while first.has_old_tasks && since.elapsed() < DRAIN_TIMEOUT {
-        sleep(POLL / 4).await;
-        first = read().await?;
-    }
+    let first = Wait::within(&Terminal, DRAIN_TIMEOUT)
+        .until(async |is_late| {
+            let responses = api.stack_responses(stack.0).await?;
+            Ok((is_late || !responses.has_old_tasks).then_some(responses))
+        })
+        .await?;
 
     output::line(format!(
         "Watching the error rate for {}s",
         monitor.as_secs()
     ))?;
-    let (since, mut observation) = (Instant::now(), Observation::new(rules, first));
-    loop {
-        sleep(POLL).await;
-        let is_over = since.elapsed() >= monitor;
-        observation.add(read().await?);
-
-        if let Some(reason) = observation.failure(is_over) {
-            return Err(CliError::Message(reason));
-        }
-        if is_over {
-            break;
-        }
-    }
+    let mut observation = Observation::new(rules, first);
+    Wait::within(&Terminal, monitor)
+        .every(POLL)
+        .until(async |is_over| {
+            observation.add(api.stack_responses(stack.0).await?);
+            match observation.failure(is_over) {
+                Some(reason) => Err(CliError::Message(reason)),
+                None => Ok(is_over.then_some(())),
+            }
+        })
+        .await?;
 
     let (mut findings, doubts) = observation.findings();
     for line in &findings {

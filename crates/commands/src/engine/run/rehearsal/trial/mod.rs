@@ -12,7 +12,7 @@ use shoal_api_types::{
     wire::{MigrationOutput, ServiceSpec, TaskState},
 };
 use shoal_compose::rehearse::Settings;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::state::{NODE_TIMEOUT, Trial, name_of};
 use super::{
@@ -32,10 +32,11 @@ use crate::{
             rollout::Rollout,
             submit::Submitter,
             survey::{read_existing, snapshot},
+            wait::Wait,
         },
         text::printable,
     },
-    output::{self, progress::POLL},
+    output::{self, Terminal},
 };
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ impl Trial<'_> {
             .phase(
                 Phase::Copy,
                 None,
-                retry(async |_| self.plan().await).boxed_local(),
+                retry(&Terminal, async |_| self.plan().await).boxed_local(),
             )
             .await?;
 
@@ -187,37 +188,44 @@ impl Trial<'_> {
         readiness: &mut Readiness<'_>,
         routes: &Routes,
     ) -> Result<(Snapshot, Baseline, Instant)> {
+        let mut restarted_at = None;
         let (started, earlier) = (Instant::now(), readiness.observed_at);
-        loop {
-            let (elapsed, now) = (started.elapsed(), snapshot(self.api, &self.stack()).await?);
-            let samples = examine::samples(self.api, &now, routes, readiness.baseline)
-                .boxed_local()
-                .await;
+        Wait::unlimited(&Terminal)
+            .until(async |_| {
+                let (elapsed, now) = (started.elapsed(), snapshot(self.api, &self.stack()).await?);
+                let samples = examine::samples(self.api, &now, routes, readiness.baseline)
+                    .boxed_local()
+                    .await;
 
-            match readiness.observe(&samples, earlier + elapsed) {
-                Progress::Failed(failure) => return Err(CliError::Service(Box::new(failure))),
-                Progress::Waiting(obstacle) => drop(self.obstacle.replace(obstacle)),
-                Progress::Ready => {
-                    let pages = samples
-                        .into_iter()
-                        .flat_map(|sample| sample.container)
-                        .flat_map(|container| container.pages.into_iter().chain(container.ports));
-                    let baseline = pages
-                        .filter_map(|page| Some((page.url, page.status.ok()?)))
-                        .collect();
-                    return Ok((now, baseline, started + readiness.started_at));
+                match readiness.observe(&samples, earlier + elapsed) {
+                    Progress::Failed(failure) => return Err(CliError::Service(Box::new(failure))),
+                    Progress::Waiting(obstacle) => drop(self.obstacle.replace(obstacle)),
+                    Progress::Ready => {
+                        let pages = samples
+                            .into_iter()
+                            .flat_map(|sample| sample.container)
+                            .flat_map(|container| {
+                                container.pages.into_iter().chain(container.ports)
+                            });
+                        let baseline = pages
+                            .filter_map(|page| Some((page.url, page.status.ok()?)))
+                            .collect();
+                        return Ok(Some((now, baseline, started + readiness.started_at)));
+                    }
                 }
-            }
 
-            let mut pause = POLL;
-            for sample in samples.iter().filter(|own| readiness.needs_restart(own)) {
-                // After an error, the next round tries again.
-                let spec = steps::restarted(sample.service);
-                let _ = self.api.replace_service(sample.service, &spec).await;
-                pause = RESTART_DELAY;
-            }
-            sleep(pause).await;
-        }
+                if restarted_at.is_some_and(|at: Instant| at.elapsed() < RESTART_DELAY) {
+                    return Ok(None);
+                }
+                for sample in samples.iter().filter(|own| readiness.needs_restart(own)) {
+                    // After an error, the next round tries again.
+                    let spec = steps::restarted(sample.service);
+                    let _ = self.api.replace_service(sample.service, &spec).await;
+                    restarted_at = Some(Instant::now());
+                }
+                Ok(None)
+            })
+            .await
     }
 
     /// Returns the output of the commands that the update has run, and their total time.

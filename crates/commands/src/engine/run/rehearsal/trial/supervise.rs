@@ -10,13 +10,14 @@ use shoal_api_types::{
     client::Filters,
     wire::{NodeState, TaskState},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::state::{NODE_TIMEOUT, Trial, name_of};
 use crate::{
     engine::{
         error::{CliError, Result, ServiceFailure, is_transient},
         model::{
+            event::ProgressLines as _,
             pre_start,
             step::{Operation, Plan, Step},
         },
@@ -27,9 +28,10 @@ use crate::{
             },
             retry::retry,
             survey::snapshot,
+            wait::Wait,
         },
     },
-    output::{self, progress::Board},
+    output::{self, Terminal, progress::Board},
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(15);
@@ -49,18 +51,12 @@ impl Trial<'_> {
         self.obstacle.take();
 
         let guarded = async {
-            let guard = async {
-                loop {
-                    sleep(GUARD_INTERVAL).await;
-                    if let Err(error) = self.check_intact().await {
-                        return error;
-                    }
-                }
-            };
+            let wait = Wait::unlimited(&Terminal).every(GUARD_INTERVAL);
+            let guard = wait.until(async |_| self.check_intact().await.map(|()| None));
             // A fork without services would look ready, so its loss also overrules a success.
             tokio::select! {
                 result = work => self.check_intact().await.and(result),
-                error = guard => Err(error),
+                lost = guard => lost,
             }
         };
         let limit = self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
@@ -95,7 +91,7 @@ impl Trial<'_> {
     /// Fails if the fork has ended, or a node with its tasks is down.
     async fn check_intact(&self) -> Result {
         let api = self.api;
-        let (status, nodes, tasks) = retry(async |_| {
+        let (status, nodes, tasks) = retry(&Terminal, async |_| {
             Ok(tokio::try_join!(
                 api.fork_status(&self.fork.name),
                 api.nodes(&Filters::default()),

@@ -2,7 +2,6 @@
 //!
 //! Hints for the daemon's errors are chosen by error code. A command that rejects a value itself appends the hint directly.
 
-use crate::engine::error::hints::for_code;
 use std::ffi::OsString;
 
 use shoal_api_types::{
@@ -10,7 +9,7 @@ use shoal_api_types::{
     wire::ErrorBody,
 };
 
-use crate::error::CliError;
+use crate::{engine::error::hints::for_code, error::CliError, template::TemplateError};
 
 pub(crate) const FLAG_AFTER_IMAGE: &str =
     "\nFlags go before the image: everything after it is the container's command";
@@ -80,6 +79,12 @@ fn flags_of(field: &str) -> Vec<String> {
     }
     let one = flag.strip_suffix('s').unwrap_or(&flag).to_owned();
     vec![format!("{one}-add"), one, flag]
+}
+
+impl From<TemplateError> for CliError {
+    fn from(error: TemplateError) -> Self {
+        Self::Message(format!("template parsing error: {error}"))
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod alert;
 mod audit;
 mod backup;
 mod build;
+mod caller;
 mod check;
 mod ci;
 mod cli;

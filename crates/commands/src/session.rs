@@ -13,6 +13,7 @@ use crate::{
     remote::Target,
 };
 
+#[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) api: Client,
     pub(crate) config: Config,

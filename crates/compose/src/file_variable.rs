@@ -13,7 +13,7 @@ pub(super) fn apply(
     sources: &mut Sources,
     here: &Path,
     default: Option<&str>,
-    notify: fn(String),
+    notify: &dyn Fn(String),
 ) -> Result<bool> {
     // Loading the project reads the env files again, and reports their errors.
     let environment = Environment::read(&sources.env_file, here, &mut Report::default());

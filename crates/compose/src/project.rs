@@ -7,14 +7,14 @@ use crate::error::{LoadError, Result};
 
 /// Loads the project, and sets [`Loaded::name`] to the name of its stack. `name` is the name on the command line.
 pub fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
-    load_with_notices(sources, name, drop)
+    load_with_notices(sources, name, &drop)
 }
 
 /// Like [`load`], and explains the choice of files through `notify`.
 pub fn load_with_notices(
     sources: &Sources,
     name: Option<&str>,
-    notify: fn(String),
+    notify: &dyn Fn(String),
 ) -> Result<Loaded> {
     let mut sources = sources.clone();
     sources.is_project = true;

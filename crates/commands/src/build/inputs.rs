@@ -11,7 +11,7 @@ use shoal_buildkit::{client::Selection, directory::Directory as _};
 use shoal_image_name::digest::{Digest, HashingWriter};
 
 use super::files::PartialDirectory;
-use crate::platform;
+use crate::{engine::model::build::BuildInputs, platform};
 
 /// Larger inputs are not read a second time.
 const MAX_BYTES: u64 = 500_000_000;
@@ -29,9 +29,10 @@ impl Inputs {
         }
         Ok(())
     }
+}
 
-    /// Returns the context, name and path of each file.
-    pub(crate) fn files(&self) -> Option<BTreeSet<(String, Vec<u8>, PathBuf)>> {
+impl BuildInputs for Inputs {
+    fn files(&self) -> Option<BTreeSet<(String, Vec<u8>, PathBuf)>> {
         let mut files = BTreeSet::new();
         for (name, root, part) in self.0.lock().ok()?.iter() {
             files.insert((name.clone(), Vec::new(), root.join(".")));
@@ -47,8 +48,7 @@ impl Inputs {
         Some(files)
     }
 
-    /// Returns `None` if a file has changed since `started`, so that the image may differ from it.
-    pub(crate) fn digest(&self, started: (i64, i64)) -> Option<Digest> {
+    fn digest(&self, started: (i64, i64)) -> Option<Digest> {
         let (mut out, mut bytes) = (HashingWriter::new(io::sink()), 0);
         for (context, name, path) in self.files()? {
             let found = path.symlink_metadata().ok()?;

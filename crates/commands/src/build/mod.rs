@@ -42,7 +42,10 @@ use self::{
     remote_cache::Caches,
 };
 use crate::{
-    engine::model::reference,
+    engine::model::{
+        build::{BuildInputs, BuildSpec},
+        reference,
+    },
     error::{CliError, Result, own_commands},
     json::text,
     session::Session,
@@ -50,8 +53,6 @@ use crate::{
 
 pub(crate) use self::args::{BuildArgs, Progress};
 
-/// The number of connections that a build uses: one for its session, and one to control it.
-pub(crate) const CONNECTIONS: usize = 2;
 /// The session's name for the archive on standard input.
 const PIPED: &str = "stdin";
 /// The exporter's key for the ID of the image.
@@ -120,10 +121,44 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     Ok(())
 }
 
-/// Builds an image, and returns its ID.
-pub(crate) async fn image(session: &Session, args: &BuildArgs, inline: Inline) -> Result<String> {
-    let mut exported = solve(session, args, inline, Output::Image, args.progress).await?;
-    Ok(exported.remove(IMAGE_ID).unwrap_or_default())
+/// Builds an image of a project. Returns its ID, and the files that it was made from.
+pub(crate) async fn image(
+    session: &Session,
+    spec: BuildSpec,
+) -> Result<(String, Arc<dyn BuildInputs>)> {
+    let args = BuildArgs {
+        add_host: spec.add_host,
+        allow: spec.allow,
+        build_arg: spec.build_arg,
+        build_context: spec.build_context,
+        cache_from: spec.cache_from,
+        file: spec.file,
+        label: spec.label,
+        network: spec.network,
+        no_cache: spec.no_cache,
+        platform: spec.platform,
+        pull: spec.pull,
+        ssh: spec.ssh,
+        tag: spec.tag,
+        target: spec.target,
+        path: spec.path,
+        ..BuildArgs::default()
+    };
+    let progress = if spec.quiet {
+        Progress::Quiet
+    } else {
+        Progress::Auto
+    };
+    let inline = Inline {
+        dockerfile: spec.dockerfile,
+        secrets: spec.secrets,
+        is_deployment: true,
+        ..Inline::default()
+    };
+    let inputs = inline.inputs.clone();
+
+    let mut exported = solve(session, &args, inline, Output::Image, progress).await?;
+    Ok((exported.remove(IMAGE_ID).unwrap_or_default(), inputs))
 }
 
 /// Runs a build and shows its progress. Returns the exporter's response.

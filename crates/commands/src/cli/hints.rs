@@ -57,9 +57,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("project up", "deploy"),
     ("project deploy", "deploy"),
     ("project rollback", "deploy --rollback"),
-    ("project ls", "stack ls"),
-    ("project start", "project scale SERVICE=1"),
-    ("project stop", "project scale SERVICE=0"),
     ("stack create", "stack deploy"),
     ("stack update", "stack deploy"),
 ];

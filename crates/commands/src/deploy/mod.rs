@@ -10,23 +10,25 @@ pub(crate) mod tests;
 pub(crate) mod unattended;
 pub(crate) mod urls;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DataEntry, NEVER_EXPIRES, ProjectRestoreRequest};
 
 use crate::{
     engine::{
         model::{
-            journal::Origin,
-            stack::{Stack, check_new_name},
+            options::{ImageOptions, Options, Rehearsal},
+            stack::check_new_name,
         },
-        ops::{deploy, images, restore, rollback::Restore},
-        plan::{rehearsal, safety::Safety, summary::Summary},
-        run::{lease, queue, submit::Submitter, transaction::Transaction},
-        translate::{builds, project::Options},
+        ops,
+        plan::{proposal::Proposal, safety::Safety},
+        run::{context::Context, queue},
     },
     error::{CliError, Result},
-    opts::{BadValue, Consent},
+    opts::{
+        BadValue, Consent,
+        hazards::{self, SafetyArgs},
+    },
     output,
     session::Session,
     stack::compose,
@@ -45,7 +47,7 @@ pub(crate) struct DeployArgs {
     #[arg(long, value_name = "string")]
     pub(crate) env: Option<String>,
     /// Remove a new stack with its volumes this long after its last deployment, such as 3d; "never" ends that
-    #[arg(long, value_name = "duration", value_parser = parse, conflicts_with = "rollback")]
+    #[arg(long, value_name = "duration", value_parser = parse_expiry, conflicts_with = "rollback")]
     pub(crate) expires: Option<i64>,
     /// Wait this long for another deployment of the stack to end (15m without a value)
     #[arg(long, value_name = "duration", value_parser = crate::token::lifetime, num_args = 0..=1, default_missing_value = "15m")]
@@ -92,9 +94,9 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     with_registry_auth: bool,
     #[command(flatten)]
-    pub(crate) safety: Safety,
+    pub(crate) safety: SafetyArgs,
     #[command(flatten)]
-    pub(crate) rehearsal: rehearsal::RehearsalArgs,
+    pub(crate) rehearsal: RehearsalArgs,
     /// Give each renamed or newly named volume the data of the volume that it replaces
     #[arg(long, conflicts_with = "rollback")]
     pub(crate) carry_data: bool,
@@ -102,7 +104,7 @@ pub(crate) struct DeployArgs {
     #[arg(long, requires = "rollback")]
     keep_variables: bool,
     /// With --rollback, also return the data to the restore point of that deployment, and lose later writes
-    #[arg(long, requires = "rollback", conflicts_with_all = ["keep_variables", "safe", "accept"])]
+    #[arg(long, requires = "rollback", conflicts_with = "keep_variables")]
     with_data: bool,
     /// With --with-data, allow a restore point that lacks some volumes
     #[arg(long, requires = "with_data")]
@@ -115,6 +117,23 @@ pub(crate) struct DeployArgs {
     pub(crate) services: Vec<String>,
 }
 
+#[derive(Debug, Clone, Copy, Default, Args)]
+struct RehearsalArgs {
+    /// Try the plan on an isolated copy of the project's data first; with --rehearse=only, stop after that
+    #[arg(long, value_name = "string", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, conflicts_with_all = ["rollback", "no_rehearse"])]
+    rehearse: Option<Request>,
+    /// Deploy without the rehearsal that x-rehearse asks for
+    #[arg(long)]
+    no_rehearse: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Request {
+    True,
+    False,
+    Only,
+}
+
 impl DeployArgs {
     pub(crate) fn reads_files(&self) -> bool {
         self.rollback.is_none() && !self.update_images
@@ -122,7 +141,7 @@ impl DeployArgs {
 
     pub(crate) fn options(&self) -> Options {
         Options {
-            images: builds::Options {
+            images: ImageOptions {
                 no_cache: self.no_cache,
                 pull: self.pull,
                 quiet: self.quiet,
@@ -131,7 +150,20 @@ impl DeployArgs {
             with_registry_auth: self.with_registry_auth,
             lifetime: self.expires,
             services: self.services.clone(),
+            carries_data: self.carry_data,
             carried: Vec::new(),
+            unset: self.unset.clone(),
+            rehearsal: match self.rehearsal.rehearse {
+                _ if self.rehearsal.no_rehearse => Rehearsal::Never,
+                None => Rehearsal::Configured,
+                Some(Request::True) => Rehearsal::Always,
+                Some(Request::False) => Rehearsal::Never,
+                Some(Request::Only) => Rehearsal::Only,
+            },
+            skips_review: !self.consent.confirmation.is_interactive() && !self.consent.preview.plan,
+            is_verbose: self.verbose,
+            quiet: self.quiet,
+            resolves_hosts: !self.no_check,
         }
     }
 }
@@ -149,7 +181,9 @@ async fn run_in_turn(session: &Session, args: &DeployArgs) -> Result {
             .boxed_local()
             .await
             .map_err(|error| match error {
-                CliError::Overtaken(_) => error.wrap("", ", or pass --lock-wait"),
+                CliError::Overtaken(_) | CliError::Outdated => {
+                    error.wrap("", ", or pass --lock-wait")
+                }
                 error => error,
             });
     };
@@ -163,14 +197,14 @@ async fn run_in_turn(session: &Session, args: &DeployArgs) -> Result {
         Some(name) => name.clone(),
         None => compose::Outline::read(&args.sources)?.name()?.to_owned(),
     };
-    let api = session.for_stack(&name).api;
-    queue::run(&api, &name, wait, &|| attempt(session, args).boxed_local()).await
+    let cx = session.for_stack(&name).engine();
+    queue::run(&cx, &name, wait, &|| attempt(session, args).boxed_local()).await
 }
 
 async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     if args.reads_files() {
-        return deploy::run(session, args).boxed_local().await;
+        return deploy_files(&session.engine(), args).boxed_local().await;
     }
     // Only the name is needed, so errors in the files are no obstacle.
     let name = match given {
@@ -179,140 +213,169 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     };
     check_new_name(&name)?;
 
-    let session = &session.for_stack(&name);
-    let Some(number) = args.rollback else {
-        return images::run_newest(session, args, &name).boxed_local().await;
-    };
-    roll_back(session, args, &Stack(&name), number)
-        .boxed_local()
-        .await
+    let cx = &session.for_stack(&name).engine();
+    match args.rollback {
+        Some(number) => roll_back(cx, args, &name, number).boxed_local().await,
+        None => update_images(cx, args, &name).boxed_local().await,
+    }
 }
 
-async fn roll_back(
-    session: &Session,
-    args: &DeployArgs,
-    stack: &Stack<'_>,
-    number: Option<u64>,
-) -> Result {
-    let api = &session.api;
+async fn deploy_files(cx: &Context, args: &DeployArgs) -> Result {
+    let (sources, name) = (&args.sources, args.project_name.as_deref());
+    let (mut options, mut consent) = (args.options(), args.safety.consent());
+
+    let confirm_copy: &dyn Fn() -> Result = &|| {
+        if args.safety.safe {
+            return Ok(());
+        }
+        args.consent
+            .confirmation
+            .ask("Make this copy?", "Nothing was deployed")
+    };
+    let confirm_copy = (!args.consent.preview.plan).then_some(confirm_copy);
+    if !ops::preview::start(cx, sources, name, &options, confirm_copy)
+        .boxed_local()
+        .await?
+    {
+        return Ok(());
+    }
+
+    loop {
+        let proposal = ops::deploy::plan(cx, sources, name, options, &consent).await?;
+        let Some(alias) = offer(cx, args, &proposal, &mut consent).await? else {
+            return Ok(());
+        };
+        options = proposal.options;
+        options.carried.push(alias);
+    }
+}
+
+async fn update_images(cx: &Context, args: &DeployArgs, name: &str) -> Result {
+    let images = ops::images::newest(cx, name, &args.services).await?;
+    if images.is_empty() {
+        return output::line(format!(
+            "No new images to deploy to {name} on {}",
+            cx.endpoint()
+        ));
+    }
+
+    let mut consent = args.safety.consent();
+    let proposal = ops::images::plan(cx, name, &images, args.options(), &consent).await?;
+    offer(cx, args, &proposal, &mut consent).await.map(drop)
+}
+
+async fn roll_back(cx: &Context, args: &DeployArgs, name: &str, number: Option<u64>) -> Result {
     if args.with_data {
         let request = ProjectRestoreRequest {
             rollback: true,
             deployment: number,
             partial: args.partial,
-            user: lease::local_user(),
             ..ProjectRestoreRequest::default()
         };
-        let options = restore::Options {
+        let flags = crate::project::restore::Flags {
             consent: args.consent,
+            safety: &args.safety,
             quiet: args.quiet,
-            timeout: restore::DEFAULT_TIMEOUT,
+            timeout: ops::restore::DEFAULT_TIMEOUT,
         };
-        return Box::pin(restore::restore(api, stack, request, options)).await;
+        return Box::pin(flags.restore(cx, name, request)).await;
     }
 
-    let restore = Box::pin(Restore::plan(api, stack, number, args.keep_variables)).await?;
-    let (record, mut safety) = (&restore.record, args.safety.clone());
-
-    output::line(format!(
-        "Returning to deployment {} from {}. Migrations are not undone.",
-        record.number,
-        record.origin()
-    ))?;
-    let answer = confirm(
-        session,
-        args,
-        stack.0,
-        &restore.summary(args.verbose),
-        &mut safety,
-    )?;
-    if !matches!(answer, Answer::Apply) {
-        return Ok(());
+    let proposal =
+        ops::rollback::plan(cx, name, number, args.keep_variables, args.options()).await?;
+    if let Some(record) = &proposal.restored {
+        output::line(format!(
+            "Returning to deployment {} from {}. Migrations are not undone.",
+            record.number,
+            record.origin()
+        ))?;
     }
-
-    let transaction = restore.transaction(
-        submitter(session, &args.options()),
-        stack,
-        Origin::default(),
-        &safety,
-        args.quiet,
-    );
-    apply(&transaction, args).await
+    offer(cx, args, &proposal, &mut args.safety.consent())
+        .await
+        .map(drop)
 }
 
-pub(crate) async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
-    let report = urls::Report {
-        checks: !args.no_check,
-        quiet: args.quiet,
-    };
-    transaction.run(Some(report)).boxed_local().await
-}
-
-pub(crate) fn submitter<'a>(session: &'a Session, options: &Options) -> Submitter<'a> {
-    Submitter {
-        session,
-        api: &session.api,
-        // As with `docker compose up`, a deployment does not upgrade the database unless the user asks for it.
-        resolve_image: if options.images.pull {
-            "always"
-        } else {
-            "changed"
-        },
-        with_registry_auth: options.with_registry_auth,
-        confined: "",
-    }
-}
-
-pub(crate) enum Answer {
-    Apply,
-    /// The user only wanted to see the plan.
-    Stop,
-    /// The user wants a new plan with this alias.
-    Carry(DataEntry),
-}
-
-/// Shows the plan, and asks what the flags leave open. Fails if the plan is refused.
-pub(crate) fn confirm(
-    session: &Session,
-    args: &DeployArgs,
-    stack: &str,
-    summary: &Summary<'_>,
-    safety: &mut Safety,
-) -> Result<Answer> {
-    let (place, lines) = (
-        match unattended::job() {
-            Some(_) => stack.to_owned(),
-            None => format!("{stack} on {}", session.api.endpoint()),
-        },
-        summary.lines(),
-    );
+/// Prints the plan, and returns whether it has any line.
+fn show(proposal: &Proposal, place: &str, consent: &Safety) -> Result<bool> {
+    let summary = proposal.summary();
+    let lines = summary.lines();
     if lines.is_empty() {
         output::line(format!("No changes to {place}"))?;
     } else {
         output::line(format!("\nPlan for {place}:\n  {}\n", lines.join("\n  ")))?;
     }
-    safety
+
+    consent
         .notes(summary.hazards, summary.storage)
         .iter()
         .for_each(output::note);
-    unattended::record_plan(!lines.is_empty(), summary.hazards, safety);
-    safety.check(summary.hazards)?;
+    Ok(!lines.is_empty())
+}
+
+/// Shows the plan, asks what the flags leave open, and applies it. Returns the alias of a volume
+/// instead if the user wants a new plan that carries its data over.
+async fn offer(
+    cx: &Context,
+    args: &DeployArgs,
+    proposal: &Proposal,
+    consent: &mut Safety,
+) -> Result<Option<DataEntry>> {
+    let place = format!("{} on {}", proposal.survey.name, cx.endpoint());
+    let has_lines = show(proposal, &place, consent)?;
+    if consent.safe {
+        consent.check(&proposal.hazards)?;
+    }
+    if args.consent.preview.plan {
+        return Ok(None);
+    }
 
     let confirmation = args.consent.confirmation;
-    if args.consent.preview.plan {
-        return Ok(Answer::Stop);
-    }
-    if !confirmation.yes && !safety.safe && !lines.is_empty() && !args.rehearsal.is_only() {
-        if let Some(entry) = safety.ask(summary.hazards)? {
-            return Ok(Answer::Carry(entry));
+    if !confirmation.yes
+        && !consent.safe
+        && has_lines
+        && proposal.options.rehearsal != Rehearsal::Only
+    {
+        if let Some(alias) = hazards::ask(consent, &proposal.hazards)? {
+            return Ok(Some(alias));
         }
         confirmation.ask("Apply this plan?", "Nothing was deployed")?;
     }
-    Ok(Answer::Apply)
+
+    let cx = &cx.for_stack(&proposal.survey.name);
+    let report = urls::Report {
+        checks: !args.no_check,
+        quiet: args.quiet,
+    };
+    apply(cx, proposal, consent, report)
+        .boxed_local()
+        .await
+        .map(|()| None)
+}
+
+/// Applies the plan, and then checks the URLs.
+async fn apply(
+    cx: &Context,
+    proposal: &Proposal,
+    consent: &Safety,
+    report: urls::Report,
+) -> Result {
+    let (stack, mut addresses) = (&proposal.survey.stack(), None);
+    let read = async { addresses = Some(urls::Addresses::read(cx, stack).await) };
+    proposal.apply_with(cx, consent, read.boxed_local()).await?;
+    let Some(addresses) = addresses else {
+        return Ok(());
+    };
+
+    // The signals stay caught after a deployment.
+
+    tokio::select! {
+        result = report.print(cx, stack, addresses) => result,
+        error = cx.caller.cancellation() => Err(error),
+    }
 }
 
 /// Parses the value of `--expires` into the API's lifetime.
-pub(crate) fn parse(text: &str) -> Result<i64, BadValue> {
+pub(crate) fn parse_expiry(text: &str) -> Result<i64, BadValue> {
     if text == "never" {
         return Ok(NEVER_EXPIRES);
     }

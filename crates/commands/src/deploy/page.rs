@@ -3,7 +3,7 @@
 //! Each has a thread of its own, because its futures are not `Send` and it must outlive the
 //! request. It checks no URLs, since a daemon would send those requests on a viewer's behalf.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use shoal_image_name::digest::Digest;
@@ -15,20 +15,25 @@ use tokio::{
 };
 
 use crate::{
-    config::Config,
     engine::{
-        model::{changes, journal::Origin, stack::Stack},
-        ops::rollback::Restore,
+        model::{
+            changes,
+            event::{Event, Reporter},
+            journal::Origin,
+            options::Options,
+        },
+        ops::rollback,
         plan::{
             hazards::{self, view::View},
+            proposal::Proposal,
             safety::Safety,
             summary::Summary,
         },
-        run::submit::Submitter,
+        platform::local_user,
+        run::context::{Caller, Context},
     },
     error::{CliError, Result},
     output,
-    session::Session,
 };
 
 const MAX_THREADS: u16 = 16;
@@ -67,15 +72,14 @@ fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResult> {
             .map_err(|_| "Too many rollbacks are running. Try again later.".to_owned())?;
         let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
         let work = move || {
-            output::mute_thread();
-            let sender = Cell::new(Some(sender));
-            let reply = |result: PlanResult| {
-                // The viewer may have closed the tab.
-                let _ = sender.take().map(|sender| sender.send(result));
-            };
+            let viewer = Rc::new(Viewer {
+                is_local: request.is_local,
+                sender: Cell::new(Some(sender)),
+                plan: Cell::default(),
+            });
             // After the start, the history reports an error.
-            if let Err(error) = runtime.block_on(run(request, &reply).boxed_local()) {
-                reply(Err(error.to_string()));
+            if let Err(error) = runtime.block_on(run(request, &viewer).boxed_local()) {
+                viewer.reply(Err(error.to_string()));
             }
             drop(permit);
         };
@@ -92,24 +96,63 @@ fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResult> {
     })
 }
 
-async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
+/// The person behind a request. The registry credentials of this process are not theirs.
+struct Viewer {
+    is_local: bool,
+    sender: Cell<Option<oneshot::Sender<PlanResult>>>,
+    /// The reply when the rollback starts.
+    plan: Cell<RollbackPlan>,
+}
+
+impl Viewer {
+    fn reply(&self, result: PlanResult) {
+        // The viewer may have closed the tab.
+        let _ = self.sender.take().map(|sender| sender.send(result));
+    }
+}
+
+impl Reporter for Viewer {
+    fn report(&self, event: Event<'_>) -> Result {
+        if matches!(event, Event::Started) {
+            self.reply(Ok(self.plan.take()));
+        }
+        Ok(())
+    }
+}
+
+impl Caller for Viewer {
+    fn user(&self) -> String {
+        if self.is_local {
+            local_user()
+        } else {
+            String::new()
+        }
+    }
+}
+
+async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
     let too_slow = |_| CliError::message("The cluster did not respond in time.");
-    // The registry credentials of this process are not the viewer's.
-    let session = &Session {
+    let cx = &Context {
         api: request
             .api
             .with_own_connections()
             .with_stack(&request.stack),
-        config: Config::default(),
-        context: String::new(),
+        reporter: viewer.clone(),
+        caller: viewer.clone(),
     };
-    let (api, stack) = (&session.api, &Stack(&request.stack));
-    let planning = Restore::plan(api, stack, request.number, false).boxed_local();
-    let restore = timeout(PLAN_TIMEOUT, planning).await.map_err(too_slow)??;
 
-    let plan = shown(&restore);
+    let planning = rollback::plan(
+        cx,
+        &request.stack,
+        request.number,
+        false,
+        Options::default(),
+    )
+    .boxed_local();
+    let mut proposal = timeout(PLAN_TIMEOUT, planning).await.map_err(too_slow)??;
+    let plan = shown(&proposal);
     let Some(confirmed) = request.confirmed else {
-        reply(Ok(plan));
+        viewer.reply(Ok(plan));
         return Ok(());
     };
     if confirmed != plan.digest {
@@ -118,13 +161,13 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
         ));
     }
 
-    if request.accepted < restore.hazards.len() {
+    if request.accepted < proposal.hazards.len() {
         return Err(CliError::message(
             "Nothing was rolled back. Accept each hazard first.",
         ));
     }
     let safety = Safety {
-        accept: restore
+        accept: proposal
             .hazards
             .iter()
             .map(|hazard| hazard.id.clone())
@@ -132,37 +175,26 @@ async fn run(request: RollbackRequest, reply: &dyn Fn(PlanResult)) -> Result {
         safe: true,
     };
 
-    let on_start = || reply(Ok(plan.clone()));
-    let origin = Origin {
-        user: (!request.is_local).then(String::new),
-        on_start: Some(&on_start),
-        ..Origin::caused_by("web page")
-    };
-    let submitter = Submitter {
-        session,
-        api,
-        resolve_image: "changed",
-        with_registry_auth: false,
-        confined: "",
-    };
-    let transaction = restore.transaction(submitter, stack, origin, &safety, true);
-    timeout(TIMEOUT, transaction.run(None).boxed_local())
+    viewer.plan.set(plan);
+    proposal.origin = Origin::caused_by("web page");
+    timeout(TIMEOUT, proposal.apply(cx, &safety))
         .await
         .map_err(too_slow)?
 }
 
-fn shown(restore: &Restore) -> RollbackPlan {
+fn shown(proposal: &Proposal) -> RollbackPlan {
+    let record = proposal.restored.clone().unwrap_or_default();
     let lines = Summary {
         hazards: &[],
-        ..restore.summary(false)
+        ..proposal.summary()
     }
     .lines();
-    let hazards: Vec<_> = restore
+    let hazards: Vec<_> = proposal
         .hazards
         .iter()
         .map(|hazard| hazard.text.clone())
         .collect();
-    let services = restore.now.services.iter();
+    let services = proposal.survey.existing.services.iter();
     let mut versions: Vec<_> = services
         .map(|service| (&service.id, service.version))
         .collect();
@@ -170,11 +202,11 @@ fn shown(restore: &Restore) -> RollbackPlan {
 
     let text = format!(
         "{} {versions:?} {hazards:?} {:?}",
-        restore.record.id,
-        restore.plan.lines()
+        record.id,
+        proposal.plan.lines()
     );
     RollbackPlan {
-        number: restore.record.number,
+        number: record.number,
         digest: Digest::of(text.as_bytes()).hex().to_owned(),
         lines,
         hazards,

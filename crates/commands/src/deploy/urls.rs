@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
     engine::{
-        model::{changes::port_scope, desired::Desired, event::ProgressLines as _, stack::Stack},
+        model::{changes::port_scope, event::ProgressLines as _, stack::Stack},
         run::{
             probe::{self, Answer, Request},
             ready::is_broken,
@@ -38,21 +38,6 @@ const ROUTER_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: usize = 3;
 /// A router may receive a route or certificate some time after the manager reports it.
 const ROUTER_ATTEMPTS: usize = 15;
-
-/// Returns a plan line with the current addresses of each routed host.
-pub(crate) async fn dns(desired: &Desired) -> Vec<String> {
-    let specs = desired.services.iter().map(|service| &service.spec);
-    let routes = specs.flat_map(|spec| options::routes(&spec.labels).unwrap_or_default());
-    let hosts: BTreeSet<String> = routes.map(|route| route.host).collect();
-    let hosts = hosts.iter().filter(|host| !host.starts_with('*'));
-    let lines = hosts.map(|host| async move {
-        match probe::resolve(host).await.as_slice() {
-            [] => format!("DNS: {host} does not resolve"),
-            addresses => format!("DNS: {host} points to {}", list(addresses)),
-        }
-    });
-    join_all(lines).await
-}
 
 /// The services and routes of a stack.
 pub(crate) struct Addresses {
@@ -499,9 +484,4 @@ pub(super) fn problems(
         Some(format!("{cause}. {next}."))
     };
     answers.iter().filter_map(problem).collect()
-}
-
-fn list(addresses: &[IpAddr]) -> String {
-    let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    texts.join(", ")
 }

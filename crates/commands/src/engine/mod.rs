@@ -10,5 +10,7 @@ pub(crate) mod platform;
 pub(crate) mod run;
 #[cfg(test)]
 pub(crate) mod simulation;
+#[cfg(test)]
+mod tests;
 pub(crate) mod text;
 pub(crate) mod translate;

@@ -11,26 +11,23 @@ use shoal_api_types::{
     wire::{NetworkInspect, Secret, Service, ServiceSpec},
 };
 
-use crate::{
-    deploy::tests::{desired, load},
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::Desired,
-            existing::{Existing, Replaced, Snapshot},
-            history::{History, Record},
-            pre_start,
-            spec::{is_compose, mounts},
-            step::{Content, Plan, Step, Submission},
-        },
-        plan::{
-            rollback,
-            steps::{Mode, plan},
-            undo::undo,
-        },
-        run::execute::Effects,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        existing::{Existing, Replaced, Snapshot},
+        history::{History, Record},
+        pre_start,
+        spec::{is_compose, mounts},
+        step::{Content, Plan, Step, Submission},
     },
-    json::typed,
+    plan::{
+        rollback,
+        steps::{Mode, plan},
+        undo::undo,
+    },
+    run::execute::Effects,
+    tests::{desired, load, typed},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -35,6 +35,7 @@ use futures_util::{FutureExt as _, future::join_all};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shoal_api_types::client::Filters;
+use shoal_types::object::project::Action;
 
 use self::{
     host::Host,
@@ -44,9 +45,15 @@ use self::{
     target::Target,
 };
 use crate::{
-    engine::{model::hazard::Hazard, ops::adopt, plan::safety::Safety, text::printable},
+    engine::{
+        model::{hazard::Hazard, history::History, stack::Stack},
+        ops::adopt,
+        plan::safety::Safety,
+        run::lease::{Lease, with_leases},
+        text::printable,
+    },
     error::{CliError, Result},
-    opts::{Consent, consent::hazard_id},
+    opts::{Consent, hazards::hazard_id},
     output,
     remote::address::SshAddress,
     session::Session,
@@ -200,9 +207,39 @@ fn check_migrated(name: &str, source: &str, in_docker: bool, in_cluster: bool) -
     )))
 }
 
+/// Performs the remaining phases under the leases of all projects.
 async fn execute(
     target: &Target<'_>,
     host: &Host,
+    args: &MigrateArgs,
+    plan: Plan,
+    state: Option<State>,
+) -> Result {
+    let (cx, names) = (&target.session.engine(), plan.names());
+    let mut histories = Vec::new();
+    for name in &names {
+        histories.push(History::read(cx, &Stack(name)).await?);
+    }
+
+    let specs = names
+        .iter()
+        .map(|name| adopt::lease_spec(name, Action::Migrate, "shoal migrate"));
+    let advice = "Run the command again to continue.";
+    with_leases(
+        cx,
+        histories.iter().zip(specs).collect(),
+        advice,
+        async |leases| perform_all(target, host, leases, args, plan, state).await,
+    )
+    .boxed_local()
+    .await
+}
+
+/// `leases` has the order of the plan's projects.
+async fn perform_all(
+    target: &Target<'_>,
+    host: &Host,
+    leases: &[Lease],
     args: &MigrateArgs,
     mut plan: Plan,
     state: Option<State>,
@@ -215,7 +252,7 @@ async fn execute(
 
     let mut transfers = Vec::new();
     for &phase in phase::remaining(state) {
-        let Err(error) = perform(target, host, &mut plan, &mut transfers, phase)
+        let Err(error) = perform(target, host, leases, &mut plan, &mut transfers, phase)
             .boxed_local()
             .await
         else {
@@ -254,6 +291,7 @@ async fn execute(
 async fn perform(
     target: &Target<'_>,
     host: &Host,
+    leases: &[Lease],
     plan: &mut Plan,
     transfers: &mut Vec<copy::Transfer>,
     phase: Phase,
@@ -268,8 +306,8 @@ async fn perform(
                 .await?;
             target.label_nodes(&plan.node_labels).boxed_local().await?;
             trial::run(target, &mut plan.projects).boxed_local().await?;
-            for project in &mut plan.projects {
-                target.stage(host, project).boxed_local().await?;
+            for (project, lease) in plan.projects.iter_mut().zip(leases) {
+                target.stage(lease, host, project).boxed_local().await?;
             }
         }
         Phase::LiveCopy => {
@@ -319,19 +357,22 @@ async fn perform(
         Phase::Start => {
             output::note(format!("Starting {list} in the cluster"));
             let mut errors = Vec::new();
-            for projects in plan.projects.chunks(PARALLEL) {
-                let started =
-                    join_all(projects.iter().map(|project| target.start(&project.entry))).await;
+            for (projects, leases) in plan.projects.chunks(PARALLEL).zip(leases.chunks(PARALLEL)) {
+                let started = join_all(
+                    projects
+                        .iter()
+                        .zip(leases)
+                        .map(|(project, lease)| target.start(lease, &project.entry)),
+                )
+                .await;
                 errors.extend(started.into_iter().filter_map(Result::err));
             }
             CliError::all(errors)?;
         }
         Phase::Finish => {
             output::note("Waiting for the services");
-            for name in &names {
-                adopt::finish(target.session, name, "shoal migrate")
-                    .boxed_local()
-                    .await?;
+            for lease in leases {
+                adopt::finish(lease).boxed_local().await?;
             }
             host.ask(&Request::Finish(names)).await?;
         }
@@ -368,7 +409,7 @@ fn accept(args: &MigrateArgs, hazards: &[Hazard]) -> Result {
         safe: !args.consent.confirmation.is_interactive(),
     };
     safety.check(hazards)?;
-    safety.ask(hazards).map(drop)
+    crate::opts::hazards::ask(&mut safety, hazards).map(drop)
 }
 
 /// Returns whether to apply the plan. Fails if the user declines.

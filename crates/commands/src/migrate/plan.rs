@@ -1,5 +1,6 @@
 //! Makes the plan of a migration, and checks it against the cluster. It changes nothing.
 
+use shoal_types::object::project::MIGRATION_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -31,7 +32,6 @@ use crate::{
         ops::adopt,
         plan::safety,
         text::human,
-        translate::migrated::labels::HELD_LABEL,
     },
     error::{CliError, Result},
     stack::compose::Condition,
@@ -131,7 +131,7 @@ pub(super) async fn make(
         let mut own = services
             .iter()
             .filter(|service| service.spec.labels.get(NAMESPACE) == Some(name));
-        if own.any(|service| service.spec.labels.get(HELD_LABEL) != Some(&target.origin)) {
+        if own.any(|service| service.spec.labels.get(MIGRATION_LABEL) != Some(&target.origin)) {
             return Err(CliError::message(format!(
                 "the cluster already has a stack {name}, which is never overwritten. Remove it, or name only the other projects"
             )));
@@ -229,7 +229,7 @@ pub(super) async fn make(
 
 /// Applies the rules of `shoal deploy` to the file of a Compose project.
 async fn adapt(target: &Target<'_>, project: &mut Project, file: &Value) -> Result {
-    let desired = adopt::prepare(target.session, &project.entry.project, file).await?;
+    let desired = adopt::prepare(&target.session.engine(), &project.entry.project, file).await?;
     for service in &desired.services {
         let mut spec = service.unresolved();
         if project.with_data.contains(&spec.name) || spec.labels.contains_key(options::GROUP_NODE) {

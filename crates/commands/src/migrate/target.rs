@@ -1,13 +1,13 @@
 //! Creates a project's objects in the cluster, and later starts its services.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::{DataKind, Filters},
-    convert::options,
-    wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service, ServiceSpec},
+    wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service},
 };
 use shoal_image_name::digest::Digest;
+use shoal_types::object::project::{MIGRATION_LABEL, MIGRATION_SOURCE_LABEL};
 
 use super::{
     MigrateArgs, decode,
@@ -20,26 +20,28 @@ use super::{
 };
 use crate::{
     engine::{
-        model::{stack::Stack, step::Submission},
-        run::{retry::retry, wait::Wait},
-        translate::migrated::labels::HELD_LABEL,
+        model::{
+            held::{self, Cause},
+            stack::Stack,
+            step::{Step, Submission},
+        },
+        ops::adopt,
+        run::{lease::Lease, retry::retry},
     },
     error::{CliError, Result},
     json::text,
     node::set_label,
-    output::{self, Terminal},
-    service,
+    output::Terminal,
     session::Session,
 };
-
-/// After this time, a service starts although its dependency is not healthy.
-const DEPENDENCY_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) struct Target<'a> {
     pub(super) session: &'a Session,
     pub(super) cluster: String,
     /// Identifies the Docker host in the labels of volumes and services.
     pub(super) origin: String,
+    /// Its address, as the user has given it.
+    source: String,
     /// The node that gets the data.
     pub(super) node: Node,
     pub(super) nodes: Vec<Node>,
@@ -84,6 +86,7 @@ impl<'a> Target<'a> {
             session,
             cluster: swarm.cluster.unwrap_or_default().id,
             origin: String::new(),
+            source: format!("ssh://{}", args.source.trim_start_matches("ssh://")),
             successors: BTreeMap::new(),
             node,
             nodes,
@@ -138,11 +141,11 @@ impl<'a> Target<'a> {
     }
 
     pub(super) fn holds(&self, service: &Service) -> bool {
-        service.spec.labels.get(HELD_LABEL) == Some(&self.origin)
+        service.spec.labels.get(MIGRATION_LABEL) == Some(&self.origin)
     }
 
     /// Creates everything that could be refused, so that no refusal comes after the stop.
-    pub(super) async fn stage(&self, host: &Host, project: &mut Project) -> Result {
+    pub(super) async fn stage(&self, lease: &Lease, host: &Host, project: &mut Project) -> Result {
         let api = &self.session.api;
         for network in std::mem::take(&mut project.networks) {
             match api.create_network(&network).await {
@@ -190,32 +193,27 @@ impl<'a> Target<'a> {
         let mut earlier = self.services(&project.entry.project).await?;
         earlier.retain(|service| self.holds(service));
         project.entry.variables = variables::store(self.session, project, &earlier).await?;
+        let mut steps = Vec::new();
         for start in &mut project.entry.starts {
             start.spec = Submission::new(None, start.spec.clone()).bind(|kind, name| {
                 let found = ids.iter().find(|other| other.0 == kind && other.1 == name);
                 found.map(|other| other.2.clone())
             });
-            let mut spec = held(&start.spec, &self.origin);
+            let mut spec = held::hold(&start.spec, Cause::Migration(&self.origin));
+            spec.labels
+                .insert(MIGRATION_SOURCE_LABEL.to_owned(), self.source.clone());
             spec.labels.insert(
                 variables::LABEL.to_owned(),
                 project.entry.variables.join(","),
             );
-            let auth = service::registry_auth(self.session, &spec, self.with_registry_auth)?;
-            let warnings = match earlier.iter().position(|old| old.spec.name == spec.name) {
-                Some(index) => {
-                    api.replace_service(&earlier.remove(index), &spec)
-                        .registry_auth(auth.as_deref())
-                        .await?
-                        .warnings
-                }
-                None => api.create_service(&spec, auth.as_deref()).await?.warnings,
-            };
-            output::warnings(warnings);
+            let old = earlier
+                .extract_if(.., |old| old.spec.name == spec.name)
+                .next();
+            steps.push(Step::hold(old.as_ref(), spec));
         }
-        for obsolete in earlier {
-            api.remove_service(&obsolete.id).await?;
-        }
-        Ok(())
+
+        steps.extend(earlier.into_iter().map(Box::new).map(Step::Remove));
+        adopt::execute(lease, &steps.into(), self.with_registry_auth).await
     }
 
     /// Returns the ID of the secret or config. An existing one must have the same content.
@@ -246,60 +244,22 @@ impl<'a> Target<'a> {
     }
 
     /// Gives each service that is still held its real spec.
-    pub(super) async fn start(&self, entry: &Entry) -> Result {
-        let api = &self.session.api;
+    pub(super) async fn start(&self, lease: &Lease, entry: &Entry) -> Result {
+        let (services, mut steps) = (self.services(&entry.project).await?, Vec::new());
         for start in &entry.starts {
-            let is_awaited = |other: &Service| {
-                start.after.contains(&other.spec.name)
-                    && other
-                        .service_status
-                        .iter()
-                        .all(|status| status.running_tasks == 0)
-            };
-            Wait::within(&Terminal, DEPENDENCY_TIMEOUT)
-                .until(async |is_late| {
-                    let services = self.services(&entry.project).await?;
-                    Ok((is_late || !services.iter().any(is_awaited)).then_some(()))
-                })
-                .await?;
-
-            retry(&Terminal, async |_| {
-                let old = api.service(&start.spec.name, false).await?;
-                if self.holds(&old) {
-                    api.replace_service(&old, &start.spec).await?;
-                }
-                Ok(())
-            })
-            .await?;
+            let name = &start.spec.name;
+            let old = services.iter().find(|own| own.spec.name == *name);
+            let old =
+                old.ok_or_else(|| CliError::message(format!("service {name} was removed")))?;
+            if self.holds(old) {
+                steps.push(Step::AwaitDependencies(start.after.clone()));
+                steps.push(Step::release(old, start.spec.clone()));
+            }
         }
-        Ok(())
+        adopt::execute(lease, &steps.into(), false).await
     }
 }
 
 pub(super) fn is_usable(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
-}
-
-/// Returns `spec` without tasks. It has no ports or routes either, because they would take the
-/// traffic of a Docker on the same server.
-pub(super) fn held(spec: &ServiceSpec, origin: &str) -> ServiceSpec {
-    let mut held = spec.clone();
-    held.labels.retain(|label, _| {
-        label.starts_with("com.docker.stack.")
-            || [options::COMPOSE, options::VOLUMES].contains(&label.as_str())
-    });
-    held.labels.insert(HELD_LABEL.to_owned(), origin.to_owned());
-    if let Some(endpoint) = &mut held.endpoint_spec {
-        endpoint.ports.clear();
-    }
-
-    if let Some(replicated) = &mut held.mode.replicated {
-        replicated.replicas = Some(0);
-    } else {
-        let placement = held.task_template.placement.get_or_insert_default();
-        placement
-            .constraints
-            .push("node.id==migration-unfinished".to_owned());
-    }
-    held
 }

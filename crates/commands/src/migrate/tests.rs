@@ -8,11 +8,11 @@ use super::{
     protocol::Survey,
     settings,
     storage::Storage,
-    swarm, target,
+    swarm,
 };
 use crate::{
     engine::{
-        model::{desired::Desired, existing, spec, stack::Stack},
+        model::{desired::Desired, existing, held, spec, stack::Stack},
         translate::migrated,
     },
     stack,
@@ -140,7 +140,7 @@ fn a_held_service_has_no_tasks_or_ports() {
 
     spec.labels
         .insert("shoal.volumes".to_owned(), "follow".to_owned());
-    let held = target::held(&spec, "old");
+    let held = held::hold(&spec, held::Cause::Migration("old"));
     assert_eq!(held.labels["shoal.volumes"], "follow");
     assert_eq!((held.mode.replicas(), held.ports().len()), (Some(0), 0));
 }

@@ -4,9 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Arg, Args};
 
-use super::BadValue;
 use crate::{
-    engine::model::hazard::Kind,
     error::{CliError, Result},
     output,
 };
@@ -71,16 +69,5 @@ impl Consent {
             self.confirmation.ask("Apply this plan?", outcome)?;
         }
         Ok(!self.preview.plan)
-    }
-}
-
-pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
-    match text.split_once(':') {
-        Some((kind, subject)) if Kind::NAMES.contains(&kind) && !subject.is_empty() => {
-            Ok(text.to_owned())
-        }
-        _ => Err(BadValue::new(
-            "copy the hazard from the plan, such as detach:shop_data",
-        )),
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod device;
 pub(crate) mod filter;
 pub(crate) mod format;
 pub mod generic;
+pub(crate) mod hazards;
 pub(crate) mod isolation;
 pub mod list;
 pub(crate) mod mount;

@@ -23,32 +23,18 @@ use crate::{
 pub(crate) use table::{Columns, Row};
 
 thread_local! {
-    static IS_MUTED: Cell<bool> = const { Cell::new(false) };
+
     static HAS_PRINTED: Cell<bool> = const { Cell::new(false) };
 }
 
 tokio::task_local! {
     static IS_DIVERTED: ();
-    static IS_TASK_MUTED: ();
-}
 
-/// Discards the output of `work`.
-pub(crate) async fn muted<T>(work: impl Future<Output = T>) -> T {
-    IS_TASK_MUTED.scope((), work).await
-}
-
-fn is_muted() -> bool {
-    IS_MUTED.get() || IS_TASK_MUTED.try_with(|()| ()).is_ok()
 }
 
 /// Sends the output of `work` to standard error, because standard output belongs to a container.
 pub(crate) async fn diverted<T>(work: impl Future<Output = T>) -> T {
     IS_DIVERTED.scope((), work).await
-}
-
-/// Discards the output of this thread, which runs a command inside a server.
-pub(crate) fn mute_thread() {
-    IS_MUTED.set(true);
 }
 
 /// Returns whether this thread has printed anything since the previous call.
@@ -59,9 +45,7 @@ pub(crate) fn take_has_printed() -> bool {
 /// Writes to standard output.
 pub fn write(bytes: impl AsRef<[u8]>) -> Result {
     HAS_PRINTED.set(true);
-    if is_muted() {
-        return Ok(());
-    }
+
     if IS_DIVERTED.try_with(|()| write_error(&bytes)).is_ok() {
         return Ok(());
     }
@@ -85,9 +69,8 @@ pub(crate) fn line(text: impl AsRef<str>) -> Result {
 /// Writes to standard error. Errors are ignored, because there is nowhere to report them.
 pub fn write_error(bytes: impl AsRef<[u8]>) {
     HAS_PRINTED.set(true);
-    if !is_muted() {
-        let _ = io::stderr().lock().write_all(bytes.as_ref());
-    }
+
+    let _ = io::stderr().lock().write_all(bytes.as_ref());
 }
 
 /// Writes a message to standard error. Control characters are escaped, because the message may quote untrusted text.
@@ -161,6 +144,7 @@ impl Reporter for Terminal {
         match event {
             Event::Line(text) => line(text)?,
             Event::Note(text) => note(text),
+            Event::Identified(caller) => crate::token::warn_of_expiry(caller),
             Event::Started | Event::Refused(_) => {}
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! `shoal project exec`: runs a command in a task, on whichever node it is.
 
+use crate::engine::model::spec::idle_reason;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
@@ -8,10 +9,7 @@ use shoal_api_types::{
     wire::{Node, NodeState, Service, Task, TaskState},
 };
 
-use super::{
-    Project,
-    ps::{container_id, idle_reason},
-};
+use super::{Project, ps::container_id};
 use crate::{
     container,
     error::{CliError, Result},

@@ -11,10 +11,10 @@ use crate::{
         error::unsupported,
         model::{event::ProgressLines as _, stack::Stack},
         ops::restore,
+        platform::local_user,
         run::{
             expiry,
             fork::{create, print_notes, print_plan, read, summary},
-            lease::local_user,
             ready,
             retry::retry,
         },
@@ -45,7 +45,7 @@ pub(super) struct ForkArgs {
 
 pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
     let (name, stack) = (&args.fork, Stack::checked(&args.fork)?);
-    let api = &project.session.for_stack(name).api;
+    let cx = &project.session.for_stack(name).engine();
     let request = ForkRequest {
         source: project.name.clone(),
         lifetime: args.expires.unwrap_or(0),
@@ -54,31 +54,31 @@ pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
         ..ForkRequest::default()
     };
     if args.preview.plan {
-        let plan = api
+        let plan = cx
             .create_fork(name, &request, true)
             .await
             .map_err(unsupported("forks"))?;
-        return print_plan(api, &plan);
+        return print_plan(cx, &plan);
     }
 
     let mut board = Board::on_stderr(false);
     board.show(name, "copying", None)?;
-    let created = create(api, name, &request).await;
+    let created = create(cx, name, &request).await;
     board.remove(name);
     board.clear();
     let status = created?;
     output::line(summary(&status))?;
-    print_notes(&status)?;
+    print_notes(cx, &status)?;
 
     let services = retry(&Terminal, async |_| {
-        Ok(api.services(&stack.filters(), false).await?)
+        Ok(cx.services(&stack.filters(), false).await?)
     })
     .await?;
     let ids: Vec<String> = services.into_iter().map(|service| service.id).collect();
     let timeout = Duration::from_secs(args.timeout.into());
-    let problems = ready::until_running(api, &ids, false, timeout, &mut board).await?;
+    let problems = ready::until_running(cx, &ids, false, timeout, &mut board).await?;
     // The services of a removed fork have no problems either.
-    let status = read(api, name).await?;
+    let status = read(cx, name).await?;
 
     output::line(format!(
         "\n{name} expires {}.\n  \

@@ -1,5 +1,6 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
+mod adjust;
 mod cluster;
 mod dismiss;
 pub(crate) mod env;
@@ -15,18 +16,17 @@ mod outdated;
 mod ps;
 mod remove;
 pub(crate) mod rename;
-mod restart;
-mod restore;
+pub(crate) mod restore;
 mod run;
-mod scale;
 pub(crate) mod selection;
 mod similar;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Service, Variable};
+use shoal_types::object::project::Action;
 
 use crate::{
-    engine::model::{held, stack::Stack},
+    engine::model::{held, stack::Stack, survey::labelled_activity},
     error::{CliError, Result},
     session::Session,
     spelling::nearest,
@@ -71,14 +71,18 @@ enum ProjectCommand {
     /// Give the project another name, with its data
     Rename(rename::RenameArgs),
     /// Replace the tasks of services with a rolling update
-    Restart(restart::RestartArgs),
+    Restart(adjust::RestartArgs),
     /// Return the data, services, variables and secrets to one earlier moment
     Restore(restore::RestoreArgs),
     /// Remove the project from every node
     #[command(visible_alias = "down")]
     Rm(remove::RemoveArgs),
     /// Set the number of replicas until the next deployment
-    Scale(scale::ScaleArgs),
+    Scale(adjust::ScaleArgs),
+    /// Stop all services, and keep their data and history
+    Stop,
+    /// Start a stopped project
+    Start(adjust::Flags),
     /// List the deployments, or show the changes and migration output of one
     History(history::HistoryArgs),
     /// Show or search the logs of all services, merged by time
@@ -89,9 +93,9 @@ enum ProjectCommand {
 
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
-    let session = &session.for_stack(&name);
+    let scoped = &session.for_stack(&name);
     let project = &Project {
-        session,
+        session: scoped,
         name,
         sources: &args.sources,
         is_named_after_directory: args.is_named_after_directory,
@@ -108,10 +112,12 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Outdated(args) => Box::pin(outdated::run(project, args)).await,
         ProjectCommand::Ps(args) => Box::pin(ps::run(project, args)).await,
         ProjectCommand::Rename(args) => Box::pin(rename::run(project, args)).await,
-        ProjectCommand::Restart(args) => Box::pin(restart::run(project, args)).await,
+        ProjectCommand::Restart(args) => Box::pin(adjust::restart(project, args)).await,
         ProjectCommand::Restore(args) => Box::pin(restore::run(project, args)).await,
         ProjectCommand::Rm(args) => Box::pin(remove::run(project, args)).await,
-        ProjectCommand::Scale(args) => Box::pin(scale::run(project, args)).await,
+        ProjectCommand::Scale(args) => Box::pin(adjust::scale(project, args)).await,
+        ProjectCommand::Stop => Box::pin(adjust::stop(project)).await,
+        ProjectCommand::Start(flags) => Box::pin(adjust::start(project, flags)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
@@ -151,7 +157,17 @@ impl Project<'_> {
         if services.is_empty() {
             return Err(self.not_deployed());
         }
-        held::check(&self.name, &services)?;
+        // A command must not run on outdated or incomplete data. A stopped project has neither.
+        if services.iter().any(|own| held::is_held(&own.spec)) {
+            let all = self
+                .session
+                .api
+                .services(&Default::default(), false)
+                .await?;
+            labelled_activity(&self.name, &all)
+                .check(&self.name, Action::Deploy)
+                .map_err(CliError::Message)?;
+        }
 
         services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
         Ok(services)
@@ -195,8 +211,7 @@ impl Project<'_> {
 
     /// Removes the stack's prefix from the name of one of its objects.
     pub(crate) fn short_name<'n>(&self, name: &'n str) -> &'n str {
-        let rest = name.strip_prefix(self.name.as_str());
-        rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+        self.stack().short_name(name)
     }
 
     pub(crate) fn not_deployed(&self) -> CliError {

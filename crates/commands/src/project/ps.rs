@@ -12,7 +12,7 @@ use shoal_types::spec::Route;
 use super::Project;
 use crate::{
     engine::{
-        model::reference,
+        model::{reference, spec::idle_reason},
         run::expiry,
         text::{human, printable},
     },
@@ -139,17 +139,6 @@ pub(super) async fn run(project: &Project<'_>, args: &PsArgs) -> Result {
 pub(super) fn container_id(task: &Task) -> &str {
     let status = task.status.container_status.as_ref();
     status.map_or("", |status| &status.container_id)
-}
-
-/// Explains why a service has no current task.
-pub(super) fn idle_reason(service: &Service) -> &'static str {
-    if service.asleep {
-        "asleep until the next request"
-    } else if service.replicas() == Some(0) {
-        "scaled to 0"
-    } else {
-        "not running"
-    }
 }
 
 /// Returns the tasks of `service` by slot, newest first. A failure that no task has replaced is

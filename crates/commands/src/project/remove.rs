@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::Project;
 use crate::{
-    engine::run::expiry,
+    engine::run::{expiry, survey::followed_source},
     error::Result,
     opts::Confirmation,
     output,
@@ -35,7 +35,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         .map(|service| format!("remove service {}", project.short_name(&service.spec.name)))
         .collect();
     lines.sort();
-    let source = crate::project::follow::source(&session.api, name).await?;
+    let source = followed_source(&session.api, name).await?;
     lines.extend(source.map(|source| format!("stop following {source}")));
     if deletes_data {
         lines.extend(purge::preview(session, name).await?);

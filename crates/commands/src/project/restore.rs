@@ -1,20 +1,25 @@
 //! `shoal project restore`.
 
+use std::time::Duration;
+
 use clap::{Args, builder::NonEmptyStringValueParser};
 use jiff::{SignedDuration, Timestamp};
-use shoal_api_types::wire::{ProjectRestoreRequest, RestorePoint};
+use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, RestorePoint};
 
 use super::Project;
 use crate::{
     engine::{
-        ops::restore::{self, Options},
-        run::lease::local_user,
-        text::human,
+        ops::restore,
+        run::context::Context,
+        text::{human, printable},
     },
     error::{CliError, Result},
-    opts::{Consent, TableFormat},
+    opts::{
+        Consent, TableFormat,
+        hazards::{self, SafetyArgs},
+    },
     output::{self, Columns, Row, table},
-    time::{Clock, TypedTime},
+    time::{Clock, TypedTime, display_zone},
 };
 
 #[derive(Debug, Args)]
@@ -41,6 +46,8 @@ pub(crate) struct RestoreArgs {
     /// Suppress progress output, or list only IDs
     #[arg(short, long)]
     quiet: bool,
+    #[command(flatten)]
+    safety: SafetyArgs,
     /// Seconds to wait for the restored services to start
     #[arg(long, value_name = "int", default_value_t = restore::DEFAULT_TIMEOUT)]
     timeout: u32,
@@ -106,15 +113,86 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         point: args.point.clone().unwrap_or_default(),
         undo: args.undo,
         partial: args.partial,
-        user: local_user(),
+
         ..ProjectRestoreRequest::default()
     };
-    let options = Options {
+    let flags = Flags {
         consent: args.consent,
+        safety: &args.safety,
         quiet: args.quiet,
         timeout: args.timeout,
     };
-    restore::restore(api, &project.stack(), request, options).await
+    Box::pin(flags.restore(&project.session.engine(), name, request)).await
+}
+
+/// The flags that `deploy --rollback --with-data` has too.
+pub(crate) struct Flags<'a> {
+    pub(crate) consent: Consent,
+    pub(crate) safety: &'a SafetyArgs,
+    pub(crate) quiet: bool,
+    pub(crate) timeout: u32,
+}
+
+impl Flags<'_> {
+    pub(crate) async fn restore(
+        mut self,
+        cx: &Context,
+        name: &str,
+        request: ProjectRestoreRequest,
+    ) -> Result {
+        let mut planned = restore::plan(cx, name, request).await?;
+        let plan = &planned.plan;
+        if plan.id.is_empty() {
+            output::line(printable::lines(&describe(
+                plan,
+                &format!("{name} on {}", cx.endpoint()),
+            )))?;
+            hazards::show(&planned.hazards)?;
+        } else {
+            output::line(format!(
+                "{name} is already being restored to point {}",
+                plan.point.id
+            ))?;
+            (self.consent.confirmation.yes, planned.hazards) = (true, Vec::new());
+        }
+        let Some(consent) = hazards::confirm(
+            self.consent,
+            self.safety,
+            &planned.hazards,
+            "Nothing was restored",
+        )?
+        else {
+            return Ok(());
+        };
+
+        let (time, timeout) = (
+            local_time(&plan.point),
+            Duration::from_secs(self.timeout.into()),
+        );
+        restore::apply(cx, planned, &consent, timeout, self.quiet).await?;
+        output::line(format!("Restored {name} to {time}"))
+    }
+}
+
+fn local_time(point: &RestorePoint) -> String {
+    let time = point.shown_time().to_zoned(display_zone());
+    time.strftime("%F %T %:z").to_string()
+}
+
+fn describe(plan: &ProjectRestorePlan, place: &str) -> String {
+    let point = &plan.point;
+    let age = human::ago(point.time.to_jiff(), Timestamp::now()).to_lowercase();
+    let deployment = point
+        .deployment
+        .map(|number| format!(", with deployment {number}"))
+        .unwrap_or_default();
+
+    format!(
+        "Plan for {place}:\n  Return to point {} from {} ({age}){deployment}\n  {}\n",
+        point.id,
+        local_time(point),
+        plan.changes.join("\n  ")
+    )
 }
 
 async fn list(project: &Project<'_>, args: &RestoreArgs) -> Result {
@@ -145,7 +223,7 @@ async fn list(project: &Project<'_>, args: &RestoreArgs) -> Result {
 fn row(point: &RestorePoint) -> Row {
     Row::default()
         .with("ID", &point.id)
-        .with("Time", restore::local_time(point))
+        .with("Time", local_time(point))
         .with("Age", human::ago(point.time.to_jiff(), Timestamp::now()))
         .with("Cause", &point.cause)
         .with(

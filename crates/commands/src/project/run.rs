@@ -96,8 +96,9 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
     let job = match project.find(&services, &args.service) {
         Ok(service) => api.create_one_off(&service.id, &request).await,
         Err(unknown) => {
+            let cx = &project.session.engine();
             let spec = undeployed::prepare(
-                project.session,
+                cx,
                 project.stack(),
                 project.sources,
                 &args.service,

@@ -1,5 +1,6 @@
 //! Waits for the volumes, services and routes of a recovery, and lists those that did not come back.
 
+use crate::session::Session;
 use std::time::Duration;
 
 use shoal_api_types::{client::Client, wire::RecoveryPlan};
@@ -29,8 +30,16 @@ pub(super) async fn until_settled(
         timeout = timeout.min(SHORT_TIMEOUT);
     }
 
-    problems
-        .extend(ready::until_running(api, &plan.services, is_drill, timeout, &mut board).await?);
+    problems.extend(
+        ready::until_running(
+            &Session::bare(api).engine(),
+            &plan.services,
+            is_drill,
+            timeout,
+            &mut board,
+        )
+        .await?,
+    );
     Ok(problems)
 }
 

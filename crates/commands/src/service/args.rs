@@ -8,11 +8,12 @@ use shoal_types::spec::VolumePolicy;
 
 use super::schedule::ScheduleFlags;
 use crate::{
-    engine::{model::spec::preference, run::converge::WaitFlags, text::number::uint},
+    engine::{model::spec::preference, text::number::uint},
     opts::{
         BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
         PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list,
     },
+    service::WaitFlags,
 };
 
 /// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.

@@ -11,11 +11,11 @@ mod spec;
 mod unplaced;
 mod update;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use shoal_api_types::client::Client;
 
 use crate::{
-    engine::run::dry_run::require_protection,
+    engine::run::{converge, dry_run::require_protection},
     error::{CliError, Result},
     inspect,
     opts::{ListArgs, ObjectFormat},
@@ -85,9 +85,7 @@ pub(crate) use self::args::DEFAULTS;
 pub(crate) use self::lookup::{node_id, registry_auth};
 pub(crate) use crate::engine::model::spec::no_healthcheck;
 pub(crate) use crate::engine::model::step::Operation;
-pub(crate) use crate::engine::run::converge::{WaitFlags, wait};
 pub(crate) use crate::engine::run::pin::pin_image;
-pub(crate) use crate::engine::run::watch::Watch;
 pub(crate) use list::{list, port_hosts, print as print_list};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use unplaced::explain_unplaced;
@@ -262,4 +260,34 @@ async fn scale_one(api: &Client, service: &str, count: u64) -> Result {
     }
     output::warnings(api.update_service(&service).await?.warnings);
     Ok(())
+}
+
+// No doc comment, because clap would use it as the help text of each command.
+#[derive(Debug, Clone, Copy, Args, Default)]
+pub(crate) struct WaitFlags {
+    /// Exit without waiting for the service to reach its desired state
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+}
+
+/// Returns when the rollout is over, or at once with `--detach`.
+pub(crate) async fn wait(
+    api: &Client,
+    service: &str,
+    flags: WaitFlags,
+    operation: Operation,
+) -> Result {
+    if flags.detach {
+        return Ok(());
+    }
+    Box::pin(converge::wait(
+        &Session::bare(api).engine(),
+        service,
+        flags.quiet,
+        operation,
+    ))
+    .await
 }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use shoal_api_types::{client::Client, wire::DeploymentCheck};
+use shoal_types::object::project::Action;
 
 use super::compose::{self, Condition, Loaded};
 use crate::{
@@ -9,6 +10,7 @@ use crate::{
         model::{
             desired::Desired,
             stack::{Stack, check_new_name},
+            survey::labelled_activity,
             variables,
         },
         plan::steps::{self, Mode},
@@ -79,18 +81,18 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
             "this node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" to connect this node to swarm and try again",
         ));
     }
-    let mut deployment = Deployment {
-        api: &session.api,
-        stack,
-        desired,
-    };
-    let (mut existing, outside) = tokio::try_join!(
+    let cx = &session.engine();
+    let mut deployment = Deployment { cx, stack, desired };
+    let (mut existing, outside, all_services) = tokio::try_join!(
         read_existing(&session.api, &deployment.stack),
-        deployment.read_outside()
+        deployment.read_outside(),
+        async { Ok(cx.services(&Default::default(), false).await?) }
     )?;
     outside.add_data(&mut existing);
-    migrated::check_finished(&existing.services)?;
-    migrated::keep_in_stack(&mut deployment.desired, &existing);
+    labelled_activity(&name, &all_services)
+        .check(&name, Action::Deploy)
+        .map_err(CliError::Message)?;
+    cx.notes(migrated::keep_in_stack(&mut deployment.desired, &existing));
     let mut specs = existing.services.iter().map(|service| &service.spec);
     if specs.any(|spec| !variables::values(spec).is_empty()) {
         return Err(CliError::message(format!(
@@ -105,7 +107,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     existing.replaced = replaced;
     protection.notes.iter().for_each(output::note);
     let checked = deployment
-        .check(&existing, &outside)
+        .check(&existing, &outside, &all_services)
         .and_then(|()| Ok(loaded.report.check()?));
     // With `--plan`, the objections follow the plan.
     if checked.is_err() && !args.preview.plan {
@@ -113,8 +115,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
 
     let submitter = Submitter {
-        session,
-        api: &session.api,
+        cx,
         // As in earlier releases, `--plan` contacts no registry.
         resolve_image: if args.preview.plan {
             "never"

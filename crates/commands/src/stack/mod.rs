@@ -23,6 +23,7 @@ use crate::{
         run::{
             expiry,
             stopped::{DownNodes, until_ended},
+            survey::followed_source,
             wait::Wait,
         },
         text::human,
@@ -266,7 +267,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
         }
 
         let api = session.for_stack(stack).api;
-        if let Some(source) = crate::project::follow::source(&api, stack).await? {
+        if let Some(source) = followed_source(&api, stack).await? {
             match api.unfollow(stack).await {
                 Ok(()) => output::note(format!("{stack} no longer follows {source}")),
                 Err(error) if error.status() == Some(403) => output::note(format!(

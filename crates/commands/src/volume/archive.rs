@@ -83,7 +83,8 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
         .query("stack", args.stack.as_deref().unwrap_or_default())
         .tar(archive)
         .await?;
-    let reported = wait_until_reported(api, &args.volume, &node);
+    let cx = &session.engine();
+    let reported = wait_until_reported(cx, &args.volume, &node);
     if reported.await.is_err() {
         output::note(
             "WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it",

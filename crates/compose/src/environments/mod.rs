@@ -117,7 +117,7 @@ impl Outline {
             found.compose_file.extend(default_file().map(str::to_owned));
         }
         if found.compose_file.is_empty()
-            && !file_variable::apply(&mut found, Path::new(""), None, drop)?
+            && !file_variable::apply(&mut found, Path::new(""), None, &drop)?
         {
             return Err(LoadError::message(
                 "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",

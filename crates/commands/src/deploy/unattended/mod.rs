@@ -1,48 +1,81 @@
 //! Runs `shoal deploy --safe` for the leader, in a process that the daemon has confined.
-//!
-//! Such a process has one job and one report, so they are not passed through the deployment.
 
-use std::{cell::RefCell, sync::OnceLock};
+use std::{cell::RefCell, rc::Rc};
 
-use clap::{Args as _, Command};
 use futures_util::FutureExt as _;
 use shoal_api_types::{
     client::{Client, Endpoint},
-    wire::{DeploymentProblem, ErrorCode},
+    wire::ErrorCode,
 };
+use shoal_compose::Sources;
 use shoal_types::unattended::{Job, OpenHazard, Outcome, Report, SOCKET};
 
-use super::DeployArgs;
 use crate::{
-    config::Config,
+    caller::CommandLine,
     engine::{
         error::is_transient,
-        model::hazard::Hazard,
-        ops::{deploy, images},
+        model::{
+            event::{Channel, Event, ProgressLines, Reporter},
+            options::{Options, Rehearsal},
+        },
+        ops,
         plan::safety::Safety,
+        run::context::Context,
     },
     error::{CliError, Result},
-    output,
+    output::{self, Terminal},
     session::{self, Session},
     stack::compose::Outline,
 };
 
-static JOB: OnceLock<Job> = OnceLock::new();
+/// Prints the events, and collects the leader's report.
+struct Recorder(RefCell<Report>);
 
-thread_local! {
-    static REPORT: RefCell<Report> = RefCell::new(Report { outcome: Outcome::Unchanged, ..Report::default() });
-}
+impl Reporter for Recorder {
+    fn report(&self, event: Event<'_>) -> Result {
+        // The report names what the grant lacks.
+        if let Event::Refused(problem) = event {
+            let mut report = self.0.borrow_mut();
+            report.needs_admin |=
+                problem.code == Some(ErrorCode::Forbidden) && problem.allow.is_empty();
+            report.missing.extend(
+                problem
+                    .allow
+                    .iter()
+                    .filter_map(|text| text.parse::<shoal_types::Allow>().ok()),
+            );
+            report.missing.sort();
+            report.missing.dedup();
+        }
+        Terminal.report(event)
+    }
 
-/// Returns `None` in an ordinary client.
-pub(crate) fn job() -> Option<&'static Job> {
-    JOB.get()
+    fn progress(&self, channel: Channel) -> Box<dyn ProgressLines> {
+        Terminal.progress(channel)
+    }
 }
 
 /// Deploys the project in the working directory, or the job's images.
 pub fn run(job: Job) -> Report {
-    let result = deploy(JOB.get_or_init(|| job));
-    let mut report = REPORT.take();
+    let session = Session::bare(&Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack));
+    let recorder = Rc::new(Recorder(RefCell::default()));
+    let cx = Context {
+        api: session.api.clone(),
+        reporter: recorder.clone(),
+        caller: Rc::new(CommandLine {
+            session,
+            job: Some(job.clone()),
+        }),
+    };
+    let result = session::runtime().and_then(|runtime| {
+        let result = runtime.block_on(deploy(&cx, &job, &recorder.0).boxed_local());
+        runtime.shutdown_background();
+        result
+    });
+
+    let mut report = recorder.0.take();
     if let Err(error) = result {
+        report.needs_files = matches!(error, CliError::NeedsFiles(_));
         report.outcome = if report.hazards.is_empty() {
             outcome_of(&error)
         } else {
@@ -54,39 +87,85 @@ pub fn run(job: Job) -> Report {
     report
 }
 
-fn deploy(job: &Job) -> Result {
-    let defaults = DeployArgs::augment_args(Command::new("deploy"));
-    let mut args: DeployArgs =
-        crate::typed(&defaults.get_matches_from(["deploy", "--safe", "--no-check"]))?;
-    args.project_name = Some(job.stack.clone());
-    args.rehearsal.no_rehearse = job.skips_rehearsal;
-    args.safety.accept.clone_from(&job.accept);
-    (args.carry_data, args.consent.preview.plan) = (job.carry_data, job.plan_only);
-
-    let session = Session {
-        api: Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack),
-        config: Config::default(),
-        context: String::new(),
+async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
+    let (name, consent) = (
+        &job.stack,
+        &Safety {
+            accept: job.accept.clone(),
+            safe: true,
+        },
+    );
+    let options = Options {
+        prunes: job.commit.is_some(),
+        carries_data: job.carry_data,
+        rehearsal: if job.skips_rehearsal {
+            Rehearsal::Never
+        } else {
+            Rehearsal::Configured
+        },
+        ..Options::default()
     };
-    let work = if job.commit.is_some() {
-        select_files(job, &mut args)?;
-        args.prune = true;
-        deploy::run(&session, &args).boxed_local()
+    report.borrow_mut().outcome = Outcome::Unchanged;
+
+    let proposal = if job.commit.is_some() {
+        let sources = &select_files(job)?;
+        let confirm: &dyn Fn() -> Result = &|| Ok(());
+        if !ops::preview::start(
+            cx,
+            sources,
+            Some(name),
+            &options,
+            (!job.plan_only).then_some(confirm),
+        )
+        .boxed_local()
+        .await?
+        {
+            return Ok(());
+        }
+        ops::deploy::plan(cx, sources, Some(name), options, consent).await?
     } else {
-        images::run(&session, &args, &job.stack, &job.images).boxed_local()
+        ops::images::plan(cx, name, &job.images, options, consent)
+            .boxed_local()
+            .await?
     };
 
-    let runtime = session::runtime()?;
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
+    let open = proposal
+        .hazards
+        .iter()
+        .filter(|hazard| !consent.accepts(hazard));
+    let open = open.map(|hazard| OpenHazard {
+        id: hazard.id.clone(),
+        text: hazard.text.clone(),
+    });
+    report.borrow_mut().hazards = open.collect();
+    report.borrow_mut().outcome = match (super::show(&proposal, name, consent)?, job.plan_only) {
+        (false, _) => Outcome::Unchanged,
+        (true, true) => Outcome::Planned,
+        (true, false) => Outcome::Deployed,
+    };
+
+    if job.plan_only {
+        return consent.check(&proposal.hazards);
+    }
+    super::apply(
+        cx,
+        &proposal,
+        consent,
+        super::urls::Report {
+            checks: false,
+            quiet: false,
+        },
+    )
+    .boxed_local()
+    .await
 }
 
 /// An environment contributes its files and variables, but neither its cluster nor its stack.
-fn select_files(job: &Job, args: &mut DeployArgs) -> Result {
-    args.sources.0.compose_file.clone_from(&job.files);
-    args.sources.0.profile.clone_from(&job.profiles);
-    let outline = Outline::read(&args.sources)?;
+fn select_files(job: &Job) -> Result<Sources> {
+    let mut sources = Sources::files(job.files.clone());
+    sources.profile.clone_from(&job.profiles);
+
+    let outline = Outline::read(&sources)?;
 
     let environment = match job.environment.as_deref() {
         None => match outline.implied(Some(&job.stack))? {
@@ -98,9 +177,9 @@ fn select_files(job: &Job, args: &mut DeployArgs) -> Result {
     };
     if let Some(environment) = environment {
         outline.stack(environment, Some(&job.stack))?;
-        args.sources.0 = outline.sources(environment);
+        sources = outline.sources(environment);
     }
-    Ok(())
+    Ok(sources)
 }
 
 fn outcome_of(error: &CliError) -> Outcome {
@@ -112,60 +191,10 @@ fn outcome_of(error: &CliError) -> Outcome {
         CliError::Stopped { outcome, .. } => *outcome,
         CliError::Wrapped { error, .. } => outcome_of(error),
         CliError::Ended { code: 129.., .. } => Outcome::Interrupted,
-        CliError::Overtaken(_) => Outcome::Transient,
+        CliError::Overtaken(_) | CliError::Outdated => Outcome::Transient,
         error if is_temporary || is_transient(error) => Outcome::Transient,
         _ => Outcome::Failed,
     }
-}
-
-/// The leader lets only one of its deployments rehearse at a time.
-pub(crate) fn check_may_rehearse() -> Result {
-    if job().is_none_or(|job| job.may_rehearse) {
-        return Ok(());
-    }
-    Err(CliError::message("the rehearsal must wait for its turn")
-        .with_outcome(Outcome::MustRehearse))
-}
-
-/// Records the plan's open hazards, and its outcome if it succeeds.
-pub(super) fn record_plan(has_changes: bool, hazards: &[Hazard], safety: &Safety) {
-    let Some(job) = job() else {
-        return;
-    };
-    let open = hazards.iter().filter(|hazard| !safety.accepts(hazard));
-    let open = open.map(|hazard| OpenHazard {
-        id: hazard.id.clone(),
-        text: hazard.text.clone(),
-    });
-
-    REPORT.with_borrow_mut(|report| {
-        report.hazards = open.collect();
-        report.outcome = match (has_changes, job.plan_only) {
-            (false, _) => Outcome::Unchanged,
-            (true, true) => Outcome::Planned,
-            (true, false) => Outcome::Deployed,
-        };
-    });
-}
-
-pub(crate) fn record_need_for_files() {
-    REPORT.with_borrow_mut(|report| report.needs_files = true);
-}
-
-/// Records what the grant lacks for an object that the leader would refuse.
-pub(crate) fn record_problem(problem: &DeploymentProblem) {
-    REPORT.with_borrow_mut(|report| {
-        report.needs_admin |=
-            problem.code == Some(ErrorCode::Forbidden) && problem.allow.is_empty();
-        report.missing.extend(
-            problem
-                .allow
-                .iter()
-                .filter_map(|text| text.parse::<shoal_types::Allow>().ok()),
-        );
-        report.missing.sort();
-        report.missing.dedup();
-    });
 }
 
 #[cfg(test)]

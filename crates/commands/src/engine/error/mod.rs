@@ -13,8 +13,6 @@ use shoal_api_types::{
 use shoal_compose::{error::LoadError, syntax::BadValue};
 use shoal_types::unattended::Outcome;
 
-use crate::template::TemplateError;
-
 pub(crate) use shoal_compose::error::lower_os;
 
 pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
@@ -41,8 +39,7 @@ pub enum CliError {
     /// An API call failed without a response from the daemon, or the response is malformed.
     #[error("{0}{hint}", hint = hints::for_transport(.0))]
     Client(ClientError),
-    #[error("template parsing error: {0}")]
-    Template(#[from] TemplateError),
+
     #[error(transparent)]
     Value(#[from] BadValue),
     /// Wrong use of the command line, with the usage text.
@@ -55,6 +52,13 @@ pub enum CliError {
     /// Another deployment was faster, and this one has changed nothing.
     #[error("{0}")]
     Overtaken(String),
+    #[error(
+        "the stack has changed since the plan was made; nothing was deployed. Run the command again"
+    )]
+    Outdated,
+    /// Only a deployment from the project's files can resolve this.
+    #[error("{0}")]
+    NeedsFiles(String),
     /// Exits with `code`: the exit code of a container, or one that tells a script why the container did not run. An empty
     /// message is not printed.
     #[error("{message}")]

@@ -292,7 +292,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::engine::tests::typed;
 
     fn service(env: &str, replicas: u64) -> ServiceSpec {
         typed(json!({

@@ -17,7 +17,7 @@ use super::{
     route,
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Desired {
     pub(crate) networks: Vec<NetworkCreate>,
     /// The names of the networks that must already exist.
@@ -35,7 +35,7 @@ pub(crate) struct Desired {
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DesiredService {
     pub(crate) spec: ServiceSpec,
     pub(crate) secrets: Vec<FileReference>,
@@ -49,7 +49,7 @@ pub(crate) struct DesiredService {
     pub(crate) is_built: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Dependency {
     /// The name in the cluster.
     pub(crate) service: String,

@@ -1,6 +1,7 @@
 //! What the engine reports while it works.
 use crate::engine::error::Result;
 use shoal_api_types::wire::DeploymentProblem;
+use shoal_api_types::wire::Identity;
 
 /// The progress of one line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub(crate) enum Event<'a> {
     Note(&'a str),
     /// The operation holds the project's lease, and begins to change it.
     Started,
+    /// The cluster knows the caller by this identity, which may expire soon.
+    Identified(&'a Identity),
     /// The leader would refuse this object.
     Refused(&'a DeploymentProblem),
 }

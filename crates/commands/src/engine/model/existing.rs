@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The stack's objects in the cluster, its external secrets and configs, and all networks.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Existing {
     pub(crate) networks: Vec<NetworkInspect>,
     pub(crate) secrets: Vec<Secret>,
@@ -24,6 +24,8 @@ pub(crate) struct Existing {
     pub(crate) replaced: Replaced,
     /// The names of the one-shot services that have succeeded, and run again only if they change.
     pub(crate) completed: BTreeSet<String>,
+    /// The names of the services of a stopped project. `services` has the specs that they start with.
+    pub(crate) stopped: BTreeSet<String>,
 }
 
 impl Existing {
@@ -87,7 +89,7 @@ impl Existing {
 }
 
 /// The names of the existing secrets and configs whose content differs from the Compose files.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Replaced {
     pub(crate) secrets: Vec<String>,
     pub(crate) configs: Vec<String>,

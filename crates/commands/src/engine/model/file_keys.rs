@@ -277,7 +277,7 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
 }
 
 /// The keys that a service writes in their short form, such as `mem_limit`.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Spelling(Vec<(&'static str, &'static str)>);
 
 impl Spelling {

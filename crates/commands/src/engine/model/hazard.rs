@@ -59,6 +59,8 @@ pub(crate) struct Hazard {
     pub(crate) id: String,
     pub(crate) service: String,
     pub(crate) text: String,
+    /// The damage does not depend on the application, so `--yes` does not accept it.
+    pub(crate) is_certain: bool,
     /// What the cluster records if the plan goes ahead.
     pub(crate) detached: Option<DataEntry>,
     /// The alias that would avoid the hazard.
@@ -72,6 +74,7 @@ impl Hazard {
             id: kind.id(subject),
             service: service.to_owned(),
             text: printable::one_line(text).into_owned(),
+            is_certain: false,
             detached: None,
             carry: None,
         }

@@ -1,6 +1,7 @@
 //! The last successful deployments of a stack.
 
 use shoal_api_types::wire::{DeploymentCommit, Lease, Service, ServiceSpec, Time};
+use shoal_types::object::project::Activity;
 use shoal_types::{fork::Fork, object::Deployer};
 
 use super::{places::Storage, spec};
@@ -24,6 +25,8 @@ pub(crate) struct Record {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
+    /// `None` if the leader is older than release 0.6.0.
+    pub(crate) activity: Option<Activity>,
     pub(crate) storage: Storage,
     pub(crate) recipe: Option<shoal_api_types::wire::Recipe>,
     /// The commit of the last successful deployment.
@@ -44,6 +47,18 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Returns the place of `service` in the order of the last deployment. Others come last.
+    pub(crate) fn position(&self, service: &str) -> usize {
+        let mut recorded = self
+            .records
+            .last()
+            .into_iter()
+            .flat_map(|record| &record.services);
+        recorded
+            .position(|spec| spec.name == service)
+            .unwrap_or(usize::MAX)
+    }
+
     /// Selects the deployment `number`. The default is the deployment before the running one. If the tasks have changed since
     /// the newest record, as after an interrupted deployment, that record is the previous one.
     pub(crate) fn target(&self, number: Option<u64>, running: &[Service]) -> Result<&Record> {

@@ -61,9 +61,9 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{
-        engine::model::{changes::Description, file_keys::Spelling},
-        json::typed,
+    use crate::engine::{
+        model::{changes::Description, file_keys::Spelling},
+        tests::typed,
     };
 
     #[test]

@@ -10,8 +10,8 @@ use shoal_api_types::{
 use super::step::{Plan, Step};
 
 /// What has started a deployment.
-#[derive(Default)]
-pub(crate) struct Origin<'a> {
+#[derive(Clone, Default)]
+pub(crate) struct Origin {
     pub(crate) commit: Option<DeploymentCommit>,
     pub(crate) cause: String,
     pub(crate) recipe: Option<shoal_api_types::wire::Recipe>,
@@ -19,13 +19,9 @@ pub(crate) struct Origin<'a> {
     pub(crate) data: Vec<DataEntry>,
     /// The value of `--expires` in the API's form, or 0.
     pub(crate) lifetime: i64,
-    /// Replaces the name of the user who runs this process.
-    pub(crate) user: Option<String>,
-    /// Set by the web page, and called when the lease is held. Its server handles the signals.
-    pub(crate) on_start: Option<&'a dyn Fn()>,
 }
 
-impl Origin<'_> {
+impl Origin {
     /// For a deployment without the project's source. It keeps the commit of the live one.
     pub(crate) fn caused_by(cause: impl Into<String>) -> Self {
         Self {
@@ -131,58 +127,8 @@ fn has_word(text: &str, words: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::process::Command;
 
     use super::*;
-    use crate::engine::run::git::{behind, commit};
-
-    #[tokio::test]
-    async fn a_checkout_is_behind_unless_it_has_the_live_commit_or_a_rewritten_one() {
-        let root = tempfile::tempdir().unwrap();
-        let run = async |script: &str| {
-            let script = format!(
-                "c() {{ echo $2 >file; git add file; git -c user.name=Developer -c user.email=dev@example.com commit -q --allow-empty \"$@\"; }}; {script}"
-            );
-            assert!(
-                Command::new("sh")
-                    .args(["-ec", &script])
-                    .current_dir(&root)
-                    .output()
-                    .await
-                    .unwrap()
-                    .status
-                    .success()
-            );
-            commit(root.path()).await.unwrap()
-        };
-        let live = run("git init; c -m one; c -m two; git tag live").await;
-        let unfetched = DeploymentCommit {
-            hash: "0123abc".to_owned(),
-
-            ..live.clone()
-        };
-        let newer = DeploymentCommit {
-            time: Some(i64::from(u32::MAX)),
-            ..unfetched.clone()
-        };
-
-        for (script, live, expected) in [
-            ("c -m three", &live, false),
-            ("git reset live~", &live, true),
-            ("c -m other", &live, true),
-            ("c -m two", &live, false),
-            ("git reset live", &unfetched, true),
-            ("git rev-parse HEAD >.git/shallow", &unfetched, false),
-            ("true", &newer, true),
-        ] {
-            let checkout = run(script).await;
-            assert_eq!(
-                behind(root.path(), &checkout, live, false).await.is_some(),
-                expected,
-                "{script}"
-            );
-        }
-    }
 
     #[test]
     fn the_history_gets_no_values_of_variables() {

@@ -1,5 +1,6 @@
 //! The values that describe a project, its cluster and a change.
 
+pub(crate) mod build;
 pub(crate) mod changes;
 pub(crate) mod desired;
 pub(crate) mod event;
@@ -13,6 +14,7 @@ pub(crate) mod history;
 pub(crate) mod internals;
 pub(crate) mod journal;
 pub(crate) mod notes;
+pub(crate) mod options;
 pub(crate) mod order;
 pub(crate) mod places;
 pub(crate) mod pre_start;
@@ -25,4 +27,5 @@ pub(crate) mod sources;
 pub(crate) mod spec;
 pub(crate) mod stack;
 pub(crate) mod step;
+pub(crate) mod survey;
 pub(crate) mod variables;

@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn only_lists_with_the_same_meaning_keep_their_order() {
         let spec = |env: [&str; 2], hosts: [&str; 3], ports: [u16; 2]| {
-            crate::json::typed::<ServiceSpec>(json!({
+            crate::engine::tests::typed::<ServiceSpec>(json!({
                 "TaskTemplate": {"ContainerSpec": {"Env": env, "Hosts": hosts}},
                 "EndpointSpec": {"Ports": ports.map(|port| json!({"TargetPort": port}))},
             }))

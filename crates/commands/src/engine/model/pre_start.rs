@@ -289,7 +289,7 @@ fn is_single(mode: &ServiceMode) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::typed;
+    use crate::engine::tests::typed;
 
     fn service() -> ServiceSpec {
         typed(json!({

@@ -1,37 +1,13 @@
 //! Reads a program's name and version from the name of its image.
 
+use shoal_types::database::Database;
 use std::cmp::Ordering;
 
 use shoal_api_types::wire::ServiceSpec;
 
 use super::stack::NAMESPACE;
 
-/// The label of a service whose image is built on a database's image. It has that image's name.
-pub(crate) const BASE_LABEL: &str = "shoal-stack.base-image";
-
-/// Well-known databases, each with the number of components in its major version. Other programs
-/// are checked too: this list only adds what a tag cannot show.
-const DATABASES: [(&str, usize); 19] = [
-    ("cassandra", 1),
-    ("clickhouse-server", 1),
-    ("couchdb", 1),
-    ("elasticsearch", 1),
-    ("influxdb", 1),
-    ("kafka", 1),
-    ("mariadb", 2),
-    ("mongo", 2),
-    ("mongodb", 2),
-    ("mysql", 2),
-    ("opensearch", 1),
-    ("pgvector", 1),
-    ("postgis", 1),
-    ("postgres", 1),
-    ("postgresql", 1),
-    ("rabbitmq", 1),
-    ("redis", 1),
-    ("timescaledb", 1),
-    ("valkey", 1),
-];
+pub(crate) use shoal_types::database::BASE_LABEL;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Image<'a> {
@@ -61,7 +37,7 @@ impl<'a> Image<'a> {
     }
 
     pub(crate) fn is_database(self) -> bool {
-        DATABASES.iter().any(|(name, _)| *name == self.name)
+        Database::of_image(self.name).is_some()
     }
 
     /// Returns the numbers of a tag such as `v1.2-alpine`. PostgreSQL's version counts in `2.1-pg16`.
@@ -91,9 +67,9 @@ impl<'a> Image<'a> {
     /// Returns the number of components in the major version.
     pub(crate) fn major_length(self) -> usize {
         let first = self.version().map_or(0, |version| version[0]);
-        match DATABASES.iter().find(|(name, _)| *name == self.name) {
-            Some(("postgres", _)) if first < 10 => 2,
-            Some((_, length)) => *length,
+        match Database::of_image(self.name) {
+            Some(_) if self.name == "postgres" && first < 10 => 2,
+            Some(database) => database.major_length,
             // A date or the number of a build says nothing about compatibility.
             None => usize::from(first < 100),
         }

@@ -26,7 +26,7 @@ pub(crate) fn of(names: &[String], desired: &Desired) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::tests::{desired, load};
+    use crate::engine::tests::{desired, load};
 
     #[test]
     fn a_long_list_is_replaced_by_its_exceptions() {

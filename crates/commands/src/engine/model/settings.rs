@@ -11,7 +11,7 @@ use super::{
     file_keys::{Key, SERVICE, Spelling, Unit, join},
     stack::NAMESPACE,
 };
-use crate::{engine::text::printable, template::functions::truth};
+use crate::engine::text::printable;
 
 /// The most characters of a value that a plan shows.
 const WIDTH: usize = 60;
@@ -155,7 +155,7 @@ impl Settings {
     fn add_fields(&mut self, parent: &str, object: &Value, rows: &[Key]) {
         for Key(field, name, unit, below) in rows {
             let (key, value) = (join(parent, name), &object[*field]);
-            let is_set = truth(value) || (value.is_number() && ZERO_COUNTS.contains(field));
+            let is_set = !is_zero(value) || (value.is_number() && ZERO_COUNTS.contains(field));
             match (unit, value) {
                 _ if !is_set => {}
                 (Unit::Section, _) => self.add_fields(&key, value, below),
@@ -242,13 +242,22 @@ fn digest(text: &str) -> String {
     format!("(digest {})", &Digest::of(text.as_bytes()).hex()[..4])
 }
 
+fn is_zero(value: &Value) -> bool {
+    let zeros = [
+        Value::Null,
+        false.into(),
+        "".into(),
+        serde_json::json!([]),
+        serde_json::json!({}),
+    ];
+    zeros.contains(value) || value.as_f64() == Some(0.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        engine::model::{desired::Desired, stack::Stack},
-        stack::compose,
-    };
+    use crate::engine::model::{desired::Desired, stack::Stack};
+    use shoal_compose as compose;
 
     fn lines(old: &str, new: &str) -> String {
         let [old, new] = [old, new].map(|keys| {

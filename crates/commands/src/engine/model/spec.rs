@@ -1,5 +1,6 @@
 //! Reads and builds the parts of a service's spec.
 
+use shoal_types::object::project::STOPPED_LABEL;
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
@@ -169,4 +170,17 @@ pub(crate) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec
     let dropped = dropped.collect();
     let added = add.into_iter().filter(|cap| cap != "RESET").collect();
     (added, dropped)
+}
+
+/// Explains why a service has no current task.
+pub(crate) fn idle_reason(service: &Service) -> &'static str {
+    if service.spec.labels.contains_key(STOPPED_LABEL) {
+        "stopped"
+    } else if service.asleep {
+        "asleep until the next request"
+    } else if service.replicas() == Some(0) {
+        "scaled to 0"
+    } else {
+        "not running"
+    }
 }

@@ -11,6 +11,12 @@ pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
 pub(crate) struct Stack<'a>(pub(crate) &'a str);
 
 impl<'a> Stack<'a> {
+    /// Removes the stack's prefix from the name of one of its objects.
+    pub(crate) fn short_name<'n>(&self, name: &'n str) -> &'n str {
+        let rest = name.strip_prefix(self.0);
+        rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+    }
+
     pub(crate) fn checked(name: &'a str) -> Result<Self, CliError> {
         let blank = |c: char| c.is_whitespace() || c == '"' || c == '\'';
         if name.trim_matches(blank).is_empty() {

@@ -58,6 +58,32 @@ pub(crate) enum Step {
     /// Starts to watch a service that keeps its spec.
     Keep(Box<Service>),
     Await(String, Until),
+    /// Changes a service without a deployment, as the line describes. Its image stays.
+    Edit(Box<Submission>, String),
+    /// Creates or updates a service with a [held](super::held) spec.
+    Hold(Box<Submission>),
+    /// Gives a held service its real spec.
+    Release(Box<Submission>),
+    /// Waits for the tasks of this service that were told to stop, unless their node is down.
+    AwaitSurplus {
+        id: String,
+        keeps_tasks: bool,
+    },
+    /// Waits until all tasks of the stack have ended.
+    AwaitNoTasks,
+    /// Gives these services some time to run a task, before one that depends on them starts.
+    AwaitDependencies(Vec<String>),
+    /// Waits until the services with these IDs, which have started together, all keep running.
+    AwaitRunning(Vec<String>),
+    /// Copies a volume without writers unless the copy exists, and compares the two.
+    CopyVolume {
+        from: String,
+        to: String,
+    },
+    /// Creates a secret or config with the content of the one that has this ID.
+    CopyData(DataKind, Box<SecretSpec>, String),
+    /// Copies the stored variables of this stack.
+    CopyVariables(String),
     /// Skips the remaining steps of `service` if `dependency` has failed.
     Require {
         service: String,
@@ -193,6 +219,24 @@ impl Submission {
 }
 
 impl Step {
+    pub(crate) fn hold(old: Option<&Service>, spec: ServiceSpec) -> Self {
+        Self::Hold(Box::new(Submission::new(old, spec)))
+    }
+
+    pub(crate) fn release(old: &Service, spec: ServiceSpec) -> Self {
+        Self::Release(Box::new(Submission::new(Some(old), spec)))
+    }
+
+    /// Returns the creation or update of a service that the step performs.
+    pub(crate) fn write(&self) -> Option<&Submission> {
+        match self {
+            Self::Submit(new) | Self::Edit(new, _) | Self::Hold(new) | Self::Release(new) => {
+                Some(new)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the name of the service that the step is about.
     pub(crate) fn service(&self) -> Option<&str> {
         match self {
@@ -200,7 +244,11 @@ impl Step {
             | Self::AwaitStop(service)
             | Self::Keep(service)
             | Self::Revert { service, .. } => Some(&service.spec.name),
-            Self::PreStart(submission) | Self::Submit(submission) => Some(&submission.spec.name),
+            Self::PreStart(submission)
+            | Self::Submit(submission)
+            | Self::Edit(submission, _)
+            | Self::Hold(submission)
+            | Self::Release(submission) => Some(&submission.spec.name),
             Self::RemoveJobs { service, .. }
             | Self::Await(service, _)
             | Self::Require { service, .. } => Some(service),
@@ -208,6 +256,13 @@ impl Step {
             | Self::Store(..)
             | Self::Snapshot(_)
             | Self::Point { .. }
+            | Self::AwaitSurplus { .. }
+            | Self::AwaitDependencies(_)
+            | Self::AwaitRunning(_)
+            | Self::AwaitNoTasks
+            | Self::CopyVolume { .. }
+            | Self::CopyData(..)
+            | Self::CopyVariables(_)
             | Self::Variables(_) => None,
         }
     }
@@ -231,13 +286,32 @@ impl Step {
             Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),
             Self::Variables(update) => return update.lines(),
             Self::Submit(submission) => return submission.lines(true),
-            Self::Store(.., Content::Same(_))
+            Self::Edit(new, _) => format!("Update service {}", new.spec.name),
+            Self::Hold(new) => format!("Stop service {}", new.spec.name),
+            Self::Release(new) => format!("Start service {}", new.spec.name),
+            Self::CopyVolume { from, to } => format!("Copy volume {from} to {to}"),
+            Self::CopyData(..)
+            | Self::CopyVariables(_)
+            | Self::AwaitSurplus { .. }
+            | Self::AwaitDependencies(_)
+            | Self::AwaitRunning(_)
+            | Self::AwaitNoTasks
+            | Self::Store(.., Content::Same(_))
             | Self::AwaitStop(_)
             | Self::RemoveJobs { .. }
             | Self::Keep(_)
             | Self::Await(..)
             | Self::Require { .. } => return Vec::new(),
         }]
+    }
+}
+
+impl From<Vec<Step>> for Plan {
+    fn from(steps: Vec<Step>) -> Self {
+        Self {
+            steps,
+            ..Self::default()
+        }
     }
 }
 

@@ -1,76 +1,122 @@
-//! The steps of a deployment that `shoal migrate` uses, so that its stacks are ordinary ones.
+//! The cluster's side of a migration. A rename ends in the same way.
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde_json::Value;
-use shoal_api_types::wire::LeaseRelease;
+use shoal_api_types::wire::{DeploymentDetails, LeaseRelease, LeaseSpec};
+use shoal_types::object::project::Action;
 
-use crate::{
-    deploy::submitter,
-    engine::{
-        error::Result,
-        model::{
-            desired::Desired,
-            history::History,
-            journal::{Mask, Origin},
-            spec,
-            stack::Stack,
-            step::{Plan, Step, Until},
-        },
-        plan::steps,
-        run::{
-            lease::{Lease, local_user},
-            prepare,
-            rollout::Rollout,
-            survey::{self, Survey},
-        },
-        translate::{migrated, project::Options},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        held,
+        history::History,
+        options::Options,
+        spec,
+        stack::Stack,
+        step::{Plan, Step, Until},
     },
-    session::Session,
+    plan::steps,
+    run::{
+        context::Context,
+        lease::Lease,
+        prepare,
+        rollout::Rollout,
+        submit::Submitter,
+        survey::{self, FullSurvey},
+    },
 };
 
 /// Converts a Compose file without builds, variables or relative paths. It changes nothing.
-pub(crate) async fn prepare(session: &Session, name: &str, file: &Value) -> Result<Desired> {
+pub(crate) async fn prepare(cx: &Context, name: &str, file: &Value) -> Result<Desired> {
     let loaded = shoal_compose::generated(name, file);
-    let survey = Survey::read(&session.api, &Stack(name)).boxed_local().await;
-    let prepared = prepare::run(
-        session,
-        &Options::default(),
-        loaded,
-        survey,
-        Ok(false),
-        Stack(name),
-    )
-    .boxed_local()
-    .await?;
+    let mut survey = FullSurvey::read(cx, name, false).boxed_local().await;
+    if let Ok(survey) = &mut survey {
+        survey.project.variables = None;
+    }
+    let prepared = prepare::run(cx, &Options::default(), loaded, survey, Stack(name))
+        .boxed_local()
+        .await?;
 
-    let mut desired = prepared.deployment.desired;
+    let mut desired = prepared.desired;
     steps::initializers_first(&mut desired.services);
     Ok(desired)
 }
 
-/// Waits for the stack's services, and records them as a deployment. A failure undoes nothing.
-pub(crate) async fn finish(session: &Session, name: &str, cause: &str) -> Result {
-    let (api, stack) = (&session.api, Stack(name));
-    let services = survey::snapshot(api, &stack).await?.services;
+/// Returns the terms of a lease for `action`, whose success the history lists with `cause`.
+pub(crate) fn lease_spec(name: &str, action: Action, cause: &str) -> LeaseSpec {
+    LeaseSpec {
+        name: name.to_owned(),
+        action,
+        details: Some(DeploymentDetails {
+            cause: cause.to_owned(),
+            ..DeploymentDetails::default()
+        }),
+        ..LeaseSpec::default()
+    }
+}
+
+/// Performs `plan` in the stack of `lease`. A failure undoes nothing.
+pub(crate) fn execute<'a>(
+    lease: &'a Lease,
+    plan: &'a Plan,
+    with_registry_auth: bool,
+) -> LocalBoxFuture<'a, Result> {
+    Box::pin(async move {
+        let options = Options {
+            with_registry_auth,
+            ..Options::default()
+        };
+        let (submitter, stack) = (Submitter::new(&lease.cx, &options), Stack(&lease.spec.name));
+        plan.execute(&mut Rollout::watched(submitter, &stack, false))
+            .await
+    })
+}
+
+/// Waits for the stack's services, and records them as a deployment.
+pub(crate) async fn finish(lease: &Lease) -> Result {
+    let (cx, stack) = (&lease.cx, Stack(&lease.spec.name));
+    let services = survey::snapshot(cx, &stack).await?.services;
     let mut plan = Plan::default();
     for service in &services {
         plan.steps.insert(0, Step::Keep(Box::new(service.clone())));
         plan.steps
             .push(Step::Await(service.spec.name.clone(), Until::Ready));
     }
-    let mut rollout = Rollout::watched(submitter(session, &Options::default()), &stack, false);
-    plan.execute(&mut rollout).await?;
-    migrated::check_finished(&survey::snapshot(api, &stack).await?.services)?;
+    execute(lease, &plan, false).await?;
 
-    let history = History::read(api, &stack).await?;
-    let details = Origin::caused_by(cause).details(&plan, &Mask::of(&plan, &services));
-    let lease = Lease::acquire(api, &stack, &history, None, local_user(), details, 0).await?;
+    // The cluster may have rolled a failed service back to its held spec.
+    let now = survey::snapshot(cx, &stack).await?.services;
+    if let Some(service) = now.iter().find(|own| held::is_held(&own.spec)) {
+        return Err(CliError::message(format!(
+            "{0} has not started: see shoal service ps {0}",
+            service.spec.name
+        )));
+    }
+
     let lasting = services
         .iter()
         .filter(|service| !spec::runs_once(&service.spec));
     let names: Vec<String> = lasting.map(|service| service.spec.name.clone()).collect();
-    lease
+    let fallback = deployment_lease(lease).await?;
+    fallback
+        .as_ref()
+        .unwrap_or(lease)
         .commit(&names, LeaseRelease::default())
         .await
         .map(drop)
+}
+
+/// Acquires the lease of a deployment, if the leader is too old to have granted `lease`.
+pub(super) async fn deployment_lease(lease: &Lease) -> Result<Option<Lease>> {
+    if lease.is_held() {
+        return Ok(None);
+    }
+
+    let history = History::read(&lease.cx, &Stack(&lease.spec.name)).await?;
+    let spec = LeaseSpec {
+        action: Action::Deploy,
+        ..lease.spec.clone()
+    };
+    Lease::acquire(&lease.cx, &history, spec).await.map(Some)
 }

@@ -1,170 +1,140 @@
-//! Plans a deployment from the project's files, asks for consent, and applies it.
+//! Plans a deployment from the project's files.
 
-use std::mem::take;
-
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::DataEntry;
-use shoal_compose::{Loaded, Sources, restore_points::PointScope};
+use shoal_compose::{Loaded, Sources, load_with_notices};
+use shoal_types::object::project::Action;
 
-use super::preview;
-use crate::{
-    build,
-    deploy::{Answer, DeployArgs, apply, confirm, submitter, unattended},
-    engine::{
-        error::{CliError, Result},
-        model::{
-            held,
-            journal::Origin,
-            spec::mounts,
-            stack::{Stack, check_new_name},
-        },
-        plan::{
-            decide::{Source, carry_all, check_not_too_late, plan},
-            differences,
-            hazards::view::View,
-            recipe,
-            safety::Safety,
-            snapshots,
-            summary::Summary,
-        },
-        run::{
-            completed, expiry, git, hazards, pin,
-            prepare::{self, Prepared},
-            rehearsal,
-            survey::Survey,
-            transaction::Transaction,
-            variables,
-        },
-        translate::{self, builds, migrated, migration_record, project::Options, renames},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        build::CONNECTIONS,
+        journal::Origin,
+        options::Options,
+        stack::{Stack, check_new_name},
     },
-    output,
-    session::Session,
-    stack::compose,
+    plan::{
+        decide::{Decided, Decision, Prepared, Source, decide},
+        proposal::Proposal,
+        recipe,
+        safety::Safety,
+    },
+    run::{
+        completed, context::Context, expiry, git, hazards, pin, prepare, rehearsal,
+        submit::Submitter, survey::FullSurvey,
+    },
+    translate::{builds, variables},
 };
 
 /// The project and the state of its cluster. The errors of the cluster are reported later, so that
 /// errors in the files are found even without one.
-pub(crate) struct Start {
-    pub(crate) loaded: Loaded,
-    pub(crate) survey: Result<Survey>,
-    pub(crate) supports_variables: Result<bool>,
+pub(super) struct Start {
+    pub(super) loaded: Loaded,
+    pub(super) survey: Result<FullSurvey>,
     /// The plan's line about the stack's expiry.
     expiry: Result<Option<String>>,
 }
 
 impl Start {
-    pub(crate) async fn read(
-        session: &Session,
+    pub(super) async fn read(
+        cx: &Context,
         sources: &Sources,
         given: Option<&str>,
         expires: Option<i64>,
     ) -> Result<Self> {
+        let notify = &|text| cx.note(text);
+        let is_preview = expires > Some(0) || sources.is_preview();
         let read = async |name: &str| {
-            let (api, stack) = (session.for_stack(name).api, Stack(name));
+            let cx = &cx.for_stack(name);
             tokio::join!(
-                Survey::read(&api, &stack).boxed_local(),
-                variables::read_for(&api, name, expires > Some(0) || sources.is_preview()),
-                expiry::plan(&api, name, expires),
+                FullSurvey::read(cx, name, is_preview).boxed_local(),
+                expiry::plan(cx, name, expires)
             )
         };
 
         let (name, first) = if let Some(name) = given {
             (name.to_owned(), None)
         } else {
-            let first = compose::load_project(sources, None)?;
+            let first = load_with_notices(sources, None, notify)?;
             (first.name.clone(), Some(first))
         };
         if first.as_ref().is_none_or(builds::has_builds) {
-            session.api.open_connections(build::CONNECTIONS);
+            cx.open_connections(CONNECTIONS);
         }
-        let (mut survey, stored, mut expiry) = read(&name).await;
+        let (mut survey, mut expiry) = read(&name).await;
 
-        let deployed = survey.as_ref().map(|survey| &survey.existing.services[..]);
-        let (loaded, supports_variables) = translate::variables::load(
-            sources,
-            given,
-            first,
-            stored,
-            deployed.unwrap_or_default(),
-        )?;
+        let project = survey.as_ref().map(|survey| &survey.project);
+        let (stored, deployed) = project
+            .map(|own| (own.stored().to_vec(), &own.existing.services[..]))
+            .unwrap_or_default();
+        let loaded = variables::load(sources, given, first, stored, deployed, notify)?;
         // The name in the files may depend on a stored variable.
         if loaded.name != name {
-            (survey, _, expiry) = read(&loaded.name).await;
+            (survey, expiry) = read(&loaded.name).await;
         }
 
         Ok(Self {
             loaded,
             survey,
-            supports_variables,
             expiry,
         })
     }
 }
 
-pub(crate) enum Ending {
-    Finished,
-    /// Nothing has changed, and the deployment must be planned again with these aliases.
-    Replan(Vec<DataEntry>),
-}
+/// Builds the images and plans the deployment. `name` overrides the name in the files. `consent`
+/// has the hazards that are accepted in advance, whose data is not carried over.
+pub(crate) fn plan<'a>(
+    cx: &'a Context,
+    sources: &'a Sources,
+    name: Option<&'a str>,
+    mut options: Options,
+    consent: &'a Safety,
+) -> LocalBoxFuture<'a, Result<Proposal>> {
+    Box::pin(async move {
+        loop {
+            if !options.carried.is_empty() {
+                if sources.has_pipe() {
+                    return Err(CliError::message(
+                        "carrying data over reads the files again, so it cannot use a pipe: save the input to a file",
+                    ));
+                }
+                options.images.no_cache = false;
+            }
 
-pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
-    if !preview::start(session, args).boxed_local().await? {
-        return Ok(());
-    }
-
-    let (mut options, mut safety) = (args.options(), args.safety.clone());
-    loop {
-        let start = Start::read(
-            session,
-            &args.sources,
-            args.project_name.as_deref(),
-            args.expires,
-        )
-        .boxed_local()
-        .await?;
-        let session = &session.for_stack(&start.loaded.name);
-        let ending = deploy(session, args, &options, &mut safety, start)
-            .boxed_local()
-            .await?;
-        let Ending::Replan(carried) = ending else {
-            return Ok(());
-        };
-
-        if args.sources.has_pipe() {
-            return Err(CliError::message(
-                "carrying data over reads the files again, so it cannot use a pipe: save the input to a file",
-            ));
+            let start = Start::read(cx, sources, name, options.lifetime)
+                .boxed_local()
+                .await?;
+            let cx = &cx.for_stack(&start.loaded.name);
+            let prepared = from_files(cx, &options, start).boxed_local().await?;
+            match propose(cx, prepared, &options, consent)
+                .boxed_local()
+                .await?
+            {
+                Ok(proposal) => return Ok(proposal),
+                Err(aliases) => options.carried.extend(aliases),
+            }
         }
-        options.carried.extend(carried);
-        options.images.no_cache = false;
-    }
+    })
 }
 
-/// Prepares the objects of the project's files, and releases them.
-async fn deploy(
-    session: &Session,
-    args: &DeployArgs,
-    options: &Options,
-    safety: &mut Safety,
-    start: Start,
-) -> Result<Ending> {
+async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Prepared> {
     let Start {
         loaded,
         survey,
-        supports_variables,
         expiry,
     } = start;
     let name = loaded.name.clone();
     check_new_name(&name)?;
     let expiry = expiry?;
+    // The decision checks this too, but only after the builds.
     if let Ok(survey) = &survey {
-        held::check(&name, &survey.existing.services)?;
+        survey.project.check(Action::Deploy)?;
     }
 
     let updates = loaded.project.updates.options().cloned();
     let mut source = Source {
         // The user may continue to work during the build.
-        commit: git::commit(&loaded.directory).await,
+        commit: git::commit(&loaded.directory, cx.caller.job()).await,
         directory: loaded.directory.clone(),
         stored: loaded.stored().to_vec(),
         ignored_override: loaded.report.ignored_override.clone(),
@@ -172,226 +142,117 @@ async fn deploy(
         expiry,
         ..Source::default()
     };
-    let prepared = prepare::run(
-        session,
-        options,
-        loaded,
-        survey,
-        supports_variables,
-        Stack(&name),
-    );
-    let prepared = prepared
+    let prepared = prepare::run(cx, options, loaded, survey, Stack(&name))
         .boxed_local()
-        .await
-        .inspect_err(|_| source.ignored_override.iter().for_each(output::note))?;
+        .await;
+    let prepared = prepared.inspect_err(|_| cx.notes(&source.ignored_override))?;
 
-    let (desired, earlier) = (
-        &prepared.deployment.desired,
-        prepared.history.recipe.as_ref(),
-    );
+    let earlier = prepared.survey.history.recipe.as_ref();
     source.recipe = recipe::of(
-        desired,
+        &prepared.desired,
         updates,
         source.scope,
         earlier,
         !options.services.is_empty(),
     );
-    release(session, args, options, safety, prepared, source)
-        .boxed_local()
-        .await
+    Ok(Prepared { source, ..prepared })
 }
 
-/// Pins the images, plans, asks for consent, rehearses the plan, and applies it.
-pub(crate) async fn release(
-    session: &Session,
-    args: &DeployArgs,
+/// Pins the images, and reads the facts that [`decide`] asks for. The inner error has the aliases
+/// with which the files must be translated again.
+pub(super) async fn propose(
+    cx: &Context,
+    mut prepared: Prepared,
     options: &Options,
-    safety: &mut Safety,
-    prepared: Prepared<'_>,
-    source: Source,
-) -> Result<Ending> {
-    let Prepared {
-        mut deployment,
-        mut existing,
-        history,
-        architectures,
-        forecast,
-        all_services,
-        mut notes,
-        snapshot_volumes,
-        has_protected_data,
-        provenance,
-    } = prepared;
-    let (api, commit, scope, expiry) = (&session.api, source.commit, source.scope, source.expiry);
-    migrated::check_finished(&existing.services)?;
-
-    let (stack, desired) = (&deployment.stack, &mut deployment.desired);
-    let submitter = submitter(session, options);
-    let pin = async {
-        if source.is_live {
+    consent: &Safety,
+) -> Result<Result<Proposal, Vec<DataEntry>>> {
+    let existing = &prepared.survey.existing;
+    let pins = async {
+        if prepared.source.is_live {
             return Ok(Vec::new());
         }
-        submitter.pin_all(desired, &existing).await
+        Submitter::new(cx, options)
+            .pin_all(&mut prepared.desired, existing)
+            .await
     };
-    let (pins, completed) = tokio::try_join!(pin, completed::find(api, &existing))?;
+    let (pins, completed) = tokio::try_join!(pins, completed::find(cx, existing))?;
+    prepared.survey.existing.completed = completed;
     // The user knows that a built image is in no registry.
-    for (note, _) in pins.iter().filter(|(_, is_pinned)| !is_pinned) {
-        output::note(note);
-    }
-    if let Some(earlier) = &history.recipe
-        && !source.is_live
-        && !args.pull
-    {
-        if earlier.updates.is_some() || source.recipe.updates.is_some() {
-            recipe::hold_images(desired, &existing, earlier, unattended::job().is_none());
-            recipe::check_same_digests(desired, &existing, earlier)?;
-        } else {
-            recipe::hold_one_shots(desired, &existing, earlier, &notes.images);
+    cx.notes(
+        pins.iter()
+            .filter(|(_, is_pinned)| !is_pinned)
+            .map(|(note, _)| note),
+    );
+
+    loop {
+        match decide(&prepared, options, consent)? {
+            Decision::Ready(decided) => {
+                return complete(cx, prepared, *decided, options)
+                    .boxed_local()
+                    .await
+                    .map(Ok);
+            }
+            Decision::Carry(aliases) => return Ok(Err(aliases)),
+            Decision::Unpinned(image) => return Err(pin::explain_unpinned(cx, &image).await),
+            Decision::LookUp(lookup) => {
+                hazards::answer(cx, &prepared.survey.stack(), lookup, &mut prepared.findings)
+                    .await?
+            }
+            Decision::Compare(commits) => {
+                let ([checkout, live], source) = (&*commits, &prepared.source);
+                prepared.behind =
+                    git::behind(&source.directory, checkout, live, source.expiry.is_some()).await;
+                prepared.is_compared = true;
+            }
         }
     }
-    if unattended::job().is_some() {
-        pin::pins(api, desired, &existing).boxed_local().await?;
-    }
-    let restrictions = architectures.check(desired, &existing)?;
-    existing.completed = completed;
-    let mut hazards = Vec::new();
-    if !source.is_live {
-        migration_record::keep(desired, &existing);
-        if let Some(provenance) = provenance {
-            hazards = provenance.apply(desired, &existing, &history, options.images)?;
-        }
-    }
-    let completions = crate::engine::plan::completed::keep(desired, &existing);
+}
 
-    let (mut plan, names) = plan(desired, &existing, &history, options);
-    snapshots::add(&mut plan, &snapshot_volumes);
-    let can_capture =
-        has_protected_data && (notes.cluster.supports_changes || scope != PointScope::Unset);
-    snapshots::add_point(&mut plan, &existing, scope, can_capture, safety.safe);
-    let following = recipe::change(history.recipe.as_ref(), &source.recipe);
-    plan.notes
-        .extend(following.filter(|_| history.fork.is_none()));
-    let has_changes = !plan.lines().is_empty();
+/// Adds the lines that need requests.
+async fn complete(
+    cx: &Context,
+    prepared: Prepared,
+    decided: Decided,
+    options: &Options,
+) -> Result<Proposal> {
+    let Prepared {
+        survey,
+        source,
+        mut notes,
+        ..
+    } = prepared;
+    let mut plan = decided.plan;
+    cx.notes(&decided.notes);
 
-    let mut view = View::new(&existing.services, &plan, &history).with_project(desired);
-    view.all_services = &all_services;
-    (view.variables, view.reverted) = (&source.stored, &existing.replaced.reverted);
-    (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
-    let migrated = crate::engine::plan::migrated::commit(&existing);
-    let live = history.commit.as_ref().or(migrated.as_ref());
-    if let (Some(checkout), Some(live), true) = (&commit, live, has_changes) {
-        view.has_commits = history.commit.is_some();
-        view.behind = git::behind(&source.directory, checkout, live, expiry.is_some()).await;
-    }
-    hazards.extend(hazards::hazards(api, stack, view).boxed_local().await?);
-    hazards.retain(|hazard| !recipe::is_return(hazard, desired, history.recipe.as_ref()));
-    for hazard in &mut hazards {
-        hazard.carry.take_if(|entry| {
-            !notes.cluster.supports_changes
-                || options
-                    .carried
-                    .iter()
-                    .any(|other| other.alias == entry.alias)
-        });
-    }
-
-    crate::engine::plan::migrated::check(args, desired, &existing, &mut hazards)?;
-    if !notes.cluster.supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
-        output::note(
-            "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service",
-        );
-    }
-
-    if args.carry_data {
-        let carried = carry_all(&hazards, safety)?;
-        if !carried.is_empty() {
-            return Ok(Ending::Replan(carried));
-        }
-        if notes.carried.is_empty() {
-            check_not_too_late(&history.storage, desired)?;
-        }
-    }
-    if !options.carried.is_empty() {
-        plan.data.extend(take(&mut notes.carried));
-    }
-
-    let expires = expiry.is_some() && args.expires.is_none_or(|lifetime| lifetime > 0);
-    let decision = args
-        .rehearsal
-        .decide(desired, &existing, &plan, &history.storage, expires)?;
-    let rehearsal = rehearsal::prepare(decision, &mut plan, submitter, notes.cluster)
-        .boxed_local()
-        .await?;
-
-    let remarks = expiry.into_iter().chain(completions).chain(restrictions);
-    if has_changes {
-        let used = forecast.lines.iter().filter(|(volume, _)| {
-            options.services.is_empty()
-                || desired
-                    .specs()
-                    .flat_map(mounts)
-                    .any(|mount| mount.source == **volume)
-        });
-        plan.data.extend(used.map(|(_, line)| line.clone()));
+    let rehearsal = rehearsal::prepare(
+        decided.rehearsal,
+        &mut plan,
+        Submitter::new(cx, options),
+        notes.cluster,
+    )
+    .await?;
+    if decided.has_changes {
+        notes.carried.retain(|line| !plan.data.contains(line));
         let lines = notes
-            .lines(api, args, &plan, desired, &existing)
-            .boxed_local()
+            .lines(cx, options, &plan, &decided.desired, &survey.existing)
             .await;
-        plan.notes.extend(remarks.chain(lines));
-    } else {
-        remarks.for_each(output::note);
-    }
-    if !has_changes || !differences::is_routine(&plan, &existing.networks) {
-        source.ignored_override.iter().for_each(output::note);
+        plan.notes.extend(lines);
     }
 
-    let storage = &history.storage;
-    let summary = Summary {
-        plan: &plan,
-        hazards: &hazards,
-        storage,
-        networks: &existing.networks,
-        is_verbose: args.verbose,
-    };
-    match confirm(session, args, stack.0, &summary, safety)? {
-        Answer::Apply => {}
-        Answer::Stop => return Ok(Ending::Finished),
-        Answer::Carry(entry) => return Ok(Ending::Replan(vec![entry])),
-    }
-
-    let data = [
-        safety.entries(&hazards, storage),
-        renames::handovers(&plan, storage),
-        options.carried.clone(),
-    ];
-    let transaction = Transaction {
-        submitter,
-        stack,
-        plan: &plan,
-        planned: &existing.services,
-        history: &history,
-        restored: None,
+    Ok(Proposal {
+        survey,
+        plan,
+        hazards: decided.hazards,
+        names: decided.names,
+        rehearsal,
         origin: Origin {
-            commit,
+            commit: source.commit,
             cause: source.cause,
             recipe: Some(source.recipe),
-            data: data.concat(),
-            lifetime: args.expires.unwrap_or(0),
+            lifetime: options.lifetime.unwrap_or(0),
             ..Origin::default()
         },
-        names,
-        quiet: args.quiet,
-    };
-    if let Some(settings) = &rehearsal {
-        unattended::check_may_rehearse()?;
-        rehearsal::run(&transaction, settings).boxed_local().await?;
-    }
-    if args.rehearsal.is_only() {
-        output::line(format!(
-            "The rehearsal passed. {} was not changed.",
-            stack.0
-        ))?;
-        return Ok(Ending::Finished);
-    }
-    apply(&transaction, args).await.map(|()| Ending::Finished)
+        options: options.clone(),
+        ..Proposal::default()
+    })
 }

@@ -1,34 +1,28 @@
 //! `shoal deploy --update-images`: deploys the new images of the deployed tags, without any file.
 
+use shoal_api_types::client::Client;
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt;
-use shoal_api_types::{
-    client::Client,
-    wire::{DeployedService, DeploymentVerdict, ImageState, ImageStatus},
-};
-use shoal_types::image::tag_of;
+use shoal_api_types::wire::{DeployedService, DeploymentVerdict, ImageState, ImageStatus};
+use shoal_types::{image::tag_of, object::project::Action};
 
-use super::deploy;
-use crate::{
-    deploy::DeployArgs,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::Desired, existing::Existing, forecast::Forecast, held, history::History,
-            notes::Notes, pre_start, stack::Stack,
-        },
-        plan::{
-            decide::Source,
-            images::{Images, Update, check_answers},
-            recipe,
-        },
-        run::{dry_run, outside::Deployment, prepare::Prepared, survey::Survey, variables},
-        text::human,
-        translate::platforms::Architectures,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired, existing::Existing, history::History, notes::Notes, options::Options,
+        pre_start, stack::Stack,
     },
-    output,
-    session::Session,
+    plan::{
+        decide::{Prepared, Source},
+        images::{Images, Update, check_answers},
+        proposal::Proposal,
+        recipe,
+        safety::Safety,
+    },
+    run::{context::Context, dry_run, survey::FullSurvey},
+    text::human,
+    translate::platforms::Architectures,
 };
 
 /// Lets the leader compare the images of `stack` with their registries.
@@ -57,18 +51,18 @@ pub(crate) fn describe(image: &ImageStatus) -> String {
     text.to_owned()
 }
 
-/// Deploys the images that the tags name now.
-pub(crate) async fn run_newest(session: &Session, args: &DeployArgs, name: &str) -> Result {
-    let (api, stack) = (&session.api, Stack(name));
-    let (all, history) = tokio::try_join!(look_up(api, name), History::read(api, &stack))?;
+/// Returns the images that the tags of the services `keys`, or of all services, name now.
+pub(crate) async fn newest(cx: &Context, name: &str, keys: &[String]) -> Result<Images> {
+    let stack = Stack(name);
+    let (all, history) = tokio::try_join!(look_up(cx, name), History::read(cx, &stack))?;
     if all.is_empty() {
         return Err(CliError::message(format!(
             "project {name} is not deployed on {}: run shoal deploy",
-            api.endpoint()
+            cx.endpoint()
         )));
     }
 
-    let selected = select(all, &history, &stack, &args.services)?;
+    let selected = select(all, &history, &stack, keys)?;
     check_answers(&selected)?;
     let recorded = history
         .records
@@ -87,17 +81,11 @@ pub(crate) async fn run_newest(session: &Session, args: &DeployArgs, name: &str)
             ImageState::Current => {
                 images.extend(is_unfinished.then_some((status.service, status.image)));
             }
-            _ => output::note(format!("{} is {}", status.service, describe(&status))),
+            _ => cx.note(format!("{} is {}", status.service, describe(&status))),
         }
     }
 
-    if images.is_empty() {
-        return output::line(format!(
-            "No new images to deploy to {name} on {}",
-            api.endpoint()
-        ));
-    }
-    run(session, args, name, &images).boxed_local().await
+    Ok(images)
 }
 
 /// Returns the services `keys` with their migrations, or all services if there are no keys.
@@ -138,20 +126,21 @@ fn select(
     Ok(all)
 }
 
-/// Deploys exactly these pinned `images`.
-pub(crate) async fn run(
-    session: &Session,
-    args: &DeployArgs,
+/// Plans the deployment of exactly these pinned `images`.
+pub(crate) async fn plan(
+    cx: &Context,
     name: &str,
     images: &Images,
-) -> Result {
-    let (api, stack) = (&session.api, Stack(name));
-    let (survey, stored) = tokio::try_join!(
-        Survey::read(api, &stack).boxed_local(),
-        variables::read(api, name)
-    )?;
-    let (cluster, stored) = (survey.manager.cluster(), stored.unwrap_or_default());
-    held::check(name, &survey.existing.services)?;
+    mut options: Options,
+    consent: &Safety,
+) -> Result<Proposal> {
+    let (stack, full) = (
+        Stack(name),
+        FullSurvey::read(cx, name, false).boxed_local().await?,
+    );
+    let (cluster, survey) = (full.manager.cluster(), &full.project);
+    let stored = survey.stored().to_vec();
+    survey.check(Action::Update)?;
     if !cluster.supports_changes {
         return Err(CliError::message(
             "--update-images needs release 0.5.0 on all nodes: upgrade them, or run shoal deploy --pull",
@@ -166,13 +155,13 @@ pub(crate) async fn run(
         recipe: &recipe,
         stored: &stored,
         images,
-        is_admin: survey.sees_cluster,
+        is_admin: full.sees_cluster,
     };
     let desired = update.desired()?;
     if update.left_out().next().is_some() {
-        update.check_dependents(&look_up(api, name).await?)?;
+        update.check_dependents(&look_up(cx, name).await?)?;
     }
-    let verdict = check(api, &stack, &desired, &survey.existing).await?;
+    let verdict = check(cx, &stack, &desired, &survey.existing).await?;
 
     recipe.is_partial = true;
     recipe
@@ -192,35 +181,32 @@ pub(crate) async fn run(
     };
 
     let prepared = Prepared {
-        provenance: None,
-        architectures: Architectures::of(&survey),
-        deployment: Deployment {
-            api,
-            stack,
-            desired,
-        },
-        existing: survey.existing,
-        history: survey.history,
-        forecast: Forecast::default(),
-        all_services: Vec::new(),
+        architectures: Architectures::of(&full),
+        is_unattended: full.is_unattended,
+        survey: full.project,
+        desired,
+        source,
         notes: Notes {
             cluster,
             ..Notes::default()
         },
         snapshot_volumes: verdict.snapshot_volumes,
         has_protected_data: verdict.has_protected_data,
+        ..Prepared::default()
     };
-    let (mut options, mut safety) = (args.options(), args.safety.clone());
+
     options.services = images.keys().cloned().collect();
-    deploy::release(session, args, &options, &mut safety, prepared, source)
+    let proposed = super::deploy::propose(cx, prepared, &options, consent)
         .boxed_local()
-        .await
-        .map(drop)
+        .await?;
+    proposed.map_err(|_| {
+        CliError::NeedsFiles("carrying data over needs the project's files".to_owned())
+    })
 }
 
 /// Asks whether the leader would accept the update, and which data it can save before that.
 async fn check(
-    api: &Client,
+    cx: &Context,
     stack: &Stack<'_>,
     desired: &Desired,
     existing: &Existing,
@@ -235,7 +221,7 @@ async fn check(
         spec: old.spec.clone(),
     }));
 
-    let verdict = api.check_deployment(&request).await?;
+    let verdict = cx.check_deployment(&request).await?;
     match verdict.problems.first() {
         Some(problem) => Err(CliError::message(format!(
             "{}: {}. Nothing was changed",

@@ -1,6 +1,8 @@
 //! The operations that callers plan, show and apply.
 
+pub(crate) mod adjust;
 pub(crate) mod adopt;
+mod apply;
 pub(crate) mod deploy;
 pub(crate) mod images;
 pub(crate) mod preview;

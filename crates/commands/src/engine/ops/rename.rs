@@ -1,304 +1,353 @@
-//! Performs the steps of a rename through the API.
-
-use std::time::Duration;
+//! Continues a project under another name, on copies of its volumes.
+//!
+//! The old project stays as the way back, until the user removes it.
 
 use shoal_api_types::{
-    client::{Client, DataKind},
-    wire::{
-        DeploymentDetails, LeaseRelease, LeaseSpec, Map, NetworkCreate, Service, ServiceSpec,
-        VariableUpdate,
-    },
+    client::{Client, Filters},
+    wire::{DeployedService, DeploymentCheck, LeaseRelease, Map, NodeState, Variable},
 };
-use shoal_compose::variables::{Uses, find};
-use shoal_types::project_files::{self, Update};
+use shoal_compose::Loaded;
+use shoal_types::{
+    object::project::Action,
+    project_files::{self, Update},
+    spec::stack_of,
+};
 
 use super::adopt;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::DesiredService,
-            held::{self, Hold, Phase},
-            pre_start,
-            spec::{is_shipped, mounts},
-            stack::{NAMESPACE, Stack},
-            step::Submission,
-        },
-        plan::rename::{
-            facts::{Facts, Side},
-            names::Names,
-        },
-        run::{
-            stopped::{DownNodes, until_ended},
-            volumes,
-            wait::Wait,
-        },
-        translate::route_order,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        hazard::Hazard,
+        held,
+        history::History,
+        spec::{is_shipped, mounts},
+        stack::{Stack, check_new_name},
+        survey::{Survey, check_unchanged},
     },
-    output::{self, Terminal},
-    project::rename::read,
-    service::lookup,
-    session::Session,
+    plan::{
+        hazards::view::View,
+        rename::{
+            facts::Facts,
+            stages::{self, Stage},
+        },
+        safety::Safety,
+    },
+    run::{
+        context::Context,
+        expiry, hazards,
+        lease::{Lease, with_leases},
+        retry::retry,
+        survey::{followed_source, snapshot},
+    },
 };
 
-const STOP_TIMEOUT: Duration = Duration::from_mins(5);
-
-pub(crate) struct Steps<'a> {
-    session: &'a Session,
-    api: &'a Client,
-    with_registry_auth: bool,
+pub(crate) struct Request<'a> {
+    pub(crate) old: &'a str,
+    pub(crate) new: &'a str,
+    /// Stops the new project, and starts the old one again.
+    pub(crate) is_undo: bool,
+    pub(crate) with_registry_auth: bool,
+    /// Loads the project's files under a name, with the stored variables.
+    pub(crate) load: &'a dyn Fn(&str, Vec<Variable>) -> Result<Loaded>,
 }
 
-impl<'a> Steps<'a> {
-    pub(crate) fn new(session: &'a Session, with_registry_auth: bool) -> Self {
-        Self {
-            session,
-            api: &session.api,
-            with_registry_auth,
-        }
+pub(crate) struct Rename<'a> {
+    pub(crate) lines: Vec<String>,
+    pub(crate) hazards: Vec<Hazard>,
+    request: Request<'a>,
+    facts: Facts,
+    /// Those of the old and the new name.
+    histories: [History; 2],
+}
+
+/// Returns `None` if the project is not deployed. Fails if anything would be lost or refused.
+pub(crate) async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Rename<'a>>> {
+    let (old, new) = (request.old, request.new);
+    check_names(cx, old, new).await?;
+
+    let mut facts = Facts::default();
+    (facts.old.name, facts.new.name) = (old.to_owned(), new.to_owned());
+    let surveys = Box::pin(read(cx, &mut facts)).await?;
+    if facts.old.lasting().next().is_none() {
+        return Ok(None);
+    }
+    for survey in &surveys {
+        survey.check(Action::Rename)?;
     }
 
-    pub(crate) async fn rename(&self, facts: &mut Facts) -> Result {
-        let images = self.copy_project_files(facts).await?;
-        if !facts.is_copied() {
-            self.claim(facts).await?;
-            self.stop(&facts.old, &facts.new.name).await?;
-            read(self.api, facts).await?;
-            self.copy(facts).await?;
-            read(self.api, facts).await?;
-        }
+    let lines = if request.is_undo {
+        stages::plan_undo(&facts)?
+    } else {
+        Box::pin(describe(cx, &request, &mut facts)).await?
+    };
 
-        let names = Names {
-            images,
-            ..facts.names()
-        };
-        for old in facts.old.lasting() {
-            let spec = complete(&held::release(&old.spec), facts, &names);
-            if let Some(new) = facts.new.existing.service(&spec.name)
-                && Hold::of(&new.spec).is_some_and(|hold| hold.phase == Phase::Copying)
-            {
-                self.update(new, &held::hold(&spec, &facts.old.name, Phase::Copied))
-                    .await?;
-            }
-        }
-        self.start(&facts.new.name).await
-    }
+    // The copy has the specs of its source. Only a start of held services can meet a newcomer.
+    let (stage, started, stopped) = if request.is_undo {
+        (Stage::StartOld, &surveys[0], new)
+    } else {
+        (Stage::StartNew, &surveys[1], old)
+    };
+    let mut view = View::of(started, &stage.plan(&facts, &Map::new())?);
+    let mut remaining = started.all_services.clone();
+    remaining.retain(|service| stack_of(&service.spec.labels) != Some(stopped));
+    view.all_services = &remaining;
+    let mut hazards = hazards::of(cx, &started.stack(), view).await?;
+    hazards.retain(|hazard| hazard.is_certain);
 
-    pub(crate) async fn undo(&self, facts: &Facts) -> Result {
-        self.stop(&facts.new, &facts.old.name).await?;
-        self.start(&facts.old.name).await
-    }
+    Ok(Some(Rename {
+        lines,
+        hazards,
+        request,
+        facts,
+        histories: surveys.map(|survey| survey.history),
+    }))
+}
 
-    /// Returns the new ID of each files image. This changes nothing that a service uses.
-    async fn copy_project_files(&self, facts: &Facts) -> Result<Map> {
-        let specs: Vec<_> = facts
-            .old
-            .lasting()
-            .map(|old| held::release(&old.spec))
-            .collect();
-        let mut images = Map::new();
-        for mount in specs.iter().flat_map(mounts) {
-            let labels = mount.volume_options.clone().unwrap_or_default().labels;
-            let Some(id) = project_files::image_in(&labels).filter(|id| !images.contains_key(*id))
-            else {
-                continue;
-            };
+pub(crate) async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result {
+    let Rename {
+        request,
+        mut facts,
+        histories,
+        hazards,
+        ..
+    } = rename;
+    consent.check(&hazards)?;
 
-            let is_seed = !is_shipped(mount) && Update::of(&labels).is_none();
-            match self
-                .api
-                .store_project_files(&facts.new.name, "")
-                .query("copy", id)
-                .await
-            {
-                // The initial content of a filled volume is no longer needed.
-                Err(error) if error.is_not_found() && is_seed => {}
-                Err(error) if error.is_not_found() => {
-                    return Err(CliError::message(format!(
-                        "this manager lacks the files for {}: use another manager, or run shoal deploy first",
-                        mount.target
-                    )));
-                }
-                copied => images.extend([(id.to_owned(), copied?.id)]),
-            }
-        }
-        Ok(images)
-    }
-
-    /// Creates the new services, whose IDs are part of the names of anonymous volumes.
-    async fn claim(&self, facts: &Facts) -> Result {
+    let [old, mut new] = [request.old, request.new]
+        .map(|name| adopt::lease_spec(name, Action::Rename, "project rename"));
+    // The cluster takes aliases from the start of a lease.
+    if !request.is_undo && !facts.is_copied() {
         let names = facts.names();
-        for old in facts.old.lasting() {
-            let mut spec = ServiceSpec {
-                name: names.service(&old.spec).name,
-                labels: [(NAMESPACE.to_owned(), names.stack.clone())].into(),
-                mode: old.spec.mode.clone(),
-                ..ServiceSpec::default()
-            };
-            old.spec.image().clone_into(&mut spec.container_mut().image);
-
-            if facts.new.existing.service(&spec.name).is_none() {
-                self.api
-                    .create_service(&held::hold(&spec, &facts.old.name, Phase::Copying), None)
-                    .await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Holds the services in favour of the project `other`, and waits until no task can write.
-    async fn stop(&self, side: &Side, other: &str) -> Result {
-        output::line(format!("Stopping {}", side.name))?;
-        let specs = side.lasting().map(|service| service.spec.clone());
-        for spec in in_order(specs).rev() {
-            if let Some(service) = side.existing.service(&spec.name) {
-                let phase = match Hold::of(&spec).map(|hold| hold.phase) {
-                    Some(Phase::Copying | Phase::Cancelled) => Phase::Cancelled,
-                    _ => Phase::Replaced,
-                };
-                self.update(service, &held::hold(&spec, other, phase))
-                    .await?;
-            }
-        }
-
-        let wait = Wait::within(&Terminal, STOP_TIMEOUT);
-        until_ended(self.api, wait, &side.name, DownNodes::Awaited, &|_| true)
-            .await
-            .map(drop)
-    }
-
-    async fn copy(&self, facts: &Facts) -> Result {
-        let (api, names, existing) = (self.api, facts.names(), &facts.old.existing);
-        for network in missing_networks(facts, &names) {
-            api.create_network(&network).await?;
-        }
-        let update = api.update_variables(&names.stack, &VariableUpdate::default());
-        update.query("copy", &facts.old.name).await?;
-
-        for (kind, files) in DataKind::ALL
-            .into_iter()
-            .zip([&existing.secrets, &existing.configs])
-        {
-            for file in files {
-                let name = names.files.get(&file.spec.name);
-                if let Some(name) =
-                    name.filter(|name| facts.new.existing.data(kind, name).is_none())
-                {
-                    let mut spec = file.spec.clone();
-                    spec.name.clone_from(name);
-                    names.relabel(&mut spec.labels);
-                    api.create_data_object(kind, &spec)
-                        .query("copy", &file.id)
-                        .await?;
-                }
-            }
-        }
-
-        for (from, to) in facts.copies(&names) {
-            let name = &from.name;
-            let to = to.ok_or_else(|| {
-                CliError::message(format!("the new service of volume {name} was removed"))
-            })?;
-            if !facts.has_volume(&to) {
-                output::line(format!("Copying volume {name}"))?;
-                volumes::copy(api, from, &to, &names.stack).await?;
-            }
-        }
-        self.copy_aliases(facts, &names).await
-    }
-
-    /// The cluster takes aliases from the start of a deployment.
-    async fn copy_aliases(&self, facts: &Facts, names: &Names) -> Result {
-        if facts.aliases.is_empty() {
-            return Ok(());
-        }
-
-        let data = facts
+        new.details.get_or_insert_default().data = facts
             .aliases
             .iter()
             .map(|entry| names.alias(entry))
             .collect();
-        let spec = LeaseSpec {
-            name: names.stack.clone(),
-            details: Some(DeploymentDetails {
-                data,
-                ..DeploymentDetails::default()
-            }),
-            ..LeaseSpec::default()
-        };
-        let lease = self.api.create_lease(&spec).await?;
-        self.api
-            .release_lease(&lease.id, &LeaseRelease::default())
-            .await?;
-        Ok(())
     }
 
-    /// Releases the held services, waits for them, and records them as a deployment.
-    async fn start(&self, stack: &str) -> Result {
-        output::line(format!("Starting {stack}"))?;
-        let filters = Stack(stack).filters();
-        let services = self.api.services(&filters, false).await?;
-        for spec in in_order(services.iter().map(|service| held::release(&service.spec))) {
-            let current = self.api.service(&spec.name, false).await?;
-            self.update(&current, &held::release(&current.spec)).await?;
-        }
-
-        adopt::finish(&self.session.for_stack(stack), stack, "project rename").await?;
-        held::check(stack, &self.api.services(&filters, false).await?)
-    }
-
-    async fn update(&self, service: &Service, spec: &ServiceSpec) -> Result {
-        if service.spec != *spec {
-            let auth = lookup::registry_auth(self.session, spec, self.with_registry_auth)?;
-            self.api
-                .replace_service(service, spec)
-                .registry_auth(auth.as_deref())
-                .await?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns the new spec with the IDs of the copied objects.
-fn complete(old: &ServiceSpec, facts: &Facts, names: &Names) -> ServiceSpec {
-    let new = &facts.new;
-    let variable = |name: &str| {
-        new.variables
-            .iter()
-            .find(|v| v.secret_name == name)
-            .map(|v| v.id.clone())
+    let advice = if request.is_undo {
+        "Run the command again to continue".to_owned()
+    } else {
+        format!(
+            "Run the command again to continue, or add --undo to return to {}",
+            request.old
+        )
     };
-    let mut spec = Submission::new(None, names.service(old)).bind(|kind, name| {
-        variable(name).or_else(|| Some(new.existing.data(kind, name)?.id.clone()))
-    });
+    let specs = histories.iter().zip([old, new]).collect();
+    with_leases(cx, specs, &advice, async |leases| {
+        for side in [&facts.old, &facts.new] {
+            check_unchanged(
+                &side.existing.services,
+                &snapshot(cx, &Stack(&side.name)).await?.services,
+            )?;
+        }
+        let result = perform(cx, &request, &mut facts, &leases[0], &leases[1]).await;
+        result.map_err(|error| error.wrap("", format!("\n{advice}")))
+    })
+    .await
+}
 
-    let mut uses = Uses::of(&spec);
-    for (name, id) in uses.applied.iter_mut().filter(|(_, id)| !id.is_empty()) {
-        let copy = find(&new.variables, "", name);
-        *id = copy.map(|copy| copy.id.clone()).unwrap_or_default();
+async fn perform(
+    cx: &Context,
+    request: &Request<'_>,
+    facts: &mut Facts,
+    old: &Lease,
+    new: &Lease,
+) -> Result {
+    let mut images = Map::new();
+    if !request.is_undo {
+        images = copy_project_files(cx, facts).await?;
+        if !facts.aliases.is_empty()
+            && let Some(lease) = adopt::deployment_lease(new).await?
+        {
+            lease.release(LeaseRelease::default()).await;
+        }
     }
-    uses.store(&mut spec);
-    pre_start::keep_success(old, &mut spec, &new.existing.networks);
-    spec
+
+    for stage in Stage::remaining(facts, request.is_undo) {
+        let lease = if stage.changes_old() { old } else { new };
+        match stage {
+            Stage::StopOld | Stage::StopNew => cx.line(format!("Stopping {}", lease.spec.name))?,
+            Stage::StartOld | Stage::StartNew => {
+                cx.line(format!("Starting {}", lease.spec.name))?
+            }
+            Stage::Claim | Stage::Copy | Stage::Complete => {}
+        }
+        adopt::execute(
+            lease,
+            &stage.plan(facts, &images)?,
+            request.with_registry_auth,
+        )
+        .await?;
+        retry(cx, async |_| read(cx, facts).await).await?;
+    }
+    Box::pin(adopt::finish(if request.is_undo { old } else { new })).await
 }
 
-pub(crate) fn missing_networks(facts: &Facts, names: &Names) -> Vec<NetworkCreate> {
-    let all = &facts.new.existing.networks;
-    let wanted = all.iter().filter_map(|network| names.network(network));
-    wanted
-        .filter(|new| all.iter().all(|network| network.name != new.name))
-        .collect()
+async fn check_names(api: &Client, old: &str, new: &str) -> Result {
+    check_new_name(new)?;
+    if old.eq_ignore_ascii_case(new) {
+        return Err(CliError::message(format!(
+            "the project is already called {old}: pass its former name with --project-name"
+        )));
+    }
+    if !api.whoami().await?.stack.is_empty() {
+        return Err(CliError::message(
+            "a rename needs an administrator, not a stack's token",
+        ));
+    }
+    for name in [old, new] {
+        if expiry::is_fork(api, name).await {
+            return Err(CliError::message(format!(
+                "{name} is a fork, which cannot take part in a rename: remove it, or use another name"
+            )));
+        }
+    }
+
+    for name in [old, new] {
+        if let Some(source) = followed_source(api, name).await? {
+            return Err(CliError::message(format!(
+                "{name} follows {source}: run shoal project -p {name} unfollow first, and follow again after the rename"
+            )));
+        }
+    }
+
+    Ok(())
 }
 
-/// Puts each service behind those that its routes need.
-pub(crate) fn in_order(
-    specs: impl Iterator<Item = ServiceSpec>,
-) -> impl DoubleEndedIterator<Item = ServiceSpec> {
-    let desired = specs.map(|spec| DesiredService {
-        spec,
-        ..DesiredService::default()
-    });
-    let mut services = desired.collect();
-    route_order::apply(&mut services, &[]);
-    services.into_iter().map(|service| service.spec)
+/// Reads the cluster's part of the facts, and returns the surveys of the old and the new name.
+async fn read(cx: &Context, facts: &mut Facts) -> Result<[Survey; 2]> {
+    let (old, new, volumes) = tokio::join!(
+        Survey::read(cx, &facts.old.name, false),
+        Survey::read(cx, &facts.new.name, false),
+        cx.swarm_volumes(&Filters::default()),
+    );
+    let surveys = [old?, new?];
+    facts.refresh(&surveys, volumes?);
+    Ok(surveys)
+}
+
+/// Returns the plan's lines. Fails if anything would be lost or refused.
+async fn describe(cx: &Context, request: &Request<'_>, facts: &mut Facts) -> Result<Vec<String>> {
+    // Only the files tell a fixed name from one that has the project's prefix.
+    let stored = facts.old.variables.clone();
+    for side in [&mut facts.old, &mut facts.new] {
+        let loaded = (request.load)(&side.name, stored.clone())?;
+        loaded.report.check()?;
+        side.files = loaded.project;
+    }
+
+    let names = facts.names();
+    let mut obstacles = facts.obstacles(&names);
+    if obstacles.is_empty() && !facts.is_copied() {
+        obstacles.extend(ask_cluster(cx, facts).await?);
+    }
+    if obstacles.is_empty() {
+        return Ok(facts.lines(&names));
+    }
+    Err(CliError::message(format!(
+        "cannot rename {}:\n  {}\nNothing was changed.",
+        request.old,
+        Vec::from_iter(obstacles).join("\n  ")
+    )))
+}
+
+/// Returns the obstacles that only the cluster knows.
+async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
+    let (old, names) = (&facts.old, facts.names());
+    let specs = old
+        .lasting()
+        .map(|service| names.service(&held::release(&service.spec)));
+    let services = stages::in_order(specs).map(|spec| DeployedService { id: None, spec });
+    let replaced = old
+        .existing
+        .services
+        .iter()
+        .chain(&facts.new.existing.services);
+    let request = DeploymentCheck {
+        remove: replaced.map(|service| service.id.clone()).collect(),
+        networks: stages::missing_networks(facts, &names),
+        services: services.collect(),
+        ..DeploymentCheck::default()
+    };
+
+    let verdict = api.check_deployment(&request).await?;
+    if !verdict.supports_changes {
+        return Ok(vec![
+            "a node runs an older release: upgrade all nodes".to_owned(),
+        ]);
+    }
+    let mut found: Vec<_> = verdict
+        .problems
+        .into_iter()
+        .map(|problem| format!("{}: {}", problem.name, problem.message))
+        .collect();
+
+    // The lease of a killed rename must not keep it from continuing.
+    let lease = api.deployments(&old.name).await?.lease;
+    if lease.is_some_and(|lease| lease.action.is_empty() || lease.is_partial) {
+        found.push("a deployment has not finished: wait for it, or run shoal deploy".to_owned());
+    }
+    for name in [&old.name, &facts.new.name] {
+        let note = expiry::note(api, name).await;
+        found.extend(note.map(|note| format!("{note}: deploy it with --expires never first")));
+    }
+    if api
+        .routes(&Filters::default())
+        .await?
+        .iter()
+        .any(|route| route.maintenance && route.stack == old.name)
+    {
+        found.push("the maintenance page would disappear: turn it off first".to_owned());
+    }
+
+    let tasks = api.tasks(&Stack(&old.name).filters()).await?;
+    for node in api.nodes(&Filters::default()).await? {
+        if node.status.state != NodeState::Ready
+            && tasks
+                .iter()
+                .any(|task| task.node_id == node.id && !task.status.state.is_terminal())
+        {
+            found.push(format!(
+                "{} is down, and its tasks may still write: start or remove it",
+                node.name()
+            ));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the new ID of each files image. This changes nothing that a service uses.
+async fn copy_project_files(cx: &Context, facts: &Facts) -> Result<Map> {
+    let specs: Vec<_> = facts
+        .old
+        .lasting()
+        .map(|old| held::release(&old.spec))
+        .collect();
+    let mut images = Map::new();
+    for mount in specs.iter().flat_map(mounts) {
+        let labels = mount.volume_options.clone().unwrap_or_default().labels;
+        let Some(id) = project_files::image_in(&labels).filter(|id| !images.contains_key(*id))
+        else {
+            continue;
+        };
+
+        let is_seed = !is_shipped(mount) && Update::of(&labels).is_none();
+        match cx
+            .store_project_files(&facts.new.name, "")
+            .query("copy", id)
+            .await
+        {
+            // The initial content of a filled volume is no longer needed.
+            Err(error) if error.is_not_found() && is_seed => {}
+            Err(error) if error.is_not_found() => {
+                return Err(CliError::message(format!(
+                    "this manager lacks the files for {}: use another manager, or run shoal deploy first",
+                    mount.target
+                )));
+            }
+            copied => images.extend([(id.to_owned(), copied?.id)]),
+        }
+    }
+    Ok(images)
 }

@@ -4,98 +4,124 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
-use shoal_api_types::{
-    client::Client,
-    wire::{ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus, RestorePoint},
+use shoal_api_types::wire::{
+    ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus, ServiceSpec,
 };
+use shoal_types::object::project::Action;
 
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            event::{Fraction, ProgressLines},
-            held,
-            stack::Stack,
-        },
-        run::{ready, wait::Wait},
-        text::{human, printable},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        event::{Channel, Fraction, ProgressLines},
+        hazard::{Hazard, Kind},
+        step::{Plan, Step, Submission},
+        survey::Survey,
     },
-    opts::consent::Consent,
-    output::{self, Terminal, progress::Board},
-    time::zone::display_zone,
+    plan::{hazards::view::View, safety::Safety},
+    run::{context::Context, hazards, ready, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
 pub(crate) const DEFAULT_TIMEOUT: u32 = 300;
 
-#[derive(Clone, Copy)]
-pub(crate) struct Options {
-    pub(crate) consent: Consent,
-    pub(crate) quiet: bool,
-    pub(crate) timeout: u32,
+pub(crate) struct Restore {
+    /// It has an ID if the restore is already running.
+    pub(crate) plan: ProjectRestorePlan,
+    pub(crate) hazards: Vec<Hazard>,
+    name: String,
+    request: ProjectRestoreRequest,
 }
 
-/// Fails unless the data is in place and the services run.
-pub(crate) async fn restore(
-    api: &Client,
-    stack: &Stack<'_>,
-    request: ProjectRestoreRequest,
-    options: Options,
-) -> Result {
-    let name = stack.0;
-    held::check(name, &api.services(&stack.filters(), false).await?)?;
-    let mut plan = api
+pub(crate) async fn plan(
+    cx: &Context,
+    name: &str,
+    mut request: ProjectRestoreRequest,
+) -> Result<Restore> {
+    let survey = Box::pin(Survey::read(cx, name, false)).await?;
+    // A newer leader checks this itself, and lets a repeated request watch a running restore.
+    if survey.history.activity.is_none() {
+        survey.check(Action::Restore)?;
+    }
+
+    request.user = cx.caller.user();
+    let plan = cx
         .restore_project(name, &request, true)
         .await
         .map_err(explained)?;
+    let change = equivalent_plan(&survey, &plan.specs);
+    let mut hazards = hazards::of(cx, &survey.stack(), View::of(&survey, &change)).await?;
+    // The data returns together with the mounts, images and secrets that belong to it.
+    hazards.retain(|hazard| match hazard.kind {
+        Kind::Writers | Kind::Expose => true,
+        Kind::Upgrade | Kind::Downgrade => !plan.point.is_complete,
+        _ => false,
+    });
 
+    Ok(Restore {
+        plan,
+        hazards,
+        name: name.to_owned(),
+        request,
+    })
+}
+
+/// Returns the steps that would install `specs`. An older leader reports none.
+fn equivalent_plan(survey: &Survey, specs: &[ServiceSpec]) -> Plan {
+    let mut plan = Plan::default();
+    let removed = survey
+        .existing
+        .services
+        .iter()
+        .filter(|old| !specs.is_empty() && specs.iter().all(|new| new.name != old.spec.name));
+    plan.remove(removed.collect(), false);
+
+    let submissions = specs
+        .iter()
+        .map(|new| Submission::new(survey.existing.service(&new.name), new.clone()));
+    plan.steps
+        .extend(submissions.map(Box::new).map(Step::Submit));
+    plan
+}
+
+/// Fails unless the data is in place, and the services run within `timeout`.
+pub(crate) async fn apply(
+    cx: &Context,
+    restore: Restore,
+    consent: &Safety,
+    timeout: Duration,
+    quiet: bool,
+) -> Result {
+    let (name, mut plan) = (&restore.name, restore.plan);
     if plan.id.is_empty() {
-        output::line(printable::lines(&describe(
-            &plan,
-            &format!("{name} on {}", api.endpoint()),
-        )))?;
-        if !options.consent.applies("Nothing was restored")? {
-            return Ok(());
-        }
-
+        consent.check(&restore.hazards)?;
         // A newer point may have appeared while the user was reading.
         let confirmed = ProjectRestoreRequest {
             point: plan.point.id,
-            partial: request.partial,
-            user: request.user,
+            partial: restore.request.partial,
+            user: restore.request.user,
             ..ProjectRestoreRequest::default()
         };
-        plan = api.restore_project(name, &confirmed, false).await?;
-    } else {
-        output::line(format!(
-            "{name} is already being restored to point {}",
-            plan.point.id
-        ))?;
-        if options.consent.preview.plan {
-            return Ok(());
-        }
+        plan = cx.restore_project(name, &confirmed, false).await?;
     }
 
-    let mut board = Board::on_stderr(options.quiet);
-    let status = wait(api, name, &plan.id, &mut board).await?;
+    let mut board = cx.board(Channel::Notes, quiet);
+    let status = wait(cx, name, &plan.id, &mut *board).await?;
     check(name, &status)?;
     if !status.undo.is_empty() && status.undo != status.point {
-        output::line(format!(
+        cx.line(format!(
             "The replaced state is kept for 30 days as point {}. To return to it: shoal project -p {name} restore --undo",
             status.undo
         ))?;
     }
 
-    let timeout = Duration::from_secs(options.timeout.into());
-    let problems = ready::until_running(api, &plan.services, false, timeout, &mut board).await?;
+    let problems = ready::until_running(cx, &plan.services, false, timeout, &mut *board).await?;
     if !problems.is_empty() {
         return Err(CliError::message(format!(
             "{name} was restored, but it is not ready:\n  {}",
             problems.join("\n  ")
         )));
     }
-    output::line(format!("Restored {name} to {}", local_time(&plan.point)))
+    Ok(())
 }
 
 /// Explains the error of a manager that lacks the routes.
@@ -108,36 +134,15 @@ pub(crate) fn explained(error: shoal_api_types::client::ClientError) -> CliError
     error.into()
 }
 
-pub(crate) fn local_time(point: &RestorePoint) -> String {
-    let time = point.shown_time().to_zoned(display_zone());
-    time.strftime("%F %T %:z").to_string()
-}
-
-fn describe(plan: &ProjectRestorePlan, place: &str) -> String {
-    let point = &plan.point;
-    let age = human::ago(point.time.to_jiff(), Timestamp::now()).to_lowercase();
-    let deployment = point
-        .deployment
-        .map(|number| format!(", with deployment {number}"))
-        .unwrap_or_default();
-
-    format!(
-        "Plan for {place}:\n  Return to point {} from {} ({age}){deployment}\n  {}\n",
-        point.id,
-        local_time(point),
-        plan.changes.join("\n  ")
-    )
-}
-
 /// Returns the status of the restore `id` when it has ended.
 async fn wait(
-    api: &Client,
+    cx: &Context,
     name: &str,
     id: &str,
     board: &mut dyn ProgressLines,
 ) -> Result<ProjectRestoreStatus> {
-    Wait::unlimited(&Terminal).until(async |_| {
-        let status = api.project_restore_status(name).await?;
+    Wait::unlimited(cx).until(async |_| {
+        let status = cx.project_restore_status(name).await?;
         if status.id != id {
             return Err(CliError::message(format!(
                 "the result is unknown, because another restore of {name} has started"

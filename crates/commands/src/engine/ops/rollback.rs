@@ -1,131 +1,72 @@
-//! Prepares a rollback, for `shoal deploy --rollback` and for the web page.
-//!
-//! The page also runs in daemons, so this code uses only the API, and no file or variable.
+//! Plans a rollback. The web page calls this in daemons, so it reads no file or variable.
 
 use shoal_api_types::{
     client::{Client, DataKind},
     wire::ServiceSpec,
 };
+use shoal_types::object::project::Action;
 
 use crate::engine::{
     error::{CliError, Result},
-    model::{
-        existing::Snapshot,
-        hazard::Hazard,
-        history::{History, Record},
-        journal::Origin,
-        stack::Stack,
-        step::Plan,
-    },
-    plan::{hazards::view::View, rollback, safety::Safety, summary::Summary, variables::kept},
-    run::{
-        groups, hazards,
-        submit::Submitter,
-        survey::{self, Manager},
-        transaction::Transaction,
-        variables,
-    },
-    translate::{renames, variables::checks},
+    model::{held, options::Options, stack::Stack, survey::Survey},
+    plan::{adjust, hazards::view::View, proposal::Proposal, rollback, variables::kept},
+    run::{context::Context, groups, hazards, survey::Manager},
+    translate::variables::checks::rollback_notes,
 };
 
-pub(crate) struct Restore {
-    pub(crate) record: Record,
-    pub(crate) plan: Plan,
-    pub(crate) now: Snapshot,
-    pub(crate) hazards: Vec<Hazard>,
-    history: History,
-    names: Vec<String>,
-}
+/// Plans the return to the deployment `number`, or to the one before the running one.
+pub(crate) async fn plan(
+    cx: &Context,
+    name: &str,
+    number: Option<u64>,
+    keeps_variables: bool,
+    options: Options,
+) -> Result<Proposal> {
+    let (manager, survey) =
+        tokio::join!(Manager::read(cx), Box::pin(Survey::read(cx, name, false)));
+    let (can_inherit, survey) = (manager?.features.supports_changes, survey?);
+    survey.check(Action::Deploy)?;
+    let (stack, now, history) = (&Stack(name), survey.snapshot(), &survey.history);
+    let mut record = history.target(number, &now.services)?.clone();
 
-impl Restore {
-    /// Plans the return to the deployment `number`, or to the one before the running one.
-    pub(crate) async fn plan(
-        api: &Client,
-        stack: &Stack<'_>,
-        number: Option<u64>,
-        keeps_variables: bool,
-    ) -> Result<Self> {
-        let (manager, now) = tokio::join!(Manager::read(api), survey::snapshot(api, stack));
-        let (can_inherit, now) = (manager?.features.supports_changes, now?);
-        let (history, stored) =
-            tokio::try_join!(History::read(api, stack), variables::read(api, stack.0))?;
-        let stored = stored.unwrap_or_default();
-        let mut record = history.target(number, &now.services)?.clone();
-
-        let mut notes = Vec::new();
-        for spec in &mut record.services {
-            notes.extend(replace_removed_files(api, spec).await?);
-        }
-        if keeps_variables {
-            kept::apply(&mut record.services, &now.services, stack, &stored)?;
-        }
-
-        let (mut plan, names) = rollback::plan(&record, &history, &now, can_inherit)?;
-        notes.extend(checks::rollback_notes(&plan, stack, &stored).filter(|_| !keeps_variables));
-        plan.notes.extend(notes);
-        let forecast = groups::check_rollback(api, &mut plan).await?;
-
-        let mut view = View::new(&now.services, &plan, &history);
-        (view.variables, view.empty_volumes, view.stranded) =
-            (&stored, &forecast.empty_volumes, &forecast.stranded);
-        let mut hazards = Box::pin(hazards::hazards(api, stack, view)).await?;
-        // Only the names in a Compose file can stand for other volumes.
-        for hazard in &mut hazards {
-            hazard.carry = None;
-        }
-
-        Ok(Self {
-            record,
-            plan,
-            now,
-            hazards,
-            history,
-            names,
-        })
+    let mut notes = Vec::new();
+    for spec in &mut record.services {
+        // The restore of a stopped project records its held specs.
+        *spec = held::release(spec);
+        notes.extend(replace_removed_files(cx, spec).await?);
+    }
+    if keeps_variables {
+        kept::apply(&mut record.services, &now.services, stack, survey.stored())?;
     }
 
-    pub(crate) fn summary(&self, is_verbose: bool) -> Summary<'_> {
-        Summary {
-            plan: &self.plan,
-            hazards: &self.hazards,
-            storage: &self.history.storage,
-            networks: &[],
-            is_verbose,
-        }
+    let (mut plan, names) = rollback::plan(&record, history, &now, can_inherit)?;
+    adjust::resume(&mut plan, &survey);
+    notes.extend(rollback_notes(&plan, stack, survey.stored()).filter(|_| !keeps_variables));
+    plan.notes.extend(notes);
+    let forecast = groups::check_rollback(cx, &mut plan).await?;
+
+    let mut view = View::of(&survey, &plan);
+    (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
+    let mut hazards = hazards::of(cx, stack, view).await?;
+    // Only the names in a Compose file can stand for other volumes.
+    for hazard in &mut hazards {
+        hazard.carry = None;
     }
 
-    pub(crate) fn transaction<'a>(
-        &'a self,
-        submitter: Submitter<'a>,
-        stack: &'a Stack<'a>,
-        mut origin: Origin<'a>,
-        safety: &Safety,
-        quiet: bool,
-    ) -> Transaction<'a> {
-        origin.data = safety.entries(&self.hazards, &self.history.storage);
-        origin
-            .data
-            .extend(renames::handovers(&self.plan, &self.history.storage));
-        Transaction {
-            submitter,
-            stack,
-            plan: &self.plan,
-            planned: &self.now.services,
-            history: &self.history,
-            restored: Some(&self.record),
-            names: self.names.clone(),
-            origin,
-            quiet,
-        }
-    }
+    Ok(Proposal {
+        survey,
+        plan,
+        hazards,
+        names,
+        restored: Some(record),
+        options,
+        ..Proposal::default()
+    })
 }
 
 /// Points `spec` to the current content of each secret and config whose recorded content is gone,
 /// and returns a plan line for it. Records of release 0.3.0 do not keep their content.
-pub(crate) async fn replace_removed_files(
-    api: &Client,
-    spec: &mut ServiceSpec,
-) -> Result<Vec<String>> {
+async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     let container = spec.container_mut();
     let lists = [&mut container.secrets, &mut container.configs];

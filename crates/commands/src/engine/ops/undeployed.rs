@@ -3,36 +3,32 @@
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DeploymentCheck, ServiceSpec};
 use shoal_compose::Sources;
+use shoal_types::object::project::Action;
 
 use super::deploy::Start;
-use crate::{
-    deploy::submitter,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            existing::Existing,
-            spec,
-            stack::Stack,
-            step::{Content, Step, Submission},
-        },
-        plan::steps::{self, Mode},
-        run::{prepare, rollout::Rollout},
-        translate::{migrated, project::Options},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        existing::Existing,
+        options::Options,
+        spec,
+        stack::Stack,
+        step::{Content, Step, Submission},
     },
-    output,
-    session::Session,
+    plan::steps::{self, Mode},
+    run::{context::Context, prepare, rollout::Rollout, submit::Submitter},
 };
 
 /// Builds the image of `service`, creates the objects that it lacks, and returns its spec.
 /// Returns `None` unless the project's files have the service in a profile.
 pub(crate) async fn prepare(
-    session: &Session,
+    cx: &Context,
     stack: Stack<'_>,
     sources: &Sources,
     service: &str,
     with_registry_auth: bool,
 ) -> Result<Option<ServiceSpec>> {
-    let (api, key) = (&session.api, service.replace('.', "-"));
+    let key = service.replace('.', "-");
     let options = Options {
         services: vec![key.clone()],
         with_registry_auth,
@@ -45,7 +41,7 @@ pub(crate) async fn prepare(
     }
 
     // The whole project is translated, because its services share paths and variables.
-    let mut start = Start::read(session, &selected, Some(stack.0), None)
+    let mut start = Start::read(cx, &selected, Some(stack.0), None)
         .boxed_local()
         .await?;
     let found = start.loaded.project.services.0.get_mut(&key);
@@ -55,7 +51,7 @@ pub(crate) async fn prepare(
     found.ports = Default::default();
 
     // An older leader would ignore the spec, and run the command in another service.
-    if !api
+    if !cx
         .check_deployment(&DeploymentCheck::default())
         .await?
         .supports_changes
@@ -66,23 +62,16 @@ pub(crate) async fn prepare(
         )));
     }
 
-    let prepared = prepare::run(
-        session,
-        &options,
-        start.loaded,
-        start.survey,
-        start.supports_variables,
-        Stack(stack.0),
-    );
+    let prepared = prepare::run(cx, &options, start.loaded, start.survey, Stack(stack.0));
     let prepared = prepared.boxed_local().await?;
-    let (desired, existing) = (&prepared.deployment.desired, &prepared.existing);
-    migrated::check_finished(&existing.services)?;
+    let (desired, existing) = (&prepared.desired, &prepared.survey.existing);
+    prepared.survey.check(Action::Deploy)?;
 
     let name = stack.scope(&key);
     let Some(own) = desired.services.iter().find(|new| new.spec.name == name) else {
         return Ok(None);
     };
-    let (mut spec, submitter) = (own.unresolved(), submitter(session, &options));
+    let (mut spec, submitter) = (own.unresolved(), Submitter::new(cx, &options));
     submitter.pin(None, &mut spec).await?;
 
     let mut plan = steps::plan(desired, existing, Mode::Project, false);
@@ -90,7 +79,7 @@ pub(crate) async fn prepare(
     let mut rollout = Rollout::new(submitter, &stack, true);
     plan.execute(&mut rollout).await?;
 
-    output::note(format!(
+    cx.note(format!(
         "{service} is not deployed, so it runs as the local files describe it"
     ));
     rollout.bind(&Submission::new(None, spec)).await.map(Some)

@@ -1,150 +1,106 @@
 //! Changes stored variables, and updates the services that use them as one deployment.
 
-use shoal_api_types::wire::{Variable, VariableUpdate};
+use shoal_api_types::wire::VariableUpdate;
+use shoal_types::object::project::Action;
 
-use crate::{
-    engine::{
-        error::Result,
-        model::{history::History, journal::Origin, stack::Stack, step::Step, variables::Update},
-        plan::{
-            hazards::{self, view::View},
-            safety::Safety,
-            summary::Summary,
-            variables::change::{Current, cause, effective},
-        },
-        run::{submit::Submitter, survey, transaction::Transaction},
+use crate::engine::{
+    error::Result,
+    model::{journal::Origin, options::Options, step::Step, survey::Survey, variables::Update},
+    plan::{
+        hazards::view::View,
+        proposal::Proposal,
+        variables::change::{Current, cause, effective},
     },
-    opts::consent,
-    output,
-    session::Session,
+    run::{context::Context, hazards},
 };
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct Flags {
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
-    #[command(flatten)]
-    safety: Safety,
-    #[command(flatten)]
-    confirmation: consent::Confirmation,
-    /// Update no service until the next deployment
-    #[arg(long)]
-    pub(crate) stage: bool,
-}
-
-impl Current {
-    pub(crate) async fn read(session: &Session, stack: &Stack<'_>) -> Result<Self> {
-        let api = &session.api;
-        let (now, history) =
-            tokio::try_join!(survey::snapshot(api, stack), History::read(api, stack))?;
-        Ok(Self { now, history })
+/// Plans to store `apply`. With `is_staged`, the services get it from their next deployment.
+///
+/// Returns `None` if no service is affected, and the values have been stored at once.
+pub(crate) async fn plan(
+    cx: &Context,
+    survey: Survey,
+    apply: VariableUpdate,
+    is_staged: bool,
+    options: Options,
+) -> Result<Option<Proposal>> {
+    let (stack, before) = (&survey.stack(), survey.stored());
+    let current = Current {
+        now: survey.snapshot(),
+        history: survey.history.clone(),
+    };
+    let is_stopped = !survey.existing.stopped.is_empty();
+    if !(is_staged && is_stopped) {
+        survey.check(Action::Variables)?;
     }
 
-    /// Stores `apply`. With `is_staged`, the services get it from their next deployment.
-    pub(crate) async fn change(
-        &self,
-        session: &Session,
-        stack: &Stack<'_>,
-        before: &[Variable],
-        apply: VariableUpdate,
-        flags: &Flags,
-    ) -> Result {
-        let (is_staged, quiet, mut safety) = (flags.stage, flags.quiet, flags.safety.clone());
-        let api = &session.api;
-        let mut after = api.check_variables(stack.0, &apply).await?;
-        for new in after
-            .iter_mut()
-            .filter(|new| before.iter().all(|old| old.id != new.id))
-        {
-            new.id.clear();
+    let mut after = cx.check_variables(stack.0, &apply).await?;
+    for new in after
+        .iter_mut()
+        .filter(|new| before.iter().all(|old| old.id != new.id))
+    {
+        new.id.clear();
+    }
+
+    let update = effective(&apply, before, &after);
+    if current.services().is_empty() || is_stopped || current.is_half_deployed() {
+        cx.update_variables(stack.0, &apply).await?;
+        update.lines().iter().try_for_each(|line| cx.line(line))?;
+        if stack.0.ends_with('*') {
+            cx.note(format!(
+                "Each preview that matches {} gets the change with its next deployment",
+                stack.0
+            ));
+            return Ok(None);
         }
 
-        let update = effective(&apply, before, &after);
-        if self.services().is_empty() || self.is_half_deployed() {
-            api.update_variables(stack.0, &apply).await?;
-            update.lines().iter().try_for_each(output::line)?;
-            if stack.0.ends_with('*') {
-                output::note(format!(
-                    "Each preview that matches {} gets the change with its next deployment",
-                    stack.0
-                ));
-                return Ok(());
-            }
-
-            let state = if self.services().is_empty() {
-                "is not deployed"
-            } else {
-                "has an unfinished deployment"
-            };
-            output::note(format!(
+        let state = if current.services().is_empty() {
+            "is not deployed"
+        } else if is_stopped {
+            "is stopped"
+        } else {
+            "has an unfinished deployment"
+        };
+        cx.note(format!(
                 "{} {state}, so no service was updated. The next shoal deploy uses the stored variables",
                 stack.0
             ));
-            return Ok(());
-        }
-
-        let (mut plan, names) =
-            self.plan(stack, if is_staged { &[] } else { &apply.changes }, &after)?;
-        plan.notes
-            .extend(is_staged.then(|| "The services change with the next shoal deploy".to_owned()));
-        if update.apply.changes.is_empty() && plan.steps.is_empty() {
-            // An administrator approves a token's value by repeating it.
-            api.update_variables(stack.0, &apply).await?;
-            plan.notes.iter().for_each(output::note);
-            return output::line(format!("No changes to {}", stack.0));
-        }
-
-        let mut origin = Origin::caused_by(cause(&apply));
-        plan.steps.insert(
-            0,
-            Step::Variables(Box::new(Update {
-                apply,
-                undo: update.undo,
-            })),
-        );
-        let notes = std::mem::take(&mut plan.notes);
-        let mut view = View::new(self.services(), &plan, &self.history);
-        (view.variables, view.changes) = (&after, &update.apply.changes);
-        let hazards = hazards::find(&view);
-        let summary = Summary {
-            plan: &plan,
-            hazards: &hazards,
-            storage: &self.history.storage,
-            networks: &[],
-            is_verbose: false,
-        };
-        output::line(format!(
-            "Plan for {} on {}:\n  {}\n",
-            stack.0,
-            api.endpoint(),
-            summary.lines().join("\n  ")
-        ))?;
-        notes.iter().for_each(output::note);
-
-        safety.check(&hazards)?;
-        if !flags.confirmation.yes {
-            safety.ask(&hazards)?;
-        }
-        origin.data = safety.entries(&hazards, &self.history.storage);
-
-        let transaction = Transaction {
-            submitter: Submitter {
-                session,
-                api,
-                resolve_image: "never",
-                with_registry_auth: false,
-                confined: "",
-            },
-            stack,
-            plan: &plan,
-            planned: self.services(),
-            history: &self.history,
-            restored: None,
-            names,
-            origin,
-            quiet,
-        };
-        Box::pin(transaction.run(None)).await
+        return Ok(None);
     }
+
+    let (mut plan, names) =
+        current.plan(stack, if is_staged { &[] } else { &apply.changes }, &after)?;
+    plan.notes
+        .extend(is_staged.then(|| "The services change with the next shoal deploy".to_owned()));
+    if update.apply.changes.is_empty() && plan.steps.is_empty() {
+        // An administrator approves a token's value by repeating it.
+        cx.update_variables(stack.0, &apply).await?;
+        cx.notes(&plan.notes);
+        return cx.line(format!("No changes to {}", stack.0)).map(|()| None);
+    }
+
+    let origin = Origin::caused_by(cause(&apply));
+    plan.steps.insert(
+        0,
+        Step::Variables(Box::new(Update {
+            apply,
+            undo: update.undo,
+        })),
+    );
+    let remarks = std::mem::take(&mut plan.notes);
+    let mut view = View::of(&survey, &plan);
+    (view.variables, view.changes) = (&after, &update.apply.changes);
+    let hazards = hazards::of(cx, stack, view).await?;
+
+    Ok(Some(Proposal {
+        survey,
+        action: Action::Variables,
+        plan,
+        hazards,
+        names,
+        origin,
+        remarks,
+        options,
+        ..Proposal::default()
+    }))
 }

@@ -75,10 +75,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load},
-        engine::{model::existing::Cluster, plan::steps, translate::one_shot},
-        json::typed,
+    use crate::engine::{
+        model::existing::Cluster,
+        plan::steps,
+        tests::{desired, load, typed},
+        translate::one_shot,
     };
 
     fn seed(command: &str) -> Desired {

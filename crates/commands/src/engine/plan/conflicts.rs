@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{engine::model::desired::DesiredService, json::typed};
+    use crate::engine::{model::desired::DesiredService, tests::typed};
 
     #[test]
     fn a_changed_config_is_an_obstacle_only_for_an_older_leader() {

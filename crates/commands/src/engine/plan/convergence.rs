@@ -255,7 +255,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::engine::tests::typed;
 
     fn view(running: u64, desired: u64) -> Progress {
         Progress {

@@ -4,9 +4,16 @@ use std::path::PathBuf;
 
 use shoal_api_types::wire::{DataEntry, DeploymentCommit, Recipe, Variable};
 use shoal_compose::restore_points::PointScope;
+use shoal_types::object::project::Action;
 
 use super::{
+    adjust, completed, differences,
+    hazards::{self, view::View},
+    migrated,
+    provenance::Provenance,
+    recipe, rehearsal,
     safety::Safety,
+    snapshots,
     steps::{self, Mode},
 };
 use crate::engine::{
@@ -14,14 +21,20 @@ use crate::engine::{
     model::{
         desired::Desired,
         existing::Existing,
-        hazard::Hazard,
+        forecast::Forecast,
+        hazard::{Behind, Hazard},
         history::History,
+        notes::Notes,
+        options::Options,
         places::Storage,
         spec::{self, mounts},
         step::Plan,
+        survey::Survey,
     },
-    translate::{project::Options, route_order},
+    translate::{migration_record, platforms::Architectures, route_order},
 };
+
+const OLD_NODE: &str = "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service";
 
 /// What a release needs to know about the origin of its objects.
 #[derive(Default)]
@@ -40,6 +53,217 @@ pub(crate) struct Source {
     pub(crate) is_live: bool,
     /// The plan's line about the stack's expiry.
     pub(crate) expiry: Option<String>,
+}
+
+/// The inputs of a decision. The images of `desired` are built and pinned.
+#[derive(Default)]
+pub(crate) struct Prepared {
+    pub(crate) survey: Survey,
+    pub(crate) desired: Desired,
+    pub(crate) source: Source,
+    pub(crate) forecast: Forecast,
+    pub(crate) architectures: Architectures,
+    pub(crate) notes: Notes,
+    /// The existing volumes that support snapshots.
+    pub(crate) snapshot_volumes: Vec<String>,
+    pub(crate) has_protected_data: bool,
+    /// `None` without the project's files, or with older nodes.
+    pub(crate) provenance: Option<Provenance>,
+    /// The leader has started the deployment.
+    pub(crate) is_unattended: bool,
+    /// Whether the checkout has been compared with the live commit, which gave `behind`.
+    pub(crate) is_compared: bool,
+    pub(crate) behind: Option<Behind>,
+    pub(crate) findings: hazards::Findings,
+}
+
+pub(crate) enum Decision {
+    Ready(Box<Decided>),
+    /// Add the answer to [`Prepared::findings`], and decide again.
+    LookUp(hazards::Lookup),
+    /// Compare the checkout's commit with the live one, and decide again.
+    Compare(Box<[DeploymentCommit; 2]>),
+    /// Translate the files again with these aliases.
+    Carry(Vec<DataEntry>),
+    /// This image has no digest, and nobody would read a warning. Fail with the registry's error.
+    Unpinned(String),
+}
+
+pub(crate) struct Decided {
+    pub(crate) desired: Desired,
+    pub(crate) plan: Plan,
+    pub(crate) names: Vec<String>,
+    pub(crate) hazards: Vec<Hazard>,
+    pub(crate) rehearsal: rehearsal::Decision,
+    pub(crate) has_changes: bool,
+    /// Notes that are not part of the plan.
+    pub(crate) notes: Vec<String>,
+}
+
+/// Decides a deployment, or names a fact that it lacks.
+pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) -> Result<Decision> {
+    let Prepared {
+        survey,
+        source,
+        forecast,
+        ..
+    } = prepared;
+    let (existing, history) = (&survey.existing, &survey.history);
+    let supports_changes = prepared.notes.cluster.supports_changes;
+    let (mut desired, mut hazards, mut notes) = (prepared.desired.clone(), Vec::new(), Vec::new());
+    survey.check(if prepared.is_unattended {
+        Action::Update
+    } else {
+        Action::Deploy
+    })?;
+
+    hold_images(&mut desired, prepared, options)?;
+    if let Some(image) = unpinned(&desired, existing).filter(|_| prepared.is_unattended) {
+        return Ok(Decision::Unpinned(image.to_owned()));
+    }
+    let restrictions = prepared.architectures.check(&mut desired, existing)?;
+    if !source.is_live {
+        migration_record::keep(&mut desired, existing);
+    }
+    if let Some(provenance) = &prepared.provenance {
+        hazards = provenance.apply(
+            &mut desired,
+            existing,
+            history,
+            options.images,
+            prepared.is_unattended,
+            &mut notes,
+        )?;
+    }
+    let completions = completed::keep(&mut desired, existing);
+
+    let (mut plan, names) = plan(&mut desired, existing, history, options);
+    adjust::resume(&mut plan, survey);
+    snapshots::add(&mut plan, &prepared.snapshot_volumes);
+    let can_capture =
+        prepared.has_protected_data && (supports_changes || source.scope != PointScope::Unset);
+    snapshots::add_point(&mut plan, existing, source.scope, can_capture, safety.safe);
+    let following = recipe::change(history.recipe.as_ref(), &source.recipe);
+    plan.notes
+        .extend(following.filter(|_| history.fork.is_none()));
+    let has_changes = !plan.lines().is_empty();
+
+    let mut view = View::of(survey, &plan).with_project(&desired);
+    (view.variables, view.empty_volumes, view.stranded) =
+        (&source.stored, &forecast.empty_volumes, &forecast.stranded);
+    let live = history
+        .commit
+        .clone()
+        .or_else(|| migrated::commit(existing));
+    if let (Some(checkout), Some(live), true) = (&source.commit, live, has_changes) {
+        if !prepared.is_compared {
+            return Ok(Decision::Compare(Box::new([checkout.clone(), live])));
+        }
+        (view.has_commits, view.behind) = (history.commit.is_some(), prepared.behind.clone());
+    }
+    match hazards::assess(view, &prepared.findings) {
+        Ok(found) => hazards.extend(found),
+        Err(lookup) => return Ok(Decision::LookUp(lookup)),
+    }
+
+    hazards.retain(|hazard| !recipe::is_return(hazard, &desired, history.recipe.as_ref()));
+    for hazard in &mut hazards {
+        hazard.carry.take_if(|entry| {
+            !supports_changes
+                || options
+                    .carried
+                    .iter()
+                    .any(|other| other.alias == entry.alias)
+        });
+    }
+    migrated::check(options, safety, &desired, existing, &mut hazards)?;
+    if !supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
+        notes.push(OLD_NODE.to_owned());
+    }
+
+    if options.carries_data {
+        let carried = carry_all(&hazards, safety)?;
+        if !carried.is_empty() {
+            return Ok(Decision::Carry(carried));
+        }
+        if prepared.notes.carried.is_empty() {
+            check_not_too_late(&history.storage, &desired)?;
+        }
+    }
+
+    let expires = source.expiry.is_some() && options.lifetime.is_none_or(|lifetime| lifetime > 0);
+    let rehearsal =
+        options
+            .rehearsal
+            .decide(&desired, existing, &plan, &history.storage, expires)?;
+    let mut decided = Decided {
+        desired,
+        plan,
+        names,
+        hazards,
+        rehearsal,
+        has_changes,
+        notes,
+    };
+    decided.describe(prepared, options, [completions, restrictions].concat());
+    Ok(Decision::Ready(Box::new(decided)))
+}
+
+impl Decided {
+    /// Adds the lines about data, and the `remarks`. A plan without changes gets no lines.
+    fn describe(&mut self, prepared: &Prepared, options: &Options, remarks: Vec<String>) {
+        let (plan, source) = (&mut self.plan, &prepared.source);
+        if !options.carried.is_empty() {
+            plan.data.extend(prepared.notes.carried.clone());
+        }
+
+        let remarks = source.expiry.iter().cloned().chain(remarks);
+        if self.has_changes {
+            let used = prepared.forecast.lines.iter().filter(|(volume, _)| {
+                options.services.is_empty()
+                    || self
+                        .desired
+                        .specs()
+                        .flat_map(mounts)
+                        .any(|mount| mount.source == **volume)
+            });
+            plan.data.extend(used.map(|(_, line)| line.clone()));
+            plan.notes.extend(remarks);
+        } else {
+            self.notes.extend(remarks);
+        }
+
+        if !self.has_changes || !differences::is_routine(plan, &prepared.survey.existing.networks) {
+            self.notes.extend(source.ignored_override.clone());
+        }
+    }
+}
+
+/// Keeps the digests that automatic updates have deployed.
+fn hold_images(desired: &mut Desired, prepared: &Prepared, options: &Options) -> Result {
+    let (existing, source) = (&prepared.survey.existing, &prepared.source);
+    let earlier = prepared.survey.history.recipe.as_ref();
+    let Some(earlier) = earlier.filter(|_| !source.is_live && !options.images.pull) else {
+        return Ok(());
+    };
+
+    if earlier.updates.is_none() && source.recipe.updates.is_none() {
+        recipe::hold_one_shots(desired, existing, earlier, &prepared.notes.images);
+        return Ok(());
+    }
+    recipe::hold_images(desired, existing, earlier, !prepared.is_unattended);
+    recipe::check_same_digests(desired, existing, earlier)
+}
+
+/// Finds a new image without a digest.
+fn unpinned<'a>(desired: &'a Desired, existing: &Existing) -> Option<&'a str> {
+    let found = desired.specs().find(|new| {
+        !new.image().contains('@')
+            && existing
+                .service(&new.name)
+                .is_none_or(|old| old.spec.image() != new.image())
+    });
+    Some(found?.image())
 }
 
 /// Returns the steps, and the names of the services to record. The images must be pinned already.
@@ -76,7 +300,7 @@ pub(crate) fn plan(
 }
 
 /// Returns the aliases that `--carry-data` adds. Fails if data would stay behind all the same.
-pub(crate) fn carry_all(hazards: &[Hazard], safety: &Safety) -> Result<Vec<DataEntry>> {
+fn carry_all(hazards: &[Hazard], safety: &Safety) -> Result<Vec<DataEntry>> {
     let mut open = hazards
         .iter()
         .filter(|hazard| hazard.detached.is_some() && !safety.accepts(hazard));

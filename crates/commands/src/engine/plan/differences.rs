@@ -109,9 +109,9 @@ fn must_exist(mount: &Mount) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load, spec},
-        engine::model::changes,
+    use crate::engine::{
+        model::changes,
+        tests::{desired, load, spec},
     };
 
     #[test]

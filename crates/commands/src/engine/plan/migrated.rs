@@ -2,20 +2,18 @@
 
 use shoal_api_types::wire::DeploymentCommit;
 
-use super::safety;
-use crate::{
-    deploy::{DeployArgs, unattended},
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::Desired,
-            existing::Existing,
-            hazard::{Hazard, Kind},
-            spec::mounts,
-        },
-        text::printable,
-        translate::migration_record::{self, Record},
+use super::safety::{self, Safety};
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        existing::Existing,
+        hazard::{Hazard, Kind},
+        options::Options,
+        spec::mounts,
     },
+    text::printable,
+    translate::migration_record::{self, Record},
 };
 
 /// Returns the Docker host's commit, which is live until a deployment records its own.
@@ -52,7 +50,8 @@ pub(crate) fn refusal(hazard: &Hazard, existing: &Existing) -> CliError {
 /// Completes `hazards`, and fails if a migrated service would lose data, variables or protection.
 /// `--yes` does not accept that, because the usual cause is a Compose file that the command lacks.
 pub(crate) fn check(
-    args: &DeployArgs,
+    options: &Options,
+    safety: &Safety,
     desired: &Desired,
     existing: &Existing,
     hazards: &mut Vec<Hazard>,
@@ -86,18 +85,15 @@ pub(crate) fn check(
         }
     }
 
-    let is_unattended = !args.consent.confirmation.is_interactive() && !args.consent.preview.plan
-// The leader needs these hazards in its report, and `--safe` refuses them too.
-&& unattended::job().is_none();
     let refused = hazards.iter().filter(|hazard| {
-        is_unattended
+        options.skips_review
             && (guarded.contains(&hazard.id) || exposes_migrated(hazard, existing))
-            && !args.safety.accepts(hazard)
+            && !safety.accepts(hazard)
     });
-    let refused = refused.filter(|hazard| !args.carry_data || hazard.carry.is_none());
+    let refused = refused.filter(|hazard| !options.carries_data || hazard.carry.is_none());
     let mut errors: Vec<_> = refused.map(|hazard| refusal(hazard, existing)).collect();
     errors.extend(
-        migration_record::check_variables(desired, existing, &args.unset, |_, key| {
+        migration_record::check_variables(desired, existing, &options.unset, |_, key| {
             format!("pass --unset {key}")
         })
         .err(),

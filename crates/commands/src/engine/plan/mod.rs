@@ -1,5 +1,6 @@
 //! Decides the steps and hazards of each operation, without IO.
 
+pub(crate) mod adjust;
 pub(crate) mod completed;
 pub(crate) mod conflicts;
 pub(crate) mod convergence;
@@ -9,6 +10,7 @@ pub(crate) mod hazards;
 pub(crate) mod images;
 pub(crate) mod migrated;
 pub(crate) mod progress;
+pub(crate) mod proposal;
 pub(crate) mod provenance;
 pub(crate) mod recipe;
 pub(crate) mod rehearsal;

@@ -409,7 +409,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{engine::plan::progress, json::typed};
+    use crate::engine::{plan::progress, tests::typed};
 
     fn task(slot: u64, node: &str, desired: &str, state: &str, error: &str) -> Task {
         typed(
@@ -580,7 +580,7 @@ mod tests {
 
     #[test]
     fn an_ended_task_on_a_removed_node_is_finished_or_an_obstacle() {
-        let service: Service = crate::json::typed(serde_json::json!({"Spec": {
+        let service: Service = crate::engine::tests::typed(serde_json::json!({"Spec": {
             "Mode": {"Replicated": {"Replicas": 1}},
             "TaskTemplate": {"RestartPolicy": {"Condition": "none"}},
         }}));
@@ -588,7 +588,7 @@ mod tests {
             let task = serde_json::json!({"NodeID": "gone", "DesiredState": "shutdown", "Status": {"State": state}});
             let found = progress::view(
                 &service,
-                &[crate::json::typed(task)],
+                &[crate::engine::tests::typed(task)],
                 &BTreeSet::new(),
                 false,
             )

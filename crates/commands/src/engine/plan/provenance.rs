@@ -14,23 +14,20 @@ use shoal_types::{
     unattended::{CHECKOUT_LABEL, SOURCES_LABEL},
 };
 
-use crate::{
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            changes,
-            desired::{Desired, DesiredService},
-            existing::Existing,
-            hazard::{Hazard, Kind},
-            history::History,
-            sources::Sources,
-            spec::{IMAGE, is_shipped, mounts},
-            step::Submission,
-        },
-        translate::{builds, file_modes, ignored},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        changes,
+        desired::{Desired, DesiredService},
+        existing::Existing,
+        hazard::{Hazard, Kind},
+        history::History,
+        options::ImageOptions,
+        sources::Sources,
+        spec::{IMAGE, is_shipped, mounts},
+        step::Submission,
     },
-    output,
+    translate::{file_modes, ignored},
 };
 
 type Lazy = LazyCell<Sources, Box<dyn FnOnce() -> Sources>>;
@@ -55,9 +52,10 @@ impl Provenance {
         desired: &mut Desired,
         existing: &Existing,
         history: &History,
-        options: builds::Options,
+        options: ImageOptions,
+        is_checkout: bool,
+        notes: &mut Vec<String>,
     ) -> Result<Vec<Hazard>> {
-        let is_checkout = unattended::job().is_some_and(|job| job.commit.is_some());
         let (none, mut hazards) = (ServiceSpec::default(), Vec::new());
 
         for new in &mut desired.services {
@@ -76,7 +74,7 @@ impl Provenance {
                 || (history.follows_git && old.labels.contains_key(CHECKOUT_LABEL)))
                 && !(options.no_cache || options.pull)
                 && self.has_same_sources(&made, old)
-                && keep(new, old, &made, existing);
+                && keep(new, old, &made, existing, notes);
 
             let used = ids(&new.spec);
             if is_kept || (!is_checkout && used == ids(old)) {
@@ -86,7 +84,7 @@ impl Provenance {
                 }
             } else if is_checkout {
                 hazards.extend(self.check_complete(&new.spec, old)?);
-                self.note_losses(&new.spec, old);
+                self.note_losses(&new.spec, old, notes);
                 new.spec
                     .labels
                     .insert(CHECKOUT_LABEL.to_owned(), "true".to_owned());
@@ -114,7 +112,7 @@ impl Provenance {
 
     /// Names the ignored files that only the deployed image was built with. That is no hazard,
     /// because `COPY . .` commonly copies files that nothing reads.
-    fn note_losses(&self, new: &ServiceSpec, old: &ServiceSpec) {
+    fn note_losses(&self, new: &ServiceSpec, old: &ServiceSpec, notes: &mut Vec<String>) {
         let is_replaced = !old.image().is_empty() && old.image() != new.image();
         let Some(sources) = self.of(new.image()).filter(|_| is_replaced) else {
             return;
@@ -125,7 +123,7 @@ impl Provenance {
             None => Some("any files such as .env".to_owned()),
         };
         if let Some(lost) = lost {
-            output::note(format!(
+            notes.push(format!(
                 "{} is now built without {lost}, which Git ignores. Commit what it needs, or pass the values as variables with shoal project env set",
                 new.name
             ));
@@ -207,7 +205,13 @@ fn copy_labels(old: &ServiceSpec, new: &mut ServiceSpec) {
 
 /// Replaces the IDs that were `made` and the files' modes with those of `old`, if the tasks then
 /// stay. So an image never gets more privileges than its builder has given it.
-fn keep(new: &mut DesiredService, old: &ServiceSpec, made: &Ids, existing: &Existing) -> bool {
+fn keep(
+    new: &mut DesiredService,
+    old: &ServiceSpec,
+    made: &Ids,
+    existing: &Existing,
+    notes: &mut Vec<String>,
+) -> bool {
     let mut kept = DesiredService {
         spec: new.spec.clone(),
         secrets: new.secrets.clone(),
@@ -247,7 +251,7 @@ fn keep(new: &mut DesiredService, old: &ServiceSpec, made: &Ids, existing: &Exis
     }
 
     if kept.unresolved() != new.unresolved() {
-        output::note(format!(
+        notes.push(format!(
             "{} keeps its image and files, because their sources are unchanged (--no-cache replaces them)",
             old.name
         ));

@@ -1,6 +1,6 @@
-//! Decides whether a deployment is rehearsed, and keeps `x-rehearse` in the services' labels.
+//! Decides whether a deployment is rehearsed.
 
-use clap::{Args, ValueEnum};
+use crate::engine::model::options::Rehearsal;
 use shoal_api_types::wire::{NetworkInspect, ServiceSpec};
 use shoal_compose::rehearse::Settings;
 use shoal_types::spec::ContainerOptions;
@@ -19,23 +19,6 @@ use crate::engine::{
     translate::rehearse::KEY,
 };
 
-#[derive(Debug, Clone, Copy, Default, Args)]
-pub(crate) struct RehearsalArgs {
-    /// Try the plan on an isolated copy of the project's data first; with --rehearse=only, stop after that
-    #[arg(long, value_name = "string", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, conflicts_with_all = ["rollback", "no_rehearse"])]
-    rehearse: Option<Request>,
-    /// Deploy without the rehearsal that x-rehearse asks for
-    #[arg(long)]
-    pub(crate) no_rehearse: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Request {
-    True,
-    False,
-    Only,
-}
-
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision {
     Off,
@@ -44,11 +27,7 @@ pub(crate) enum Decision {
     Rehearse(Settings),
 }
 
-impl RehearsalArgs {
-    pub(crate) fn is_only(self) -> bool {
-        self.rehearse == Some(Request::Only)
-    }
-
+impl Rehearsal {
     /// `expires` is whether the stack is a preview or a fork.
     pub(crate) fn decide(
         self,
@@ -61,14 +40,10 @@ impl RehearsalArgs {
         let label = desired
             .specs()
             .find_map(|spec| spec.labels.get(REHEARSE_LABEL));
-        if self.no_rehearse
-            || self
-                .rehearse
-                .map_or_else(|| label.is_none(), |flag| flag == Request::False)
-        {
+        if self == Self::Never || (self == Self::Configured && label.is_none()) {
             return Ok(Decision::Off);
         }
-        if expires && self.rehearse.is_none() {
+        if expires && self == Self::Configured {
             return Ok(Decision::Skip(
                 "x-rehearse does not apply to previews and forks",
             ));
@@ -79,7 +54,7 @@ impl RehearsalArgs {
             let mut mounts = desired.specs().flat_map(spec::mounts);
             let has_data = storage.volumes.is_some()
                 && mounts.any(|mount| mount.kind == "volume" && storage.has_files(&mount.source));
-            if has_data || self.is_only() {
+            if has_data || self == Self::Only {
                 return Err(CliError::message(
                     "cannot rehearse: the project is not deployed, so there is nothing to copy. Deploy it once with --no-rehearse",
                 ));
@@ -108,8 +83,14 @@ impl RehearsalArgs {
             _ => false,
         };
         // `--rehearse=only` is also the way to try a new check.
-        if !self.is_only() && !plan.steps.iter().any(matters) {
+        if self != Self::Only && !plan.steps.iter().any(matters) {
             return Ok(Decision::Skip("the plan changes no container or route"));
+        }
+
+        if !existing.stopped.is_empty() {
+            return Err(CliError::message(
+                "cannot rehearse: the project is stopped. Run shoal project start first, or pass --no-rehearse",
+            ));
         }
 
         let settings = serde_json::from_str(label.map_or("{}", String::as_str));

@@ -1,30 +1,22 @@
-//! Decides whether a plan with hazards goes ahead, from the flags or from the user's answers.
+//! Decides whether a plan with hazards goes ahead.
 
-use crate::opts::consent::hazard_id;
-use std::io::{self, IsTerminal as _};
-
-use clap::Args;
 use shoal_api_types::wire::DataEntry;
 
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            hazard::{Hazard, Kind},
-            places::Storage,
-        },
-        text::shell::quote_if_needed,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        hazard::{Hazard, Kind},
+        places::Storage,
     },
-    output,
+    text::shell::quote_if_needed,
 };
 
-#[derive(Debug, Clone, Default, Args)]
+/// The hazards that a caller consents to.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Safety {
-    /// Accept this hazard, as the plan names it
-    #[arg(long, value_name = "list", value_parser = hazard_id)]
+    /// The IDs of the accepted hazards.
     pub(crate) accept: Vec<String>,
-    /// Ask nothing, and refuse a plan that has a hazard
-    #[arg(long)]
+    /// Any other hazard refuses the plan.
     pub(crate) safe: bool,
 }
 
@@ -43,11 +35,11 @@ impl Safety {
         self.accept.contains(&hazard.id)
     }
 
-    /// With `--safe`, fails unless each hazard is accepted.
+    /// Fails unless each hazard is accepted. Without `--safe`, only certain damage needs that.
     pub(crate) fn check(&self, hazards: &[Hazard]) -> Result {
         let mut flags: Vec<_> = hazards
             .iter()
-            .filter(|hazard| self.safe && !self.accepts(hazard))
+            .filter(|hazard| (self.safe || hazard.is_certain) && !self.accepts(hazard))
             .map(flag)
             .collect();
         flags.dedup();
@@ -67,35 +59,6 @@ impl Safety {
             "Nothing was changed, because the plan has hazards.{carry}\nIf you intend what the hazards describe, add: {}",
             flags.join(" ")
         )))
-    }
-
-    /// On a terminal, asks about each hazard. Returns the alias of a volume as soon as the user
-    /// chooses to carry its data over, because that needs a new plan.
-    pub(crate) fn ask(&mut self, hazards: &[Hazard]) -> Result<Option<DataEntry>> {
-        if self.safe || !io::stdin().is_terminal() {
-            return Ok(None);
-        }
-
-        for hazard in hazards {
-            if self.accepts(hazard) {
-                continue;
-            }
-            output::line(format!("The plan above has the hazard {}.", hazard.id))?;
-            let is_accepted = match &hazard.carry {
-                Some(entry) => match output::ask(&format!(
-                    "  1) Carry the data over to {}\n  2) Start empty, and keep the old volume\n  3) Cancel\nChoose 1, 2 or 3: ", entry.alias
-                ))?.as_str() {
-                    "1" => return Ok(Some(entry.clone())),
-                    answer => answer == "2",
-                },
-                None => output::confirm("Do you intend that?")?,
-            };
-            if !is_accepted {
-                return Err(CliError::message("Nothing was changed."));
-            }
-            self.accept.push(hazard.id.clone());
-        }
-        Ok(None)
     }
 
     /// Returns the data that the plan detaches, and the earlier detached data that is accepted now.

@@ -94,9 +94,9 @@ pub(crate) fn may_migrate(step: &Step) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load},
-        engine::plan::steps::{Mode, plan},
+    use crate::engine::{
+        plan::steps::{Mode, plan},
+        tests::{desired, load},
     };
 
     #[test]

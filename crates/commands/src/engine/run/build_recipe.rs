@@ -11,12 +11,12 @@ use shoal_compose::input_files;
 use shoal_image_name::{digest::Digest, dockerfile::is_remote};
 use shoal_types::image::repository_of;
 
-use crate::{
-    build::inputs::Inputs,
-    engine::{
-        model::sources::{self, Sources},
-        translate::{builds::Request, ignored},
+use crate::engine::{
+    model::{
+        build::BuildInputs,
+        sources::{self, Sources},
     },
+    translate::{builds::Request, ignored},
 };
 
 pub(crate) struct Recipe {
@@ -25,7 +25,8 @@ pub(crate) struct Recipe {
     settings: Option<String>,
     /// The project's earlier builds that this one may start from.
     bases: Vec<Rc<Self>>,
-    inputs: Arc<Inputs>,
+    /// Set after the build.
+    pub(crate) inputs: OnceCell<Arc<dyn BuildInputs>>,
     started: (i64, i64),
     digest: OnceCell<Option<String>>,
 }
@@ -43,7 +44,7 @@ impl Recipe {
             image: request.image.clone(),
             bases: earlier.iter().filter(is_named).cloned().collect(),
             settings,
-            inputs: request.inline.inputs.clone(),
+            inputs: OnceCell::new(),
             started: sources::now(),
             digest: OnceCell::new(),
         }
@@ -51,7 +52,12 @@ impl Recipe {
 
     pub(crate) fn sources(&self, context: PathBuf) -> Sources {
         let files = LazyCell::new(|| {
-            let files = self.inputs.files().into_iter().flatten();
+            let files = self
+                .inputs
+                .get()
+                .and_then(|inputs| inputs.files())
+                .into_iter()
+                .flatten();
             files
                 .map(|(.., path)| path)
                 .collect::<std::collections::BTreeSet<_>>()
@@ -75,7 +81,7 @@ impl Recipe {
             let all = format!(
                 "{} {} {bases}",
                 self.settings.as_ref()?,
-                self.inputs.digest(self.started)?
+                self.inputs.get()?.digest(self.started)?
             );
             Some(Digest::of(all.as_bytes()).hex().to_owned())
         };
@@ -86,12 +92,11 @@ impl Recipe {
 fn settings(
     Request {
         args,
-        inline,
         is_always_built,
         ..
     }: &Request,
 ) -> Option<String> {
-    let dockerfile = inline
+    let dockerfile = args
         .dockerfile
         .clone()
         .or_else(|| input_files::read_file(args.file.as_ref()?).ok())?;

@@ -2,24 +2,18 @@
 
 use std::rc::Rc;
 
-use super::build_recipe::Recipe;
-use crate::{
-    build,
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{desired::Desired, reference, spec::IMAGE, stack::Stack},
-        plan::provenance::Provenance,
-        translate::builds::Request,
-    },
-    output,
-    session::Session,
+use super::{build_recipe::Recipe, context::Context};
+use crate::engine::{
+    error::{CliError, Result},
+    model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
+    plan::provenance::Provenance,
+    translate::builds::Request,
 };
 
 /// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
 /// Returns those references.
 pub(crate) async fn build(
-    session: &Session,
+    cx: &Context,
     requests: Vec<Request>,
     stack: &Stack<'_>,
     desired: &mut Desired,
@@ -34,7 +28,7 @@ pub(crate) async fn build(
     for (index, request) in requests.into_iter().enumerate() {
         // The connections of the next build open while this one runs.
         let builds = (count - index).min(2);
-        session.api.open_connections(builds * build::CONNECTIONS);
+        cx.open_connections(builds * CONNECTIONS);
 
         let name = &request.service;
         let target = request
@@ -42,15 +36,16 @@ pub(crate) async fn build(
             .platform
             .first()
             .map(|name| format!(" for {name}"));
-        output::line(format!("Building {name}{}", target.unwrap_or_default()))?;
+        cx.line(format!("Building {name}{}", target.unwrap_or_default()))?;
         let recipe = Rc::new(Recipe::of(&request, &recipes));
         recipes.push(recipe.clone());
-        let id = Box::pin(build::image(session, &request.args, request.inline)).await;
-        let id = id.map_err(|error| {
+        let result = cx.caller.build(cx, request.args.clone()).await;
+        let (id, inputs) = result.map_err(|error| {
             let after = format!("\nfailed to build the image of {name}; nothing was deployed");
-            let hint = unattended::job().map_or("", |_| "\nThe cluster's build has no registry login. To use the leader's copy of a base image, follow with --allow image=REPOSITORY");
+            let hint = cx.caller.job().map_or("", |_| "\nThe cluster's build has no registry login. To use the leader's copy of a base image, follow with --allow image=REPOSITORY");
             error.wrap("", after + hint)
         })?;
+        recipe.inputs.get_or_init(|| inputs);
         let digest = id.parse().map_err(|_| {
             CliError::message(format!("the build of {name} returned no valid image ID"))
         })?;

@@ -1,8 +1,10 @@
 //! Keeps the records and the lease in configs, as release 0.3.0 does. A cluster cannot store them
 //! in any other way while a node runs that release.
 
+use crate::engine::run::context::Context;
+use shoal_api_types::client::Client;
 use shoal_api_types::{
-    client::{Client, DataKind},
+    client::DataKind,
     wire::{self, Secret, SecretSpec, ServiceSpec, json},
 };
 use shoal_types::{
@@ -14,16 +16,13 @@ use super::{
     queue::{LeaseObserver, POLL},
     wait::Wait,
 };
-use crate::{
-    engine::{
-        error::{CliError, Result, failed},
-        model::{
-            history::{History, Record},
-            spec,
-            stack::{NAMESPACE, Stack},
-        },
+use crate::engine::{
+    error::{CliError, Result, failed},
+    model::{
+        history::{History, Record},
+        spec,
+        stack::{NAMESPACE, Stack},
     },
-    output::Terminal,
 };
 
 /// The number of deployments that are kept.
@@ -55,12 +54,12 @@ pub(crate) async fn history(api: &Client, stack: &Stack<'_>) -> Result<History> 
 /// Records the services `names` unless they equal the newest record, and removes the oldest
 /// records. Returns the deployment's number.
 pub(crate) async fn record(
-    api: &Client,
+    cx: &Context,
     stack: &Stack<'_>,
     history: &History,
     names: &[String],
 ) -> Result<u64> {
-    let services = api.services(&stack.filters(), false).await?;
+    let services = cx.services(&stack.filters(), false).await?;
     let find = |name: &String| services.iter().find(|service| service.spec.name == *name);
     let specs: Vec<_> = names
         .iter()
@@ -93,17 +92,17 @@ pub(crate) async fn record(
         data: json::to_bytes(&specs).to_vec(),
         ..SecretSpec::default()
     };
-    let created = api.create_data_object(DataKind::Config, &spec).await;
+    let created = cx.create_data_object(DataKind::Config, &spec).await;
     created.map_err(failed("create", "config", &spec.name))?;
 
     for old in history.records.iter().rev().skip(KEPT - 1) {
-        remove(api, &old.id).await?;
+        remove(cx, &old.id).await?;
     }
     Ok(number)
 }
 
 /// Creates the lease, and returns its ID.
-pub(crate) async fn acquire(api: &Client, stack: &Stack<'_>, user: &str) -> Result<String> {
+pub(crate) async fn acquire(cx: &Context, stack: &Stack<'_>, user: &str) -> Result<String> {
     let holder = Deployer {
         user: user.to_owned(),
         ..Deployer::default()
@@ -120,10 +119,10 @@ pub(crate) async fn acquire(api: &Client, stack: &Stack<'_>, user: &str) -> Resu
     };
 
     loop {
-        match api.create_data_object(DataKind::Config, &spec).await {
+        match cx.create_data_object(DataKind::Config, &spec).await {
             Ok(created) => return Ok(created.id),
             Err(error) if error.status() == Some(409) => {
-                wait_for_expiry(api, &spec.name, stack).await?;
+                wait_for_expiry(cx, &spec.name, stack).await?;
             }
             Err(error) => return Err(failed("create", "config", &spec.name)(error)),
         }
@@ -131,10 +130,10 @@ pub(crate) async fn acquire(api: &Client, stack: &Stack<'_>, user: &str) -> Resu
 }
 
 /// Returns when the lease `name` no longer exists. It expires if its version stays the same.
-async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result {
+async fn wait_for_expiry(cx: &Context, name: &str, stack: &Stack<'_>) -> Result {
     let mut observer = LeaseObserver::default();
-    Wait::unlimited(&Terminal).every(POLL).until(async |_| {
-        let mut config = match api.data_object(DataKind::Config, name).await {
+    Wait::unlimited(cx).every(POLL).until(async |_| {
+        let mut config = match cx.data_object(DataKind::Config, name).await {
             Err(error) if error.is_not_found() => return Ok(Some(())),
             config => config?,
         };
@@ -149,25 +148,25 @@ async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result 
             holder,
             ..wire::Lease::default()
         };
-        if observer.is_free(&Terminal, &lease, stack.0)? {
-return remove(api, &config.id).await.map(Some);
+        if observer.is_free(cx, &lease, stack.0)? {
+return remove(cx, &config.id).await.map(Some);
         }
         Ok(None)
     }).await
 }
 
-pub(crate) async fn renew(api: &Client, id: &str) -> Result {
-    let config = api.data_object(DataKind::Config, id).await?;
+pub(crate) async fn renew(cx: &Context, id: &str) -> Result {
+    let config = cx.data_object(DataKind::Config, id).await?;
     let mut spec = config.spec.clone();
     let nonce = rand::random::<u32>().to_string();
     spec.labels.insert("shoal-stack.renewal".to_owned(), nonce);
-    Ok(api
+    Ok(cx
         .replace_data_object(DataKind::Config, &config, &spec)
         .await?)
 }
 
-pub(crate) async fn remove(api: &Client, id: &str) -> Result {
-    match api.remove_data_object(DataKind::Config, id).await {
+pub(crate) async fn remove(cx: &Context, id: &str) -> Result {
+    match cx.remove_data_object(DataKind::Config, id).await {
         Err(error) if !error.is_not_found() => Err(error.into()),
         _ => Ok(()),
     }

@@ -1,100 +1,77 @@
 //! Waits for a service to converge, and shows its progress.
 
+use crate::engine::model::event::Channel;
+use crate::engine::run::context::Context;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use clap::Args;
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::Filters,
     wire::{ImageCopies, NodeState, Service, Task, TaskState, UpdateState},
 };
 use tokio::time::Instant;
 
 use super::wait::Wait;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{event::ProgressLines, step::Operation},
-        plan::{
-            convergence::{Rollout, Status},
-            progress::{self, last_failed, view},
-            schedule,
-        },
-        text::human,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{event::ProgressLines, step::Operation},
+    plan::{
+        convergence::{Rollout, Status},
+        progress::{self, last_failed, view},
+        schedule,
     },
-    output::{self, Terminal, progress::Board},
-    platform::{self, SignalName},
+    text::human,
 };
 
 /// A task that is `starting` for longer than this is waiting for a health check, which may come from its image.
 const SLOW_START: Duration = Duration::from_secs(3);
 
-// No doc comment, because clap would use it as the help text of each command.
-#[derive(Debug, Clone, Copy, Args, Default)]
-pub(crate) struct WaitFlags {
-    /// Exit without waiting for the service to reach its desired state
-    #[arg(short, long)]
-    pub(crate) detach: bool,
-    /// Suppress progress output
-    #[arg(short, long)]
-    pub(crate) quiet: bool,
-}
-
-/// Returns when the rollout is over, or at once with `--detach`. Fails unless the service reached the requested state.
-pub(crate) async fn wait(
-    api: &Client,
-    service: &str,
-    flags: WaitFlags,
-    operation: Operation,
-) -> Result {
-    if flags.detach {
-        return Ok(());
-    }
-    let mut board = Board::new(flags.quiet);
-    let mut interrupt =
-        platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
+/// Returns when the rollout is over. Fails unless the service reached the requested state.
+pub(crate) async fn wait(cx: &Context, service: &str, quiet: bool, operation: Operation) -> Result {
+    let mut board = cx.board(Channel::Lines, quiet);
+    let mut interrupt = cx.caller.interruption();
     let mut rollout = Rollout::new(operation, Instant::now());
 
     // All branches only read, so they are cancel-safe.
     tokio::select! {
-        converged = converge(api, service, operation, &mut rollout, &mut board) => converged?,
-        _ = interrupt.recv() => {
+        converged = converge(cx, service, operation, &mut rollout, &mut *board) => converged?,
+        error = &mut interrupt => {
             board.leave()?;
             if !rollout.has_converged() {
                 board.message("Operation continuing in background.")?;
                 board.message(&format!("Use `shoal service ps {service}` to check progress."))?;
             }
-            return Err(CliError::INTERRUPTED);
+            return Err(error);
         }
     }
 
     tokio::select! {
-        copied = second_copy(api, service, None, &mut board) => copied,
-        _ = interrupt.recv() => Err(CliError::INTERRUPTED),
+        copied = second_copy(cx, service, None, &mut *board) => copied,
+        error = &mut interrupt => Err(error),
     }
 }
 
 /// Waits until the service's cluster image would survive the loss of one node, or until no other node can fetch it.
 /// `known` has the copies if the caller has just read them.
 pub(crate) async fn second_copy(
-    api: &Client,
+    cx: &Context,
     service: &str,
     mut known: Option<ImageCopies>,
     board: &mut dyn ProgressLines,
 ) -> Result {
-    Wait::unlimited(&Terminal).until(async |_| {
+    Wait::unlimited(cx).until(async |_| {
         let copies = match known.take() {
             Some(copies) => copies,
-            None => image_copies(api, service).await?,
+            None => image_copies(cx, service).await?,
         };
         if copies.present.len() >= 2 {
             return Ok(Some(()));
         }
         if copies.pending.is_empty() {
             if !copies.failed.is_empty() {
-                output::note(format!(
+                cx.note(format!(
                     "The image of {service} has no second copy: failed to copy it to {}. The node's log has the reason.",
                     copies.failed.join(", ")
                 ));
@@ -112,8 +89,8 @@ pub(crate) async fn second_copy(
     }).await
 }
 
-pub(crate) async fn image_copies(api: &Client, service: &str) -> Result<ImageCopies> {
-    match api.image_copies(service).await {
+pub(crate) async fn image_copies(cx: &Context, service: &str) -> Result<ImageCopies> {
+    match cx.image_copies(service).await {
         // Release 0.2.0 has no cluster images, and lacks the endpoint.
         Err(error) if error.is_not_found() => Ok(ImageCopies::default()),
         copies => Ok(copies?),
@@ -121,7 +98,7 @@ pub(crate) async fn image_copies(api: &Client, service: &str) -> Result<ImageCop
 }
 
 async fn converge(
-    api: &Client,
+    cx: &Context,
     service: &str,
     operation: Operation,
     rollout: &mut Rollout,
@@ -129,8 +106,8 @@ async fn converge(
 ) -> Result {
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
-    Wait::unlimited(&Terminal).until(async |_| {
-        let (inspected, tasks, active) = poll(api, service).await?;
+    Wait::unlimited(cx).until(async |_| {
+        let (inspected, tasks, active) = poll(cx, service).await?;
         if let Some(schedule) = schedule::status(&inspected)
             && !matches!(operation, Operation::Run(_))
         {
@@ -194,7 +171,7 @@ async fn converge(
             }
             Status::Failed(why) => return Err(CliError::message(why)),
             Status::Aborted(why) => {
-                let reason = last_failure(api, &inspected.id).await?;
+                let reason = last_failure(cx, &inspected.id).await?;
                 let hint = if status.state == UpdateState::Paused {
                     format!(
                         "\nUpdate it again, or roll it back with: shoal service rollback {service}"
@@ -210,19 +187,19 @@ async fn converge(
 }
 
 /// Returns the service, its tasks that have the current spec, and the IDs of the active nodes.
-async fn poll(api: &Client, name: &str) -> Result<(Service, Vec<Task>, BTreeSet<String>)> {
-    let service = api.service(name, false).await?;
+async fn poll(cx: &Context, name: &str) -> Result<(Service, Vec<Task>, BTreeSet<String>)> {
+    let service = cx.service(name, false).await?;
     let filters = Filters::default()
         .with("service", &service.id)
         .with("_up-to-date", "true");
-    let tasks = api.tasks(&filters).await?;
+    let tasks = cx.tasks(&filters).await?;
 
-    Ok((service, tasks, active_nodes(api).await?))
+    Ok((service, tasks, active_nodes(cx).await?))
 }
 
 /// Returns `: ERROR` for the task that failed last, because the update status only has its ID.
-async fn last_failure(api: &Client, service: &str) -> Result<String> {
-    let tasks = api
+async fn last_failure(cx: &Context, service: &str) -> Result<String> {
+    let tasks = cx
         .tasks(&Filters::default().with("service", service))
         .await?;
     let failed = last_failed(tasks.iter());
@@ -232,8 +209,8 @@ async fn last_failure(api: &Client, service: &str) -> Result<String> {
 }
 
 /// Returns the IDs of the nodes that are not down.
-pub(crate) async fn active_nodes(api: &Client) -> Result<BTreeSet<String>> {
-    let nodes = api.nodes(&Filters::default()).await?.into_iter();
+pub(crate) async fn active_nodes(cx: &Context) -> Result<BTreeSet<String>> {
+    let nodes = cx.nodes(&Filters::default()).await?.into_iter();
     Ok(nodes
         .filter(|node| node.status.state != NodeState::Down)
         .map(|node| node.id)

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::step::{Plan, Step},
-    },
-    output,
+use crate::engine::{
+    error::{CliError, Result},
+    model::step::{Plan, Step},
 };
 
 /// Performs steps on a cluster.
 pub(crate) trait Effects {
     /// Returns `false` if the step's service has failed, but other services should continue.
     async fn perform(&mut self, step: &Step) -> Result<bool>;
+
+    /// Reports that `service` is left out, because `dependency` has failed.
+    fn skip(&self, _service: &str, _dependency: &str) {}
 }
 
 impl Plan {
@@ -27,9 +27,7 @@ impl Plan {
                     service,
                     dependency,
                 } if failed.contains(&Some(dependency.as_str())) => {
-                    output::note(format!(
-                        "{service}: not deployed, because its dependency {dependency} failed"
-                    ));
+                    effects.skip(service, dependency);
                     false
                 }
                 _ => Box::pin(effects.perform(step)).await?,

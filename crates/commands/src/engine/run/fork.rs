@@ -1,24 +1,19 @@
 //! Requests a fork, and waits for its data. The leader makes the copy.
 
+use crate::engine::run::context::Context;
 use std::time::Duration;
 
-use shoal_api_types::{
-    client::Client,
-    wire::{ErrorCode, ForkRequest, ForkStatus},
-};
+use shoal_api_types::wire::{ErrorCode, ForkRequest, ForkStatus};
 use shoal_types::object::{Fork, ForkPurpose};
 use tokio::time::Instant;
 
 use super::{retry::retry, wait::Wait};
-use crate::{
-    engine::{
-        error::{CliError, Result, unsupported},
-        text::{
-            human::{self, plural},
-            printable,
-        },
+use crate::engine::{
+    error::{CliError, Result, unsupported},
+    text::{
+        human::{self, plural},
+        printable,
     },
-    output::{self, Terminal},
 };
 
 const POLL: Duration = Duration::from_millis(100);
@@ -28,45 +23,45 @@ const BUSY_POLL: Duration = Duration::from_secs(2);
 /// Within this time, the lease or the rehearsal of a killed client has ended.
 const BUSY_TIMEOUT: Duration = Fork::ABANDONED.saturating_mul(2);
 
-pub(crate) fn print_plan(api: &Client, plan: &ForkStatus) -> Result {
-    output::line(format!(
+pub(crate) fn print_plan(cx: &Context, plan: &ForkStatus) -> Result {
+    cx.line(format!(
         "Plan for {} on {}:\n  copy the services of {}, without outside access",
         plan.name,
-        api.endpoint(),
+        cx.endpoint(),
         plan.source
     ))?;
     for volume in &plan.volumes {
         let size = human::size(volume.bytes, 3);
         let line = format!("copy {} ({size}) on {}", volume.source, volume.node);
-        output::line(format!("  {}", printable::one_line(&line)))?;
+        cx.line(format!("  {}", printable::one_line(&line)))?;
     }
-    print_notes(plan)
+    print_notes(cx, plan)
 }
 
-pub(crate) fn print_notes(status: &ForkStatus) -> Result {
+pub(crate) fn print_notes(cx: &Context, status: &ForkStatus) -> Result {
     let mut notes = status.notes.iter();
-    notes.try_for_each(|note| output::line(format!("  {}", printable::one_line(note))))
+    notes.try_for_each(|note| cx.line(format!("  {}", printable::one_line(note))))
 }
 
 /// Creates the fork `name`, and returns when it has its data. Its services may not run yet.
-pub(crate) async fn create(api: &Client, name: &str, request: &ForkRequest) -> Result<ForkStatus> {
-    let api = &api.clone().with_stack(name);
-    start(api, name, request).await?;
-    wait(api, name).await
+pub(crate) async fn create(cx: &Context, name: &str, request: &ForkRequest) -> Result<ForkStatus> {
+    let cx = &cx.for_stack(name);
+    start(cx, name, request).await?;
+    wait(cx, name).await
 }
 
 /// Returns when the fork has its data.
-pub(crate) async fn wait(api: &Client, name: &str) -> Result<ForkStatus> {
+pub(crate) async fn wait(cx: &Context, name: &str) -> Result<ForkStatus> {
     let mut renewed = Instant::now();
-    Wait::unlimited(&Terminal)
+    Wait::unlimited(cx)
         .every(POLL)
         .until(async |_| {
-            let status = read(api, name).await?;
+            let status = read(cx, name).await?;
             if status.is_ready {
                 return Ok(Some(status));
             }
             // After a failure, the next status has the reason.
-            if renewed.elapsed() >= Fork::RENEWAL && api.renew_fork(name).await.is_ok() {
+            if renewed.elapsed() >= Fork::RENEWAL && cx.renew_fork(name).await.is_ok() {
                 renewed = Instant::now();
             }
             Ok(None)
@@ -74,10 +69,10 @@ pub(crate) async fn wait(api: &Client, name: &str) -> Result<ForkStatus> {
         .await
 }
 
-async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
+async fn start(cx: &Context, name: &str, request: &ForkRequest) -> Result {
     // A token can select its rehearsal only once that exists.
     let is_rehearsal = request.purpose == ForkPurpose::Rehearsal.as_str();
-    let creator = api.clone().with_stack(if is_rehearsal {
+    let creator = cx.for_stack(if is_rehearsal {
         request.source.as_str()
     } else {
         name
@@ -90,12 +85,12 @@ async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
         "Waiting for another deployment or rehearsal of {}",
         request.source
     );
-    Wait::within(&Terminal, BUSY_TIMEOUT)
+    Wait::within(cx, BUSY_TIMEOUT)
         .every(BUSY_POLL)
         .explained(&explanation)
         .until(async |is_late| {
-            let result = retry(&Terminal, async |is_repeated| {
-                if !(is_repeated && api.fork_status(name).await.is_ok_and(is_started)) {
+            let result = retry(cx, async |is_repeated| {
+                if !(is_repeated && cx.fork_status(name).await.is_ok_and(is_started)) {
                     creator
                         .create_fork(name, request, false)
                         .await
@@ -112,8 +107,8 @@ async fn start(api: &Client, name: &str, request: &ForkRequest) -> Result {
 }
 
 /// Fails if the fork has ended.
-pub(crate) async fn read(api: &Client, name: &str) -> Result<ForkStatus> {
-    let status = retry(&Terminal, async |_| Ok(api.fork_status(name).await?)).await?;
+pub(crate) async fn read(cx: &Context, name: &str) -> Result<ForkStatus> {
+    let status = retry(cx, async |_| Ok(cx.fork_status(name).await?)).await?;
     if status.error.is_empty() {
         return Ok(status);
     }

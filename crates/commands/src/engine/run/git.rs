@@ -3,16 +3,16 @@
 use std::{path::Path, process::Stdio, time::Duration};
 
 use shoal_api_types::wire::DeploymentCommit;
-use shoal_types::object::SourceCommit;
+use shoal_types::{object::SourceCommit, unattended::Job};
 use tokio::{process::Command, time::timeout};
 
-use crate::{deploy::unattended, engine::model::hazard::Behind};
+use crate::engine::model::hazard::Behind;
 
 const GIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the commit that is checked out in `directory`, if Git is installed and knows one.
-pub(crate) async fn commit(directory: &Path) -> Option<DeploymentCommit> {
-    if let Some(job) = unattended::job() {
+pub(crate) async fn commit(directory: &Path, job: Option<&Job>) -> Option<DeploymentCommit> {
+    if let Some(job) = job {
         let SourceCommit {
             hash,
             subject,
@@ -137,4 +137,57 @@ async fn git(directory: &Path, args: &[&str]) -> Option<String> {
         .status
         .success()
         .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_checkout_is_behind_unless_it_has_the_live_commit_or_a_rewritten_one() {
+        let root = tempfile::tempdir().unwrap();
+        let run = async |script: &str| {
+            let script = format!(
+                "c() {{ echo $2 >file; git add file; git -c user.name=Developer -c user.email=dev@example.com commit -q --allow-empty \"$@\"; }}; {script}"
+            );
+            assert!(
+                Command::new("sh")
+                    .args(["-ec", &script])
+                    .current_dir(&root)
+                    .output()
+                    .await
+                    .unwrap()
+                    .status
+                    .success()
+            );
+            commit(root.path(), None).await.unwrap()
+        };
+        let live = run("git init; c -m one; c -m two; git tag live").await;
+        let unfetched = DeploymentCommit {
+            hash: "0123abc".to_owned(),
+
+            ..live.clone()
+        };
+        let newer = DeploymentCommit {
+            time: Some(i64::from(u32::MAX)),
+            ..unfetched.clone()
+        };
+
+        for (script, live, expected) in [
+            ("c -m three", &live, false),
+            ("git reset live~", &live, true),
+            ("c -m other", &live, true),
+            ("c -m two", &live, false),
+            ("git reset live", &unfetched, true),
+            ("git rev-parse HEAD >.git/shallow", &unfetched, false),
+            ("true", &newer, true),
+        ] {
+            let checkout = run(script).await;
+            assert_eq!(
+                behind(root.path(), &checkout, live, false).await.is_some(),
+                expected,
+                "{script}"
+            );
+        }
+    }
 }

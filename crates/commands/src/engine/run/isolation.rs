@@ -6,7 +6,7 @@ use shoal_api_types::{
 };
 use shoal_compose::Loaded;
 
-use super::survey::Survey;
+use super::survey::FullSurvey;
 use crate::engine::{
     error::Result,
     model::stack::{NAMESPACE, Stack},
@@ -17,9 +17,9 @@ use crate::engine::{
 };
 
 impl Facts {
-    pub(crate) async fn read(api: &Client, loaded: &Loaded, survey: &Survey) -> Result<Self> {
+    pub(crate) async fn read(api: &Client, loaded: &Loaded, survey: &FullSurvey) -> Result<Self> {
         let (stack, services) = (Stack(&loaded.name), &loaded.project.services.0);
-        let (existing, features) = (&survey.existing.services, &survey.manager.features);
+        let (existing, features) = (&survey.project.existing.services, &survey.manager.features);
         let supports_options = features.supports_projects;
         let specs = existing
             .iter()

@@ -1,188 +1,221 @@
-//! Acquires, renews and releases the lease that lets one deployment change a stack.
+//! Acquires, renews and releases the lease that lets one operation change a stack.
 
-use std::time::Duration;
+use std::{cell::RefCell, future::pending, time::Duration};
 
-use shoal_api_types::{
-    client::Client,
-    wire::{DeploymentDetails, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec},
+use futures_util::{
+    FutureExt as _,
+    future::{LocalBoxFuture, select_all},
 };
+use shoal_api_types::wire::{DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec};
+use shoal_types::{object::project::Action, unattended::Outcome};
 use tokio::time::{sleep, timeout};
 
 use super::{
     configs,
+    context::Context,
     queue::{LeaseObserver, POLL},
     retry::retry,
     wait::Wait,
 };
-use crate::{
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            history::{History, Record},
-            stack::Stack,
-        },
-    },
-    output::{self, Terminal},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{history::History, stack::Stack},
 };
 
 const RENEWAL: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an operation waits for a restart, a scaling, a stop or a start. Scripts run several of
+/// those side by side.
+const TURN_TIMEOUT: Duration = Duration::from_mins(5);
 
-pub(crate) struct Lease<'a> {
-    api: &'a Client,
-    stack: &'a Stack<'a>,
-    history: &'a History,
-    id: String,
+pub(crate) struct Lease {
+    /// The leader refuses the writes of this context once the lease is lost.
+    pub(crate) cx: Context,
+    pub(crate) spec: LeaseSpec,
+    unfenced: Context,
+    /// The stack's history, if that and the lease are [`configs`].
+    configs: Option<History>,
+    /// `None` after the release, or if the leader has no lease for this action.
+    id: RefCell<Option<String>>,
 }
 
-impl<'a> Lease<'a> {
-    /// Fails if another deployment is running. Waits for the lease of a killed one to expire.
+impl Lease {
+    /// Fails if a deployment is running. Waits for the lease of a killed client to expire.
     pub(crate) async fn acquire(
-        api: &'a Client,
-        stack: &'a Stack<'a>,
-        history: &'a History,
-        restored: Option<&Record>,
-        user: String,
-        details: DeploymentDetails,
-        lifetime: i64,
+        cx: &Context,
+        history: &History,
+        mut spec: LeaseSpec,
     ) -> Result<Self> {
-        let spec = LeaseSpec {
-            name: stack.0.to_owned(),
-            user,
-            details: Some(details),
-            lifetime,
-            restore: restored.map(|record| record.id.clone()).unwrap_or_default(),
-            ..LeaseSpec::default()
+        spec.user = cx.caller.user();
+        let id = if history.activity.is_none() && !spec.action.is_deployment() {
+            // An older leader would take the lease for a deployment, and pause automatic updates.
+            until_free(cx, &spec.name).await?;
+            None
+        } else if history.uses_configs {
+            Some(
+                retry(cx, async |_| {
+                    configs::acquire(cx, &Stack(&spec.name), &spec.user).await
+                })
+                .await?,
+            )
+        } else {
+            Some(create(cx, &spec).await?)
         };
 
-        let id = if history.uses_configs {
-            retry(&Terminal, async |_| {
-                configs::acquire(api, stack, &spec.user).await
-            })
-            .await?
-        } else {
-            retry(&Terminal, async |_| create(api, &spec).await).await?
-        };
+        let mut fenced = cx.clone();
+        if let Some(id) = id.as_ref().filter(|_| !history.uses_configs) {
+            fenced.api = fenced.api.with_lease(id);
+        }
         Ok(Self {
-            api,
-            stack,
-            history,
-            id,
+            cx: fenced,
+            spec,
+            unfenced: cx.clone(),
+            configs: history.uses_configs.then(|| history.clone()),
+            id: id.into(),
         })
     }
 
-    /// Returns a client whose writes the leader refuses once the lease is lost.
-    pub(crate) fn client(&self) -> Client {
-        let api = self.api.clone();
-        if self.history.uses_configs {
-            api
-        } else {
-            api.with_lease(&self.id)
-        }
+    pub(crate) fn is_held(&self) -> bool {
+        self.id.borrow().is_some()
     }
 
     /// Renews the lease, and returns only if it was lost.
-    pub(crate) async fn hold(&self) -> CliError {
+    pub(super) async fn hold(&self) -> CliError {
         loop {
             sleep(RENEWAL).await;
             // After any other error, the next renewal shows whether the lease has survived.
             if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, self.renew()).await
                 && (error.is_not_found() || error.code() == Some(ErrorCode::LeaseLost))
+                && self.is_held()
             {
-                return CliError::message(
-                    "the deployment has lost its lease: another deployment took over, or the stack was removed",
-                ).with_outcome(shoal_types::unattended::Outcome::Transient);
+                let message = "the deployment has lost its lease: another deployment took over, or the stack was removed";
+                return CliError::message(message).with_outcome(Outcome::Transient);
             }
         }
     }
 
     async fn renew(&self) -> Result {
-        if self.history.uses_configs {
-            return configs::renew(self.api, &self.id).await;
+        let id = self.id.borrow().clone();
+        match id {
+            None => Ok(()),
+            Some(id) if self.configs.is_some() => configs::renew(&self.unfenced, &id).await,
+            Some(id) => Ok(self.unfenced.renew_lease(&id).await?),
         }
-        Ok(self.api.renew_lease(&self.id).await?)
     }
 
     /// Records the services `names` and releases the lease. Returns the deployment's number, or
     /// `None` if it could not be recorded.
     pub(crate) async fn commit(
-        self,
+        &self,
         names: &[String],
         report: LeaseRelease,
     ) -> Result<Option<u64>> {
-        if self.history.uses_configs {
-            let number = configs::record(self.api, self.stack, self.history, names).await;
+        let cx = &self.unfenced;
+        if let Some(history) = &self.configs {
+            let number = configs::record(cx, &Stack(&self.spec.name), history, names).await;
             self.release(LeaseRelease::default()).await;
-            return Ok(number
-                .inspect_err(|error| output::note(error.to_string()))
-                .ok());
+            return Ok(number.inspect_err(|error| cx.note(error.to_string())).ok());
         }
 
+        let Some(id) = self.id.take() else {
+            return Ok(None);
+        };
         let body = LeaseRelease {
             outcome: DeploymentOutcome::Deployed,
             services: names.to_vec(),
             ..report
         };
-        retry(&Terminal, async |_| {
-            Ok(self.api.release_lease(&self.id, &body).await?.number)
-        })
-        .await
+        retry(cx, async |_| Ok(cx.release_lease(&id, &body).await?.number)).await
     }
 
     /// Releases the lease without a record. If that fails, the lease expires.
-    pub(crate) async fn release(self, body: LeaseRelease) {
+    pub(crate) async fn release(&self, body: LeaseRelease) {
+        let Some(id) = self.id.take() else { return };
         let request = async {
-            if self.history.uses_configs {
-                return configs::remove(self.api, &self.id).await;
+            if self.configs.is_some() {
+                return configs::remove(&self.unfenced, &id).await;
             }
-            self.api.release_lease(&self.id, &body).await?;
+            self.unfenced.release_lease(&id, &body).await?;
             Ok(())
         };
         let _ = timeout(REQUEST_TIMEOUT, request).await;
     }
 }
 
-async fn create(api: &Client, spec: &LeaseSpec) -> Result<String> {
-    let mut observer = LeaseObserver::default();
-    Wait::unlimited(&Terminal)
-        .every(POLL)
-        .until(async |_| {
-            match api.create_lease(spec).await {
-                Err(error) if error.status() == Some(409) => {}
-                created => return Ok(Some(created?.id)),
-            }
-            if let Some(lease) = api.deployments(&spec.name).await?.lease {
-                observer.is_free(&Terminal, &lease, &spec.name)?;
-            }
-            Ok(None)
-        })
-        .await
+/// Runs `work` with a lease for each of the `specs`, for an operation that is not undone. `advice`
+/// follows an interruption.
+pub(crate) async fn with_leases(
+    cx: &Context,
+    specs: Vec<(&History, LeaseSpec)>,
+    advice: &str,
+    work: impl AsyncFnOnce(&[Lease]) -> Result,
+) -> Result {
+    let mut leases = Vec::new();
+    let run = async {
+        for (history, spec) in specs {
+            let cx = cx.for_stack(&spec.name);
+            let next =
+                while_held(&leases, Lease::acquire(&cx, history, spec).boxed_local()).await?;
+            leases.push(next);
+        }
+        while_held(&leases, work(&leases).boxed_local()).await
+    };
+
+    // Each request is atomic, so the work may be dropped at any await.
+    let result = tokio::select! {
+        result = run => result,
+        error = cx.caller.cancellation() => {
+            cx.note(format!("\nInterrupted. {advice}"));
+            Err(error)
+        }
+    };
+    for lease in &leases {
+        lease.release(LeaseRelease::default()).await;
+    }
+    result
 }
 
-/// Returns the name of the person who runs this command, or who has started its CI job.
-pub(crate) fn local_user() -> String {
-    if let Some(job) = unattended::job() {
-        return match job.reference.as_str() {
-            "" => "cluster".to_owned(),
-            reference => format!("git:{reference:.40}"),
-        };
+async fn while_held<T>(leases: &[Lease], work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
+    let holds = leases.iter().map(|lease| lease.hold().boxed_local());
+    tokio::select! {
+        result = work => result,
+        (error, ..) = select_all(holds.chain([pending().boxed_local()])) => Err(error),
     }
+}
 
-    let first = |names: &[&str]| {
-        names
-            .iter()
-            .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
-    };
-    // Containers and cron jobs often lack the variables.
-    let account = first(&["USER", "USERNAME"]).or_else(|| {
-        let id = std::process::Command::new("id").arg("-un").output().ok()?;
-        Some(String::from_utf8_lossy(&id.stdout).trim().to_owned())
-    });
+async fn create(cx: &Context, spec: &LeaseSpec) -> Result<String> {
+    let (name, mut observer) = (&spec.name, LeaseObserver::default());
+    let mut is_queued = false;
+    Wait::within(cx, TURN_TIMEOUT).every(POLL).until(async |is_late| {
+        match cx.create_lease(spec).await {
+            Err(error) if error.status() == Some(409) => {}
+            created => return Ok(Some(created?.id)),
+        }
 
-    let account = account.unwrap_or_default();
-    if matches!(account.as_str(), "" | "root" | "runner" | "gitlab-runner") {
-        return first(&["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "SUDO_USER"]).unwrap_or(account);
-    }
-    account
+        let Some(lease) = cx.deployments(name).await?.lease else { return Ok(None); };
+        let (action, holder) = (&lease.action, &lease.holder);
+        if Action::parse(action).is_none_or(Action::is_recorded) {
+            observer.is_free(cx, &lease, name)?;
+        } else if is_late {
+            return Err(CliError::Overtaken(format!("the {action} of {name} by {holder} is still running; try again when it has ended")));
+        } else if !std::mem::replace(&mut is_queued, true) {
+            cx.note(format!("Waiting for the {action} of {name} by {holder} to end"));
+        }
+        Ok(None)
+    }).await
+}
+
+/// Fails if a deployment is running.
+async fn until_free(cx: &Context, name: &str) -> Result {
+    let mut observer = LeaseObserver::default();
+    Wait::unlimited(cx)
+        .every(POLL)
+        .until(async |_| {
+            // Docker and older releases store no deployments.
+            let Some(lease) = cx.deployments(name).await.unwrap_or_default().lease else {
+                return Ok(Some(()));
+            };
+            Ok(observer.is_free(cx, &lease, name)?.then_some(()))
+        })
+        .await
 }

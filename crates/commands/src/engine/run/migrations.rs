@@ -1,27 +1,25 @@
 //! Collects the output of a deployment's migrations, before their jobs are removed.
 
+use crate::engine::run::context::Context;
 use std::{cell::RefCell, time::Duration};
 
 use futures_util::{TryStreamExt as _, future::join_all};
 use shoal_api_types::{
-    client::{Client, Filters, LogOptions},
+    client::{Filters, LogOptions},
     wire::{MigrationOutput, Task},
 };
 use tokio::time::timeout;
 
 use super::{execute::Effects, rollout::Rollout};
-use crate::{
-    engine::{
-        error::Result,
-        model::{
-            journal::Mask,
-            pre_start,
-            step::{Plan, Step},
-        },
-        plan::snapshots::may_migrate,
-        text::printable,
+use crate::engine::{
+    error::Result,
+    model::{
+        journal::Mask,
+        pre_start,
+        step::{Plan, Step},
     },
-    output,
+    plan::snapshots::may_migrate,
+    text::printable,
 };
 
 const MAX_LINES: usize = 500;
@@ -34,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Executes a plan, and adds the output of its migrations to `outputs`.
 pub(crate) struct Recorder<'a> {
     pub(crate) rollout: Rollout<'a>,
-    pub(crate) api: &'a Client,
+    pub(crate) cx: &'a Context,
     /// The stack's tasks before the deployment.
     pub(crate) earlier: &'a [Task],
     pub(crate) mask: Mask,
@@ -79,7 +77,7 @@ impl Recorder<'_> {
     ) -> Result {
         let reads = services
             .iter()
-            .map(|name| timeout(TIMEOUT, read(self.api, name, ignored)));
+            .map(|name| timeout(TIMEOUT, read(self.cx, name, ignored)));
         let results = join_all(reads).await;
 
         for (service, result) in services.into_iter().zip(results) {
@@ -90,7 +88,7 @@ impl Recorder<'_> {
                 Err(_) => "(failed to read the output: the node did not answer)".to_owned(),
             };
             if has_succeeded && !self.quiet && !output.is_empty() {
-                show(&service, &output)?;
+                show(self.cx, &service, &output)?;
             }
             self.outputs
                 .borrow_mut()
@@ -100,7 +98,7 @@ impl Recorder<'_> {
     }
 }
 
-fn show(service: &str, text: &str) -> Result {
+fn show(cx: &Context, service: &str, text: &str) -> Result {
     let text = printable::lines(text);
     let lines: Vec<&str> = text.lines().collect();
     let skipped = lines.len().saturating_sub(SHOWN_LINES);
@@ -109,18 +107,15 @@ fn show(service: &str, text: &str) -> Result {
     } else {
         ""
     };
-    output::line(format!(
+    cx.line(format!(
         "Output of {service}{more}:\n  | {}",
         lines[skipped..].join("\n  | ")
     ))
 }
 
 /// Returns the end of the output of the service's last task that has ended, if there is one.
-async fn read(api: &Client, service: &str, ignored: &[Task]) -> Result<Option<String>> {
-    let tasks = match api
-        .tasks(&Filters::default().with("service", service))
-        .await
-    {
+async fn read(cx: &Context, service: &str, ignored: &[Task]) -> Result<Option<String>> {
+    let tasks = match cx.tasks(&Filters::default().with("service", service)).await {
         Err(error) if error.is_not_found() => return Ok(None),
         tasks => tasks?,
     };
@@ -131,18 +126,18 @@ async fn read(api: &Client, service: &str, ignored: &[Task]) -> Result<Option<St
         return Ok(None);
     };
 
-    output_of(api, &task.id).await.map(Some)
+    output_of(cx, &task.id).await.map(Some)
 }
 
 /// Returns the end of a task's output.
-pub(crate) async fn output_of(api: &Client, task: &str) -> Result<String> {
+pub(crate) async fn output_of(cx: &Context, task: &str) -> Result<String> {
     let options = LogOptions {
         stdout: true,
         stderr: true,
         tail: (MAX_LINES + 1).to_string(),
         ..LogOptions::default()
     };
-    let (mut bytes, mut frames) = (Vec::new(), api.task_logs(task, &options).await?);
+    let (mut bytes, mut frames) = (Vec::new(), cx.task_logs(task, &options).await?);
     while let Some(frame) = frames.try_next().await? {
         bytes.extend_from_slice(&frame.payload);
         bytes.drain(..bytes.len().saturating_sub(MAX_BYTES));

@@ -1,33 +1,29 @@
 //! Checks a deployment against the objects outside its project.
 
+use crate::engine::run::context::Context;
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
-    client::{Client, ClientError, DataKind, Filters},
+    client::{ClientError, DataKind, Filters},
     wire::{Secret, Service},
 };
 
 use super::retry::concurrently;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{desired::Desired, existing::Existing, stack::Stack},
-        plan::conflicts,
-    },
-    output,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{desired::Desired, existing::Existing, stack::Stack},
+    plan::conflicts,
 };
 
 pub(crate) struct Deployment<'a> {
-    pub(crate) api: &'a Client,
+    pub(crate) cx: &'a Context,
     pub(crate) stack: Stack<'a>,
     pub(crate) desired: Desired,
 }
 
 impl Deployment<'_> {
     pub(crate) async fn read_outside(&self) -> Result<Outside> {
-        let all = self.api.services(&Filters::default(), false);
-        let (services, secrets, configs, network_scopes, router_warning) = tokio::join!(
-            all,
+        let (secrets, configs, network_scopes, router_warning) = tokio::join!(
             self.external_data(DataKind::Secret),
             self.external_data(DataKind::Config),
             self.network_scopes(),
@@ -35,7 +31,6 @@ impl Deployment<'_> {
         );
 
         Ok(Outside {
-            services: services?,
             secrets: secrets?,
             configs: configs?,
             network_scopes: network_scopes?,
@@ -52,7 +47,7 @@ impl Deployment<'_> {
         let names = external
             .iter()
             .fold(Filters::default(), |names, name| names.with("name", *name));
-        let mut found = self.api.data_objects(kind, &names).await?;
+        let mut found = self.cx.data_objects(kind, &names).await?;
         found.retain(|object| external.contains(object.spec.name.as_str()));
         Ok(found)
     }
@@ -60,7 +55,7 @@ impl Deployment<'_> {
     async fn network_scopes(&self) -> Result<Vec<(String, Option<String>)>> {
         let names = self.desired.external.iter();
         let names = names.filter(|name| shoal_compose::is_user_defined(name));
-        let scopes = names.map(async |name| match self.api.network(name).await {
+        let scopes = names.map(async |name| match self.cx.network(name).await {
             Err(error) if error.is_not_found() => Ok((name.clone(), None)),
             network => Ok((name.clone(), Some(network?.scope))),
         });
@@ -70,22 +65,28 @@ impl Deployment<'_> {
     /// Docker and older releases store the labels of routes without effect.
     async fn router_warning(&self) -> Option<String> {
         self.desired.routes().next()?;
-        let error = self.api.router().await.err()?;
+        let error = self.cx.router().await.err()?;
         (error.status() == Some(404)).then(|| format!("WARNING: {}", explain(error)))
     }
 
     /// Fails if the deployment would stop halfway.
-    pub(crate) fn check(&self, existing: &Existing, outside: &Outside) -> Result {
+    pub(crate) fn check(
+        &self,
+        existing: &Existing,
+        outside: &Outside,
+        all_services: &[Service],
+    ) -> Result {
         outside.check_networks()?;
-        outside.router_warning.iter().for_each(output::note);
+        self.cx.notes(&outside.router_warning);
         for kind in DataKind::ALL {
             self.check_data(kind, existing)?;
         }
 
-        conflicts::networks(&self.desired.networks, &existing.networks)
-            .iter()
-            .for_each(output::note);
-        let found = conflicts::find(&self.desired, existing, &outside.services);
+        self.cx.notes(&conflicts::networks(
+            &self.desired.networks,
+            &existing.networks,
+        ));
+        let found = conflicts::find(&self.desired, existing, all_services);
         CliError::all(found.into_iter().map(CliError::message).collect())
     }
 
@@ -118,8 +119,6 @@ impl Deployment<'_> {
 
 /// The objects outside a stack that its deployment refers to, or may conflict with.
 pub(crate) struct Outside {
-    /// The services of all stacks.
-    pub(crate) services: Vec<Service>,
     /// The external secrets that exist.
     secrets: Vec<Secret>,
     configs: Vec<Secret>,

@@ -7,10 +7,7 @@ use shoal_api_types::{
 use shoal_image_name::reference::Reference;
 use shoal_types::unattended::Outcome;
 
-use crate::engine::{
-    error::{CliError, Result},
-    model::{desired::Desired, existing::Existing},
-};
+use crate::engine::error::CliError;
 
 /// Returns whether `pinned` is `name@ID`, and the name now refers to another image that is in no registry.
 pub(crate) async fn is_rebuilt(api: &Client, pinned: &str) -> bool {
@@ -86,25 +83,15 @@ pub(crate) async fn pin_image(
     note
 }
 
-/// Fails with the registry's error if a new image has no digest.
-pub(crate) async fn pins(api: &Client, desired: &Desired, existing: &Existing) -> Result {
-    for spec in desired.specs().filter(|spec| !spec.image().contains('@')) {
-        let image = spec.image();
-        if existing
-            .service(&spec.name)
-            .is_none_or(|old| old.spec.image() != image)
-        {
-            let error = match api.distribution(image, None).await {
-                Ok(_) => CliError::message("the registry was unavailable")
-                    .with_outcome(Outcome::Transient),
-                Err(error) => error.into(),
-            };
-            let repository = shoal_types::image::repository_of(image);
-            return Err(error.wrap(
+/// Returns the registry's error for an image that has got no digest.
+pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> CliError {
+    let error = match api.distribution(image, None).await {
+        Ok(_) => CliError::message("the registry was unavailable").with_outcome(Outcome::Transient),
+        Err(error) => error.into(),
+    };
+    let repository = shoal_types::image::repository_of(image);
+    error.wrap(
                 format!("failed to look up {image}, so nothing was deployed: "),
                 format!("\nA private repository needs one shoal deploy --with-registry-auth. An image that only the cluster has needs --allow image={repository}"),
-            ));
-        }
-    }
-    Ok(())
+            )
 }

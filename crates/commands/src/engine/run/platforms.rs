@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use shoal_api_types::wire::ServiceSpec;
 use shoal_types::spec::Platform;
 
-use super::{dry_run, outside::Deployment, retry::concurrently, submit::Submitter, survey::Survey};
+use super::{
+    dry_run, outside::Deployment, retry::concurrently, submit::Submitter, survey::FullSurvey,
+};
 use crate::engine::{
     error::Result,
     model::existing::Existing,
@@ -16,7 +18,7 @@ use crate::engine::{
 };
 
 impl Architectures {
-    pub(crate) fn of(survey: &Survey) -> Self {
+    pub(crate) fn of(survey: &FullSurvey) -> Self {
         let nodes = survey.nodes.iter();
         let names = nodes.map(|node| node.description.platform.architecture.clone());
         let known = names.filter(|name| !name.is_empty());
@@ -43,7 +45,7 @@ impl Architectures {
             return Ok(());
         }
         let request = dry_run::services(&deployment.desired, existing, &deployment.stack, prunes);
-        let verdict = match deployment.api.check_deployment(&request).await {
+        let verdict = match deployment.cx.check_deployment(&request).await {
             Err(error) if error.status() == Some(413) => return Ok(()),
             verdict => verdict?,
         };

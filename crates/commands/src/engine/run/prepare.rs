@@ -1,75 +1,54 @@
-//! Reads the cluster's facts, [translates](crate::engine::translate::project) the project, lets the leader check the
+//! Reads the cluster's facts, translates the project, lets the leader check the
 //! result, and then uploads and builds.
 
 use std::mem::take;
 
-use shoal_api_types::{client::Client, convert::options, wire::Service};
+use shoal_api_types::convert::options;
 use shoal_compose::Loaded;
 
 use super::{
-    builds, dry_run,
+    builds,
+    context::Context,
+    dry_run,
     groups::{self, forecast},
     outside::Deployment,
     pull_policy,
-    survey::{Survey, read_existing},
+    submit::Submitter,
+    survey::FullSurvey,
     uploads, variables,
 };
-use crate::{
-    deploy::{submitter, unattended},
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::Desired, existing::Existing, forecast::Forecast, history::History,
-            notes::Notes, stack::Stack,
-        },
-        plan::provenance::Provenance,
-        translate::{
-            isolation::facts,
-            paths::updates,
-            platforms::Architectures,
-            project::{Facts, Options, Translation, translate},
-            route_keys::{PAGES, ROLLBACK},
-            subset,
-        },
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        event::{Event, Reporter as _},
+        existing::Existing,
+        notes::Notes,
+        options::Options,
+        stack::Stack,
+        survey::Survey,
     },
-    session::Session,
-    stack::compose,
+    plan::{decide::Prepared, provenance::Provenance},
+    translate::{
+        isolation::facts,
+        paths::updates,
+        platforms::Architectures,
+        project::{Facts, Translation, translate},
+        route_keys::{PAGES, ROLLBACK},
+        subset,
+    },
 };
 
-/// The inputs of a plan.
-pub(crate) struct Prepared<'a> {
-    pub(crate) deployment: Deployment<'a>,
-    pub(crate) existing: Existing,
-    pub(crate) history: History,
-    pub(crate) forecast: Forecast,
-    /// The services of all stacks that the caller can see.
-    pub(crate) all_services: Vec<Service>,
-    pub(crate) architectures: Architectures,
-    pub(crate) notes: Notes,
-    /// The existing volumes that support snapshots.
-    pub(crate) snapshot_volumes: Vec<String>,
-    pub(crate) has_protected_data: bool,
-    /// `None` without the project's files, or with older nodes.
-    pub(crate) provenance: Option<Provenance>,
-}
-
-pub(crate) async fn run<'a>(
-    session: &'a Session,
+pub(crate) async fn run(
+    cx: &Context,
     options: &Options,
     mut loaded: Loaded,
-    survey: Result<Survey>,
-    supports_variables: Result<bool>,
-    stack: Stack<'a>,
-) -> Result<Prepared<'a>> {
-    let api = &session.api;
+    survey: Result<FullSurvey>,
+    stack: Stack<'_>,
+) -> Result<Prepared> {
     let read = async {
-        let survey = survey?;
-        let (history, sees_cluster) = (survey.history.clone(), survey.sees_cluster);
-        Ok((
-            read_facts(api, &loaded, survey, supports_variables?).await?,
-            history,
-            sees_cluster,
-        ))
+        let mut survey = survey?;
+        Ok((read_facts(cx, &loaded, &mut survey).await?, survey))
     };
     let read: Result<_> = Box::pin(read).await;
 
@@ -81,7 +60,13 @@ pub(crate) async fn run<'a>(
         options,
     );
     if translated.is_ok() || loaded.report.check().is_ok() {
-        compose::print_warnings(&loaded);
+        cx.notes(
+            loaded
+                .report
+                .warnings()
+                .iter()
+                .chain(&loaded.report.notices),
+        );
     }
     let Translation {
         desired,
@@ -97,16 +82,16 @@ pub(crate) async fn run<'a>(
             cluster,
             ..
         },
-        mut history,
-        sees_cluster,
+        FullSurvey {
+            project: mut survey,
+            sees_cluster,
+            is_unattended,
+            ..
+        },
     ) = read?;
 
     // The cluster's objections come before the builds, which may take minutes.
-    let mut deployment = Deployment {
-        api,
-        stack,
-        desired,
-    };
+    let mut deployment = Deployment { cx, stack, desired };
     let requests = dry_run::requests(
         &deployment.desired,
         &existing,
@@ -114,20 +99,22 @@ pub(crate) async fn run<'a>(
         options.prunes,
     );
     let (support, answers, outside, uploads) = tokio::join!(
-        check_support(api, &deployment.stack, &deployment.desired),
-        dry_run::send(api, requests),
+        check_support(cx, &deployment.stack, &deployment.desired),
+        dry_run::send(cx, requests),
         deployment.read_outside(),
-        uploads.look_up(api, &deployment.stack),
+        uploads.look_up(cx, &deployment.stack),
     );
     support?;
     let (answers, outside) = (answers?, outside?);
-    answers.problems().for_each(unattended::record_problem);
+    for problem in answers.problems() {
+        cx.report(Event::Refused(problem))?;
+    }
     let (replaced, protection) = answers.report(&mut loaded, &deployment.stack);
     loaded.report.check()?;
     outside.add_data(&mut existing);
     existing.replaced = replaced;
 
-    let submitter = submitter(session, options);
+    let submitter = Submitter::new(cx, options);
     architectures
         .choose(
             submitter,
@@ -144,13 +131,13 @@ pub(crate) async fn run<'a>(
     let forecast =
         groups::plan(&mut deployment, &existing, &mut loaded, cluster, forecaster).await?;
     subset::restrict(&mut deployment.desired, &existing, &selected);
-    deployment.check(&existing, &outside)?;
+    deployment.check(&existing, &outside, &survey.all_services)?;
 
     let mut provenance = Provenance::default();
     for upload in uploads? {
         upload
             .send(
-                api,
+                cx,
                 &deployment.stack,
                 &mut deployment.desired,
                 &mut provenance,
@@ -158,7 +145,7 @@ pub(crate) async fn run<'a>(
             .await?;
     }
     let built = builds::build(
-        session,
+        cx,
         builds,
         &deployment.stack,
         &mut deployment.desired,
@@ -167,22 +154,15 @@ pub(crate) async fn run<'a>(
     .await?;
     // The stack may have changed during a build, unless its result came from the cache.
     if !built.iter().all(|image| is_deployed(image, &existing)) {
-        let (own, outside, newer) = tokio::join!(
-            read_existing(api, &deployment.stack),
-            deployment.read_outside(),
-            History::read(api, &deployment.stack),
+        let (newer, outside) = tokio::join!(
+            Box::pin(Survey::read(cx, deployment.stack.0, false)),
+            deployment.read_outside()
         );
-        existing.refresh(own?);
+        survey = newer?;
+        existing.refresh(take(&mut survey.existing));
         outside?.add_data(&mut existing);
-        history = newer?;
     }
-    pull_policy::apply(
-        session,
-        &loaded,
-        &mut deployment,
-        options.with_registry_auth,
-    )
-    .await?;
+    pull_policy::apply(cx, &loaded, &mut deployment, options.with_registry_auth).await?;
     let read_only = updates::keep_read_only(&mut deployment.desired, &existing);
     loaded.report.plan_notes.extend(read_only);
 
@@ -198,41 +178,37 @@ pub(crate) async fn run<'a>(
         ..notes
     };
     Ok(Prepared {
-        deployment,
-        existing,
-        history,
+        survey: Survey { existing, ..survey },
+        desired: deployment.desired,
+        is_unattended,
         architectures,
         forecast,
-        all_services: outside.services,
+
         notes,
         snapshot_volumes: protection.snapshot_volumes,
         has_protected_data: protection.has_protected_data,
         provenance: cluster.supports_changes.then_some(provenance),
+        ..Prepared::default()
     })
 }
 
-async fn read_facts(
-    api: &Client,
-    loaded: &Loaded,
-    survey: Survey,
-    supports_variables: bool,
-) -> Result<Facts> {
+async fn read_facts(cx: &Context, loaded: &Loaded, survey: &mut FullSurvey) -> Result<Facts> {
     let stack = Stack(&loaded.name);
     let (isolation, paths, equal) = tokio::try_join!(
-        facts::Facts::read(api, loaded, &survey),
-        uploads::read_earlier(api, loaded, &survey),
-        variables::compare(api, loaded, &stack),
+        facts::Facts::read(cx, loaded, survey),
+        uploads::read_earlier(cx, loaded, survey),
+        variables::compare(cx, loaded, &stack),
     )?;
 
     Ok(Facts {
         cluster: survey.manager.cluster(),
-        architectures: Architectures::of(&survey),
-        existing: survey.existing,
-        storage: survey.history.storage,
-        fork: survey.history.fork,
+        architectures: Architectures::of(survey),
+        existing: take(&mut survey.project.existing),
+        storage: survey.project.history.storage.clone(),
+        fork: survey.project.history.fork.clone(),
         isolation,
         paths: Some(paths),
-        equal_variables: supports_variables.then_some(equal),
+        equal_variables: survey.project.variables.as_ref().map(|_| equal),
     })
 }
 
@@ -242,13 +218,13 @@ fn is_deployed(image: &str, existing: &Existing) -> bool {
 }
 
 /// Fails if the cluster would store the labels without acting on them.
-pub(crate) async fn check_support(api: &Client, stack: &Stack<'_>, desired: &Desired) -> Result {
+pub(crate) async fn check_support(cx: &Context, stack: &Stack<'_>, desired: &Desired) -> Result {
     let mut services = desired.services.iter();
     if !services.any(|service| options::has_response_options(&service.spec.labels)) {
         return Ok(());
     }
 
-    match api.stack_responses(stack.0).await {
+    match cx.stack_responses(stack.0).await {
         Ok(_) => Ok(()),
         Err(error) if error.status() == Some(404) => Err(CliError::message(format!(
             "the cluster does not support {PAGES} and {ROLLBACK}: upgrade its nodes to the release of this client"

@@ -1,21 +1,17 @@
 //! Looks tags up before the plan, so that it shows each new image.
 
+use crate::engine::run::context::Context;
 use std::collections::BTreeSet;
 
 use futures_util::future::Either;
-use shoal_api_types::{client::Client, wire::ServiceSpec};
+use shoal_api_types::wire::ServiceSpec;
 use shoal_compose::Loaded;
 
 use super::{outside::Deployment, pin, retry::concurrently};
-use crate::{
-    engine::{error::Result, translate::pull_policy::Policy},
-    output,
-    service::lookup,
-    session::Session,
-};
+use crate::engine::{error::Result, translate::pull_policy::Policy};
 
 pub(crate) async fn apply(
-    session: &Session,
+    cx: &Context,
     loaded: &Loaded,
     deployment: &mut Deployment<'_>,
     with_registry_auth: bool,
@@ -34,25 +30,25 @@ pub(crate) async fn apply(
     for spec in specs.filter(|spec| !spec.image().contains('@')) {
         match policy_of(&spec.name) {
             Some(Policy::Always) => {
-                let auth = lookup::registry_auth(session, spec, with_registry_auth)?;
-                lookups.push(Either::Left(pin_newest(&session.api, spec, auth)));
+                let auth = cx.credentials(spec, with_registry_auth)?;
+                lookups.push(Either::Left(pin_newest(cx, spec, auth)));
             }
             Some(Policy::Never) if checked.insert(spec.image().to_owned()) => {
-                lookups.push(Either::Right(check_present(&session.api, spec)));
+                lookups.push(Either::Right(check_present(cx, spec)));
             }
             _ => {}
         }
     }
 
     let warnings = concurrently(lookups).await.into_iter().flatten();
-    warnings.for_each(output::note);
+    cx.notes(warnings);
     Ok(())
 }
 
 /// Returns a warning if the registry does not answer.
-async fn pin_newest(api: &Client, spec: &mut ServiceSpec, auth: Option<String>) -> Option<String> {
+async fn pin_newest(cx: &Context, spec: &mut ServiceSpec, auth: Option<String>) -> Option<String> {
     let mut pinned = spec.clone();
-    pin::pin_image(api, &mut pinned, true, auth.as_deref()).await;
+    pin::pin_image(cx, &mut pinned, true, auth.as_deref()).await;
     if pinned.image().contains('@') {
         *spec = pinned;
         return None;
@@ -65,9 +61,9 @@ async fn pin_newest(api: &Client, spec: &mut ServiceSpec, auth: Option<String>) 
 }
 
 /// Returns a warning if the manager lacks the image.
-async fn check_present(api: &Client, spec: &ServiceSpec) -> Option<String> {
+async fn check_present(cx: &Context, spec: &ServiceSpec) -> Option<String> {
     let (name, image) = (&spec.name, spec.image());
-    api.image(image).await.err()?.is_not_found().then(|| format!(
+    cx.image(image).await.err()?.is_not_found().then(|| format!(
         "WARNING: {name} has pull_policy: never, but the manager does not have {image}, so nodes that lack it will pull it. Load it with shoal load"
     ))
 }

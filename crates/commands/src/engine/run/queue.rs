@@ -1,59 +1,51 @@
 //! `--lock-wait`: waits for another deployment of the stack, and then plans against its result.
 
+use crate::engine::run::context::Context;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use shoal_api_types::{
-    client::Client,
-    wire::{self, Version},
-};
+use shoal_api_types::wire::{self, Version};
 use shoal_types::object::LeaseState;
 use tokio::time::Instant;
 
 use super::wait::Wait;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::event::{Event, Reporter},
-    },
-    output::{self, Terminal},
+use crate::engine::{
+    error::{CliError, Result},
+    model::event::{Event, Reporter},
 };
 
 /// Runs `attempt` when the stack is idle, and again whenever another deployment was faster.
 pub(crate) async fn run<'a>(
-    api: &Client,
+    cx: &Context,
     stack: &str,
     nanos: i64,
     attempt: &dyn Fn() -> LocalBoxFuture<'a, Result>,
 ) -> Result {
     let deadline = Instant::now() + Duration::from_nanos(nanos.unsigned_abs());
     loop {
-        until_idle(api, stack, deadline).await?;
+        until_idle(cx, stack, deadline).await?;
         match attempt().await {
-            Err(CliError::Overtaken(_)) if Instant::now() < deadline => {
-                output::note("Another deployment started first, so the plan will be made again");
+            Err(CliError::Overtaken(_) | CliError::Outdated) if Instant::now() < deadline => {
+                cx.note("Another deployment started first, so the plan will be made again");
             }
             result => return result,
         }
     }
 }
 
-async fn until_idle(api: &Client, stack: &str, deadline: Instant) -> Result {
+async fn until_idle(cx: &Context, stack: &str, deadline: Instant) -> Result {
     let mut observer = LeaseObserver::default();
-    let wait = Wait::within(
-        &Terminal,
-        deadline.saturating_duration_since(Instant::now()),
-    );
+    let wait = Wait::within(cx, deadline.saturating_duration_since(Instant::now()));
     wait.every(POLL).until(async |is_late| {
         // After an error, the deployment itself reports it or finds the lease.
-        let Some(lease) = api.deployments(stack).await.ok().and_then(|found| found.lease) else {
+        let Some(lease) = cx.deployments(stack).await.ok().and_then(|found| found.lease) else {
             return Ok(Some(()));
         };
 
         let holder = &lease.holder;
         match observer.observe(&lease) {
             Holder::Gone => return Ok(Some(())),
-            Holder::New => output::note(format!("Waiting for the deployment of {stack} by {holder} to end")),
+            Holder::New => cx.note(format!("Waiting for the deployment of {stack} by {holder} to end")),
             Holder::Alive | Holder::Silent => {}
         }
         if is_late {
@@ -105,16 +97,24 @@ impl LeaseObserver {
         stack: &str,
     ) -> Result<bool> {
         let holder = &lease.holder;
+        let noun = if lease.action.is_empty() {
+            "deployment"
+        } else {
+            &lease.action
+        };
         match self.observe(lease) {
             Holder::Gone => Ok(true),
             Holder::Silent => Ok(false),
             Holder::New => {
                 let _ = reporter.report(Event::Note(&format!(
-                    "Waiting up to {} seconds to see whether the deployment by {holder} is still running",
+                    "Waiting up to {} seconds to see whether the {noun} by {holder} is still running",
                     LeaseState::EXPIRY.as_secs()
                 )));
                 Ok(false)
             }
+            Holder::Alive if !lease.action.is_empty() => Err(CliError::Overtaken(format!(
+                "{holder} is running a {noun} of {stack} now; try again when that has ended"
+            ))),
             Holder::Alive => Err(CliError::Overtaken(format!(
                 "{holder} is deploying {stack} now; try again when that deployment has ended"
             ))),

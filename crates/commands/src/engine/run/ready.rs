@@ -4,24 +4,27 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::Filters,
     wire::{CertificateState, Route, RouteState, Service, Task, TaskState},
 };
 use tokio::time::Instant;
 
-use super::wait::Wait;
-use crate::{
-    engine::{error::Result, model::event::ProgressLines, text::printable::one_line},
-    output::Terminal,
+use super::{context::Context, wait::Wait};
+use crate::engine::{
+    error::Result,
+    model::{event::ProgressLines, stack::Stack},
+    text::printable::one_line,
 };
 
+/// After this time, a service starts although its dependency is not healthy.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_mins(2);
 const POLL: Duration = Duration::from_millis(500);
 /// The same tasks must run for this long, because a task in a crash loop also runs briefly.
 const STABLE: Duration = Duration::from_secs(3);
 
 /// Waits for the services `ids` and their routes. Returns the problems that remain.
 pub(crate) async fn until_running(
-    api: &Client,
+    cx: &Context,
     ids: &[String],
     is_drill: bool,
     timeout: Duration,
@@ -31,14 +34,14 @@ pub(crate) async fn until_running(
     let mut stable = (BTreeSet::new(), Instant::now());
 
     // Tasks that start just before the timeout still get the time to prove stable.
-    let problems = Wait::within(&Terminal, timeout.max(STABLE) + STABLE)
+    let problems = Wait::within(cx, timeout.max(STABLE) + STABLE)
         .every(POLL)
         .until(async |_| {
             let Survey {
                 mut obstacles,
                 permanent,
                 running,
-            } = survey(api, ids, is_drill).await?;
+            } = survey(cx, ids, is_drill).await?;
             if !obstacles.is_empty() || running != stable.0 {
                 stable = (running, Instant::now());
                 if started.elapsed() >= timeout.max(STABLE) {
@@ -63,6 +66,25 @@ pub(crate) async fn until_running(
     Ok(problems)
 }
 
+/// Waits until each of the services `names` has a healthy task, for at most [`DEPENDENCY_TIMEOUT`].
+pub(super) async fn until_started(cx: &Context, stack: &Stack<'_>, names: &[String]) -> Result {
+    let is_awaited = |own: &Service| {
+        names.contains(&own.spec.name)
+            && !own.asleep
+            && own
+                .service_status
+                .iter()
+                .all(|status| status.running_tasks == 0)
+    };
+    let explanation = format!("Waiting for {} to start", names.join(", "));
+    let wait = Wait::within(cx, DEPENDENCY_TIMEOUT).explained(&explanation);
+    wait.until(async |is_late| {
+        let services = cx.services(&stack.filters(), true).await?;
+        Ok((is_late || !services.iter().any(is_awaited)).then_some(()))
+    })
+    .await
+}
+
 struct Survey {
     /// The services and routes that are not ready yet.
     obstacles: Vec<String>,
@@ -72,11 +94,11 @@ struct Survey {
     running: BTreeSet<String>,
 }
 
-async fn survey(api: &Client, ids: &[String], is_drill: bool) -> Result<Survey> {
+async fn survey(cx: &Context, ids: &[String], is_drill: bool) -> Result<Survey> {
     let all = Filters::default();
-    let mut services = api.services(&all, true).await?;
+    let mut services = cx.services(&all, true).await?;
     services.retain(|service| ids.contains(&service.id) && service.job_status.is_none());
-    let mut tasks = api.tasks(&all).await?;
+    let mut tasks = cx.tasks(&all).await?;
     tasks.retain(|task| services.iter().any(|service| service.id == task.service_id));
 
     let (mut obstacles, mut permanent) = (Vec::new(), Vec::new());
@@ -87,7 +109,7 @@ async fn survey(api: &Client, ids: &[String], is_drill: bool) -> Result<Survey> 
             .collect();
         obstacles.extend(obstacle(service, &own));
     }
-    for route in api.routes(&all).await? {
+    for route in cx.routes(&all).await? {
         if !ids.contains(&route.service_id) || !is_broken(&route) {
             continue;
         }
@@ -113,7 +135,7 @@ async fn survey(api: &Client, ids: &[String], is_drill: bool) -> Result<Survey> 
 }
 
 /// Returns why the service is not ready.
-fn obstacle(service: &Service, tasks: &[&Task]) -> Option<String> {
+pub(crate) fn obstacle(service: &Service, tasks: &[&Task]) -> Option<String> {
     let (name, status) = (&service.spec.name, service.service_status.as_ref()?);
     let is_global = service.spec.mode.global.is_some();
     let has_successor = |task: &Task| {
@@ -163,7 +185,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::typed;
+    use crate::engine::tests::typed;
 
     #[test]
     fn a_global_service_needs_a_node_and_no_failed_task() {

@@ -3,41 +3,44 @@
 use std::time::Duration;
 
 use shoal_api_types::{
-    client::{Client, DataKind},
+    client::DataKind,
     wire::{
         ErrorCode, NetworkCreate, NetworkInspect, Secret, SecretSpec, Service, ServiceSpec,
-        SnapshotCreate, Task, Variable,
+        SnapshotCreate, Task, TaskState, Variable,
     },
 };
 
 use super::{
-    converge::WaitFlags,
+    context::Context,
+    converge,
     execute::Effects,
+    ready,
     retry::retry,
     stopped::{DownNodes, until_ended},
     submit::Submitter,
+    volumes,
     wait::Wait,
     watch::Watch,
 };
-use crate::{
-    engine::{
-        error::{self, CliError, Result, failed},
-        model::{
-            changes, pre_start,
-            stack::Stack,
-            step::{Content, Operation, Step, Submission, Until},
-        },
+use crate::engine::{
+    error::{self, CliError, Result, failed},
+    model::{
+        changes,
+        event::Channel,
+        pre_start,
+        stack::Stack,
+        step::{Content, Operation, Step, Submission, Until},
     },
-    output::{self, Terminal},
 };
 
+const START_TIMEOUT: Duration = Duration::from_mins(5);
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
 /// The longest time between [`Until::Started`] and [`Until::WarmedUp`].
 const WARM_UP: Duration = Duration::from_secs(10);
 
 pub(crate) struct Rollout<'a> {
     submitter: Submitter<'a>,
-    api: &'a Client,
+    cx: &'a Context,
     stack: &'a Stack<'a>,
     quiet: bool,
     /// See [`Self::watched`].
@@ -51,11 +54,17 @@ pub(crate) struct Rollout<'a> {
 }
 
 impl Effects for Rollout<'_> {
+    fn skip(&self, service: &str, dependency: &str) {
+        self.cx.note(format!(
+            "{service}: not deployed, because its dependency {dependency} failed"
+        ));
+    }
+
     async fn perform(&mut self, step: &Step) -> Result<bool> {
         if self.watch.is_none() {
             return Box::pin(self.attempt(step, false)).await;
         }
-        retry(&Terminal, async |is_repeated| {
+        retry(self.cx, async |is_repeated| {
             self.attempt(step, is_repeated).await
         })
         .await
@@ -67,7 +76,7 @@ impl<'a> Rollout<'a> {
     pub(crate) fn new(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
         Self {
             submitter,
-            api: submitter.api,
+            cx: submitter.cx,
             stack,
             quiet,
             watch: None,
@@ -81,8 +90,8 @@ impl<'a> Rollout<'a> {
     /// connection breaks.
     pub(crate) fn watched(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
         Self {
-            watch: Some(Watch::new(submitter.api, stack.filters(), quiet)),
-            ..Self::new(submitter, stack, true)
+            watch: Some(Watch::new(submitter.cx, stack.filters(), quiet)),
+            ..Self::new(submitter, stack, quiet)
         }
     }
 
@@ -95,15 +104,56 @@ impl<'a> Rollout<'a> {
     async fn attempt(&mut self, step: &Step, is_repeated: bool) -> Result<bool> {
         match step {
             Step::Remove(service) => self.remove(service).await?,
-            Step::AwaitStop(service) => self.await_stop(service).await?,
+            Step::AwaitStop(service) => {
+                self.await_end(DownNodes::Awaited, &|task| task.service_id == service.id)
+                    .await?
+            }
+            Step::AwaitNoTasks => self.await_end(DownNodes::Awaited, &|_| true).await?,
+            Step::AwaitSurplus { id, keeps_tasks } => {
+                let is_surplus = |task: &Task| {
+                    task.service_id == *id
+                        && (!keeps_tasks || task.desired_state == TaskState::Remove)
+                };
+                self.await_end(DownNodes::Ignored, &is_surplus).await?;
+            }
+            Step::AwaitDependencies(names) => {
+                ready::until_started(self.cx, self.stack, names).await?
+            }
+            Step::AwaitRunning(ids) => Box::pin(self.await_running(ids)).await?,
+            Step::Edit(new, line) => {
+                self.cx.line(line)?;
+                Box::pin(self.rewrite(new, is_repeated)).await?;
+                if let Some(watch) = &mut self.watch {
+                    watch.add(&new.spec.name, new.operation);
+                }
+            }
+            Step::Hold(new) | Step::Release(new) => {
+                Box::pin(self.rewrite(new, is_repeated)).await?
+            }
+            Step::CopyVolume { from, to } => {
+                Box::pin(volumes::copy(self.cx, from, to, self.stack.0)).await?
+            }
+            Step::CopyData(kind, spec, id) => match self
+                .cx
+                .create_data_object(*kind, spec)
+                .query("copy", id)
+                .await
+            {
+                Err(error) if is_repeated && error.status() == Some(409) => {}
+                created => drop(created?),
+            },
+            Step::CopyVariables(from) => {
+                let update = self.cx.update_variables(self.stack.0, &Default::default());
+                update.query("copy", from).await?;
+            }
             Step::CreateNetwork(network) => self.create_network(network).await?,
             Step::Store(kind, spec, content) => self.store(*kind, spec, content).await?,
             Step::Variables(update) => {
                 let stored = self
-                    .api
+                    .cx
                     .update_variables(self.stack.0, &update.apply)
                     .into_future();
-                let networks = self.api.networks(&Default::default()).into_future();
+                let networks = self.cx.networks(&Default::default()).into_future();
                 self.variables = Some(tokio::try_join!(stored, networks)?);
             }
             Step::Point {
@@ -128,7 +178,8 @@ impl<'a> Rollout<'a> {
                 has_started,
                 is_awaited,
             } => {
-                output::line(format!("Rolling back service {}", service.spec.name))?;
+                self.cx
+                    .line(format!("Rolling back service {}", service.spec.name))?;
                 if !has_started {
                     self.revert(service).await?;
                 }
@@ -149,27 +200,54 @@ impl<'a> Rollout<'a> {
 
     async fn remove(&self, service: &Service) -> Result {
         let name = &service.spec.name;
-        output::line(format!("Removing service {name}"))?;
-        match self.api.remove_service(&service.id).await {
+        self.cx.line(format!("Removing service {name}"))?;
+        match self.cx.remove_service(&service.id).await {
             Err(error) if !error.is_not_found() => Err(failed("remove", "service", name)(error)),
             _ => Ok(()),
         }
     }
 
-    async fn await_stop(&self, service: &Service) -> Result {
-        let wait = Wait::within(&Terminal, STOP_TIMEOUT);
-        let is_own = |task: &Task| task.service_id == service.id;
-        until_ended(self.api, wait, self.stack.0, DownNodes::Awaited, &is_own)
-            .await
-            .map(drop)
+    async fn await_end(&self, down_nodes: DownNodes, selected: &dyn Fn(&Task) -> bool) -> Result {
+        // A node that is up ends a task after its grace period, however long that is.
+        let wait = match down_nodes {
+            DownNodes::Awaited => Wait::within(self.cx, STOP_TIMEOUT),
+            DownNodes::Ignored => Wait::unlimited(self.cx),
+        };
+        for node in until_ended(self.cx, wait, self.stack.0, down_nodes, selected).await? {
+            self.cx.note(format!(
+                "WARNING: {node} is down, so its tasks may run until it reaches a manager"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn await_running(&self, ids: &[String]) -> Result {
+        let mut board = self.cx.board(Channel::Notes, self.quiet);
+        let problems =
+            ready::until_running(self.cx, ids, false, START_TIMEOUT, &mut *board).await?;
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(CliError::message(format!(
+            "{} is not ready:\n  {}",
+            self.stack.0,
+            problems.join("\n  ")
+        )))
+    }
+
+    async fn rewrite(&self, new: &Submission, is_repeated: bool) -> Result {
+        if is_repeated && self.was_submitted(new.old.as_ref(), &new.spec).await? {
+            return Ok(());
+        }
+        self.submitter.rewrite(new.old.as_ref(), &new.spec).await
     }
 
     async fn create_network(&self, network: &NetworkCreate) -> Result {
         let name = &network.name;
-        let own = self.api.networks(&self.stack.filters()).await?;
+        let own = self.cx.networks(&self.stack.filters()).await?;
         if !own.iter().any(|other| other.name == *name) {
-            output::line(format!("Creating network {name}"))?;
-            let created = self.api.create_network(network).await;
+            self.cx.line(format!("Creating network {name}"))?;
+            let created = self.cx.create_network(network).await;
             created.map_err(failed("create", "network", name))?;
         }
         Ok(())
@@ -183,18 +261,18 @@ impl<'a> Rollout<'a> {
             return Ok(());
         }
 
-        let (api, noun, name) = (self.api, kind.singular(), &spec.name);
-        match api.data_object(kind, name).await {
+        let (cx, noun, name) = (self.cx, kind.singular(), &spec.name);
+        match cx.data_object(kind, name).await {
             Err(error) if error.is_not_found() => {
-                output::line(format!("Creating {noun} {name}"))?;
-                let created = api.create_data_object(kind, spec).await;
+                self.cx.line(format!("Creating {noun} {name}"))?;
+                let created = cx.create_data_object(kind, spec).await;
                 created.map_err(failed("create", noun, name))?;
             }
             found => {
-                let update = api.replace_data_object(kind, &found?, spec);
+                let update = cx.replace_data_object(kind, &found?, spec);
                 let replaces = *content == Content::Replaced;
                 if replaces {
-                    output::line(format!("Replacing {noun} {name}"))?;
+                    self.cx.line(format!("Replacing {noun} {name}"))?;
                 }
                 match update
                     .flag("replace", replaces)
@@ -211,7 +289,7 @@ impl<'a> Rollout<'a> {
         }
 
         if let Content::Same(id) = content
-            && api.data_object(kind, name).await?.id != *id
+            && cx.data_object(kind, name).await?.id != *id
         {
             let message = format!("the {noun} {name} has changed since the plan was made");
             return Err(CliError::Message(message));
@@ -220,10 +298,7 @@ impl<'a> Rollout<'a> {
     }
 
     async fn take_point(&self, copies_all: bool, is_required: bool) -> Result {
-        let created = self
-            .api
-            .create_restore_point(self.stack.0, copies_all)
-            .await;
+        let created = self.cx.create_restore_point(self.stack.0, copies_all).await;
         let point = match created.map_err(CliError::from) {
             Ok(point) => point,
             Err(error) if is_required || error::is_transient(&error) => {
@@ -231,7 +306,7 @@ impl<'a> Rollout<'a> {
                 return Err(error.wrap("failed to take a restore point: ", advice));
             }
             Err(error) => {
-                output::note(format!(
+                self.cx.note(format!(
                     "WARNING: deploying without a restore point: {error}"
                 ));
                 return Ok(());
@@ -239,10 +314,11 @@ impl<'a> Rollout<'a> {
         };
 
         for (volume, reason) in &point.missing {
-            output::note(format!("The restore point lacks volume {volume}: {reason}"));
+            self.cx
+                .note(format!("The restore point lacks volume {volume}: {reason}"));
         }
         if point.id.is_empty() {
-            return output::line("The project has no data for a restore point");
+            return self.cx.line("The project has no data for a restore point");
         }
 
         let partial = if point.missing.is_empty() {
@@ -250,7 +326,7 @@ impl<'a> Rollout<'a> {
         } else {
             " --partial"
         };
-        output::line(format!(
+        self.cx.line(format!(
             "Created restore point {}. An administrator can return to it with: shoal deploy --rollback --with-data{partial}",
             point.id
         ))
@@ -266,14 +342,16 @@ impl<'a> Rollout<'a> {
             before_migration: true,
             ..SnapshotCreate::default()
         };
-        let created = self.api.create_volume_snapshot(volume, &request).await;
+        let created = self.cx.create_volume_snapshot(volume, &request).await;
         let created = created.map_err(failed("take a snapshot of", "volume", volume))?;
         if created.is_empty() {
-            output::note(format!("Volume {volume} has no data for a snapshot"));
+            self.cx
+                .note(format!("Volume {volume} has no data for a snapshot"));
         }
         for snapshot in created {
             let (name, volume) = (snapshot.name, snapshot.volume);
-            output::line(format!("Created snapshot {name} of volume {volume}"))?;
+            self.cx
+                .line(format!("Created snapshot {name} of volume {volume}"))?;
             self.saved.push(volume);
         }
         Ok(())
@@ -292,7 +370,7 @@ impl<'a> Rollout<'a> {
 
         let mut ids = Vec::new();
         for (kind, name) in submission.unbound() {
-            ids.push(((kind, name), self.api.data_object(kind, name).await?.id));
+            ids.push(((kind, name), self.cx.data_object(kind, name).await?.id));
         }
         Ok(submission.bind(|kind, name| {
             let found = ids.iter().find(|(key, _)| *key == (kind, name));
@@ -313,7 +391,7 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether a request whose response was lost has stored `spec`.
     async fn was_submitted(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result<bool> {
-        let networks = self.api.networks(&Default::default()).await?;
+        let networks = self.cx.networks(&Default::default()).await?;
         Ok(self.find(&spec.name).await?.is_some_and(|now| {
             old.is_none_or(|old| old.version != now.version)
                 && changes::is_same(&now.spec, spec, &networks)
@@ -321,7 +399,7 @@ impl<'a> Rollout<'a> {
     }
 
     async fn revert(&self, service: &Service) -> Result {
-        let update = self.api.replace_service(service, &service.spec);
+        let update = self.cx.replace_service(service, &service.spec);
         match update
             .query("rollback", "previous")
             .await
@@ -355,7 +433,7 @@ impl<'a> Rollout<'a> {
             Err(error) if error.is_silent() => Err(error),
             // Report it now, because the next service may take minutes.
             Err(error) => {
-                output::note(format!("{name}: {error}"));
+                self.cx.note(format!("{name}: {error}"));
                 Ok(false)
             }
         }
@@ -375,7 +453,8 @@ impl<'a> Rollout<'a> {
             let job = self.find(&name).await?;
             let mut has_succeeded = false;
             if let Some(job) = &job {
-                output::line(format!("Waiting for the earlier run of {name}"))?;
+                self.cx
+                    .line(format!("Waiting for the earlier run of {name}"))?;
                 let label = pre_start::LABEL;
                 has_succeeded = self.job_failure(&name).await?.is_none()
                     && job.spec.labels.get(label) == service.labels.get(label);
@@ -391,14 +470,14 @@ impl<'a> Rollout<'a> {
             }
             if !step.image.is_empty() {
                 let note = self.submitter.pin(None, &mut job).await?;
-                note.into_iter().for_each(output::note);
+                self.cx.notes(note);
             }
             self.submitter.submit(old.as_ref(), &job).await?;
             if let Some(watch) = &mut self.watch {
                 watch.add(&job.name, Operation::Completion);
                 watch.wait(&job.name, None).await?;
             } else if let Some(why) = self.job_failure(&job.name).await? {
-                output::note(format!(
+                self.cx.note(format!(
                     "{}: not deployed, because pre_start step {} failed: {why}\nSee its output with: shoal service logs {}",
                     service.name,
                     index + 1,
@@ -411,7 +490,7 @@ impl<'a> Rollout<'a> {
     }
 
     async fn find(&self, name: &str) -> Result<Option<Service>> {
-        match self.api.service(name, false).await {
+        match self.cx.service(name, false).await {
             Ok(service) => Ok(Some(service)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.into()),
@@ -428,10 +507,6 @@ impl<'a> Rollout<'a> {
     }
 
     async fn wait(&self, name: &str, operation: Operation) -> Result {
-        let flags = WaitFlags {
-            detach: false,
-            quiet: self.quiet,
-        };
-        super::converge::wait(self.api, name, flags, operation).await
+        converge::wait(self.cx, name, self.quiet || self.watch.is_some(), operation).await
     }
 }

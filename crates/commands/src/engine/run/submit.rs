@@ -1,25 +1,19 @@
 //! Pins the image of one service of a stack, and creates or updates the service.
 
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::Filters,
     wire::{DeploymentCheck, Service, ServiceSpec},
 };
 
-use super::{pin, retry::concurrently};
-use crate::{
-    engine::{
-        error::{Result, failed},
-        model::{desired::Desired, existing::Existing, order, spec::IMAGE},
-    },
-    output,
-    service::lookup,
-    session::Session,
+use super::{context::Context, pin, retry::concurrently};
+use crate::engine::{
+    error::{CliError, Result, failed},
+    model::{desired::Desired, existing::Existing, options::Options, order, spec::IMAGE},
 };
 
 #[derive(Clone, Copy)]
 pub(crate) struct Submitter<'a> {
-    pub(crate) session: &'a Session,
-    pub(crate) api: &'a Client,
+    pub(crate) cx: &'a Context,
     /// The value of `--resolve-image`.
     pub(crate) resolve_image: &'a str,
     pub(crate) with_registry_auth: bool,
@@ -27,7 +21,50 @@ pub(crate) struct Submitter<'a> {
     pub(crate) confined: &'a str,
 }
 
-impl Submitter<'_> {
+impl<'a> Submitter<'a> {
+    pub(crate) fn new(cx: &'a Context, options: &Options) -> Self {
+        Self {
+            cx,
+            // As with `docker compose up`, a deployment upgrades a database only on request.
+            resolve_image: if options.images.pull {
+                "always"
+            } else {
+                "changed"
+            },
+            with_registry_auth: options.with_registry_auth,
+            confined: "",
+        }
+    }
+
+    /// Like [`Self::submit`], for a spec that comes from the cluster. The service keeps its image,
+    /// and the fields that this client does not know.
+    pub(super) async fn rewrite(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+        let (cx, name) = (self.cx, &spec.name);
+        let auth = cx.credentials(spec, self.with_registry_auth)?;
+        let warnings = if let Some(old) = old {
+            let mut service = cx.edit_service(&old.id).await?;
+            if service.spec == *spec && auth.is_none() {
+                return Ok(());
+            }
+            if service.version != old.version && service.spec != old.spec {
+                return Err(CliError::message(format!(
+                    "{name} has changed since the plan was made: run the command again"
+                )));
+            }
+
+            service.spec.clone_from(spec);
+            let update = cx.update_service(&service).flag("keepImage", true);
+            let updated = update.registry_auth(auth.as_deref()).await;
+            updated.map_err(failed("update", "service", name))?.warnings
+        } else {
+            let created = cx.create_service(spec, auth.as_deref()).await;
+            created.map_err(failed("create", "service", name))?.warnings
+        };
+
+        cx.notes(warnings.into_iter().flatten());
+        Ok(())
+    }
+
     /// Pins the images of all services. Returns the notes for the user, each with whether its image
     /// has a digest now.
     pub(crate) async fn pin_all(
@@ -50,10 +87,10 @@ impl Submitter<'_> {
         old: Option<&Service>,
         spec: &mut ServiceSpec,
     ) -> Result<Option<String>> {
-        let auth = lookup::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let auth = self.cx.credentials(spec, self.with_registry_auth)?;
         let Some(service) = old else {
             let ask = self.resolve_image != "never";
-            let note = pin::pin_image(self.api, spec, ask, auth.as_deref()).await;
+            let note = pin::pin_image(self.cx, spec, ask, auth.as_deref()).await;
             // A failed lookup is not reported for a new service.
             return Ok(note.filter(|_| spec.image().contains('@')));
         };
@@ -63,7 +100,7 @@ impl Submitter<'_> {
             .get(IMAGE)
             .is_some_and(|image| image == spec.image());
         let is_stale =
-            is_same && !spec.image().contains('@') && pin::is_rebuilt(self.api, old.image()).await;
+            is_same && !spec.image().contains('@') && pin::is_rebuilt(self.cx, old.image()).await;
         let ask = match self.resolve_image {
             "always" => true,
             "changed" => !is_same || is_stale,
@@ -80,7 +117,7 @@ impl Submitter<'_> {
         }
         spec.task_template.force_update = old.task_template.force_update;
         order::keep(old, spec);
-        let mut warning = pin::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let mut warning = pin::pin_image(self.cx, spec, ask, auth.as_deref()).await;
         let image = spec.image();
         let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
         if is_stale || forces {
@@ -96,22 +133,23 @@ impl Submitter<'_> {
     /// Updates `old`, or creates the service.
     pub(crate) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
         let name = &spec.name;
-        let auth = lookup::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let auth = self.cx.credentials(spec, self.with_registry_auth)?;
         let warnings = if let Some(old) = old {
-            output::line(format!("Updating service {name} (id: {})", old.id))?;
+            self.cx
+                .line(format!("Updating service {name} (id: {})", old.id))?;
             let update = self
-                .api
+                .cx
                 .replace_service(old, spec)
                 .query("confined", self.confined);
             let updated = update.registry_auth(auth.as_deref()).await;
             updated.map_err(failed("update", "service", name))?.warnings
         } else {
-            output::line(format!("Creating service {name}"))?;
-            let create = self.api.create_service(spec, auth.as_deref());
+            self.cx.line(format!("Creating service {name}"))?;
+            let create = self.cx.create_service(spec, auth.as_deref());
             let created = create.query("confined", self.confined).await;
             created.map_err(failed("create", "service", name))?.warnings
         };
-        output::warnings(warnings);
+        self.cx.notes(warnings.into_iter().flatten());
         Ok(())
     }
 
@@ -121,20 +159,20 @@ impl Submitter<'_> {
             return Ok(());
         }
         if !self
-            .api
+            .cx
             .check_deployment(&DeploymentCheck::default())
             .await?
             .supports_projects
         {
-            output::note(
+            self.cx.note(
                 "WARNING: unchanged services keep their old registry credentials until all nodes run release 0.4.0 or later. Send new ones with: shoal service update --with-registry-auth SERVICE",
             );
             return Ok(());
         }
 
         let renewals = unchanged.iter().map(async |old| -> Result<bool> {
-            let auth = lookup::registry_auth(self.session, &old.spec, true)?.unwrap_or_default();
-            let set = self.api.set_registry_auth(old, &auth).await;
+            let auth = self.cx.credentials(&old.spec, true)?.unwrap_or_default();
+            let set = self.cx.set_registry_auth(old, &auth).await;
             let failure = failed(
                 "renew the registry credentials of",
                 "service",
@@ -145,7 +183,8 @@ impl Submitter<'_> {
         for (old, has_changed) in unchanged.iter().zip(concurrently(renewals).await) {
             if has_changed? {
                 let name = &old.spec.name;
-                output::line(format!("Renewed the registry credentials of {name}"))?;
+                self.cx
+                    .line(format!("Renewed the registry credentials of {name}"))?;
             }
         }
         Ok(())
@@ -157,8 +196,8 @@ impl Submitter<'_> {
         let filters =
             Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
         let (Ok(image), Ok(running)) = tokio::join!(
-            self.api.image(image),
-            self.api.containers(false).filters(&filters),
+            self.cx.image(image),
+            self.cx.containers(false).filters(&filters),
         ) else {
             return false;
         };

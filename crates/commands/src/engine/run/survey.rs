@@ -1,5 +1,8 @@
-//! Reads the state of the cluster that a deployment starts from, in one round trip.
+//! Reads the state of the cluster that an operation starts from, in one round trip.
 
+use super::{context::Context, variables};
+use crate::engine::model::event::{Event, Reporter as _};
+use crate::engine::model::survey::Survey;
 use futures_util::future::OptionFuture;
 use shoal_api_types::{
     client::{Client, DataKind, Endpoint, Filters},
@@ -9,32 +12,28 @@ use shoal_api_types::{
 use shoal_types::object::Deployer;
 
 use super::{configs, retry::retry};
-use crate::{
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            existing::{Cluster, Existing, Snapshot},
-            history::{History, Record},
-            places::Storage,
-            stack::Stack,
-        },
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        existing::{Cluster, Existing, Snapshot},
+        history::{History, Record},
+        places::Storage,
+        stack::Stack,
     },
-    output::Terminal,
-    token,
 };
 
-pub(crate) struct Survey {
+/// Also has the facts that only the translation of Compose files needs.
+pub(crate) struct FullSurvey {
+    pub(crate) project: Survey,
+    pub(crate) is_unattended: bool,
     pub(crate) manager: Manager,
     pub(crate) nodes: Vec<Node>,
-    /// The stack's own objects, without the external ones.
-    pub(crate) existing: Existing,
+
     /// The caller is not limited to a stack. Such a token must not ask for images or volumes,
     /// because each refusal would enter the audit log.
     pub(crate) sees_cluster: bool,
     /// `None` if they have not been read.
     pub(crate) volumes: Option<Vec<SwarmVolume>>,
-    pub(crate) history: History,
 }
 
 /// The manager that receives the deployment.
@@ -45,30 +44,53 @@ pub(crate) struct Manager {
 }
 
 impl Survey {
-    pub(crate) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
-        let all = Filters::default();
-        let has_token =
-            matches!(api.endpoint(), Endpoint::Token(..)) || unattended::job().is_some();
-        let volumes = (!has_token).then(|| api.swarm_volumes(&all).into_future());
-        let (manager, nodes, existing, caller, volumes, history) = tokio::join!(
-            Manager::read(api),
-            api.nodes(&all),
+    /// With `is_preview`, the project inherits the variables of its pattern even if it does not
+    /// expire yet.
+    pub(crate) async fn read(api: &Client, name: &str, is_preview: bool) -> Result<Self> {
+        let stack = &Stack(name);
+        let (existing, tasks, history, variables, all_services) = tokio::join!(
             read_existing(api, stack),
-            api.whoami(),
+            api.tasks(&stack.filters()),
+            Box::pin(History::read(api, stack)),
+            variables::read_for(api, name, is_preview),
+            api.services(&Filters::default(), false),
+        );
+
+        let survey = Self {
+            name: name.to_owned(),
+            existing: existing?,
+            tasks: tasks?,
+            history: history?,
+            variables: variables?,
+            all_services: all_services?,
+        };
+        Ok(survey.normalized())
+    }
+}
+
+impl FullSurvey {
+    pub(crate) async fn read(cx: &Context, name: &str, is_preview: bool) -> Result<Self> {
+        let (all, is_unattended) = (Filters::default(), cx.caller.job().is_some());
+        let has_token = matches!(cx.endpoint(), Endpoint::Token(..)) || is_unattended;
+        let volumes = (!has_token).then(|| cx.swarm_volumes(&all).into_future());
+        let (manager, nodes, project, caller, volumes) = tokio::join!(
+            Manager::read(cx),
+            cx.nodes(&all),
+            Box::pin(Survey::read(cx, name, is_preview)),
+            cx.whoami(),
             OptionFuture::from(volumes),
-            History::read(api, stack),
         );
 
         if let Ok(caller) = &caller {
-            token::warn_of_expiry(caller);
+            cx.report(Event::Identified(caller))?;
         }
         Ok(Self {
             manager: manager?,
             nodes: nodes?,
-            existing: existing?,
+            project: project?,
+            is_unattended,
             sees_cluster: caller?.stack.is_empty(),
             volumes: volumes.and_then(std::result::Result::ok),
-            history: history?,
         })
     }
 }
@@ -157,6 +179,7 @@ impl History {
             confined: String::new(),
         });
         Ok(Self {
+            activity: deployments.activity.map(Into::into),
             records: records.collect(),
             unfinished: deployments.lease.filter(|lease| lease.is_partial),
             fork: deployments.fork.map(|status| status.rules()),
@@ -194,11 +217,19 @@ pub(crate) async fn read_existing(api: &Client, stack: &Stack<'_>) -> Result<Exi
     })
 }
 
-pub(crate) async fn snapshot(api: &Client, stack: &Stack<'_>) -> Result<Snapshot> {
-    retry(&Terminal, async |_| {
+pub(crate) async fn snapshot(cx: &Context, stack: &Stack<'_>) -> Result<Snapshot> {
+    retry(cx, async |_| {
         let own = stack.filters();
-        let (services, tasks) = tokio::try_join!(api.services(&own, true), api.tasks(&own))?;
+        let (services, tasks) = tokio::try_join!(cx.services(&own, true), cx.tasks(&own))?;
         Ok(Snapshot { services, tasks })
     })
     .await
+}
+
+/// Returns the repository that `stack` follows. Docker and older releases follow none.
+pub(crate) async fn followed_source(api: &Client, stack: &str) -> Result<Option<String>> {
+    match api.follow_status(stack).await {
+        Err(error) if matches!(error.status(), Some(400..=499 | 501 | 503)) => Ok(None),
+        status => Ok(status?.git.map(|git| git.source)),
+    }
 }

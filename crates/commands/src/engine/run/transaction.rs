@@ -3,45 +3,34 @@
 //! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
 //! has received, and lists the deployment as a problem until another one succeeds.
 
-use std::{
-    cell::RefCell,
-    io::{self, IsTerminal as _},
-};
+use std::cell::RefCell;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::LocalBoxFuture;
 use shoal_api_types::{
-    client::{Client, DataKind},
-    wire::{DeploymentOutcome, ErrorCode, LeaseRelease, MigrationOutput, Secret, Service},
+    client::DataKind,
+    wire::{
+        DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, MigrationOutput, Secret, Service,
+    },
 };
 
 use super::{
-    error_rate,
-    lease::{Lease, local_user},
-    migrations::Recorder,
-    retry::retry,
-    rollout::Rollout,
-    submit::Submitter,
-    survey::snapshot,
+    context::Context, error_rate, lease::Lease, migrations::Recorder, retry::retry,
+    rollout::Rollout, submit::Submitter, survey::snapshot,
 };
-use crate::{
-    container::signals::{Signals, ended_by},
-    deploy::{unattended, urls},
-    engine::{
-        error::{CliError, Result, is_transient},
-        model::{
-            existing::Snapshot,
-            held,
-            history::{History, Record},
-            journal::{Mask, Origin},
-            stack::Stack,
-            step::{Content, Plan, Step},
-            variables::Update,
-        },
-        plan::undo::{redo, undo},
-        translate::renames,
+use crate::engine::{
+    error::{CliError, Result, is_transient},
+    model::{
+        event::{Event, Reporter as _},
+        existing::Snapshot,
+        history::{History, Record},
+        journal::{Mask, Origin},
+        stack::Stack,
+        step::{Content, Plan, Step},
+        survey::check_unchanged,
+        variables::Update,
     },
-    output::{self, Terminal},
-    platform,
+    plan::undo::{redo, undo},
+    translate::renames,
 };
 
 pub(crate) struct Transaction<'a> {
@@ -56,7 +45,7 @@ pub(crate) struct Transaction<'a> {
     /// The services to record and to undo, in the order of deployment. Services that run once are
     /// not among them.
     pub(crate) names: Vec<String>,
-    pub(crate) origin: Origin<'a>,
+    pub(crate) origin: Origin,
     pub(crate) quiet: bool,
 }
 
@@ -79,52 +68,45 @@ struct Report {
 }
 
 impl Transaction<'_> {
-    /// Reports the `urls` after a success. Signals stay caught, so they are handled then too.
-    pub(crate) async fn run(&self, urls: Option<urls::Report>) -> Result {
-        held::check(self.stack.0, self.planned)?;
+    /// After a success, `beside_record` runs while the deployment is recorded, to save a round trip.
+    pub(crate) async fn run(&self, beside_record: LocalBoxFuture<'_, ()>) -> Result {
+        let cx = self.submitter.cx;
         let (mask, report) = (Mask::of(self.plan, self.planned), Report::default());
-        let details = self.origin.details(self.plan, &mask);
-        let user = self.origin.user.clone().unwrap_or_else(local_user);
-        let lease = Lease::acquire(
-            self.submitter.api,
-            self.stack,
-            self.history,
-            self.restored,
-            user,
-            details,
-            self.origin.lifetime,
-        );
+        let spec = LeaseSpec {
+            name: self.stack.0.to_owned(),
+            details: Some(self.origin.details(self.plan, &mask)),
+            lifetime: self.origin.lifetime,
+            restore: self
+                .restored
+                .map(|record| record.id.clone())
+                .unwrap_or_default(),
+            ..LeaseSpec::default()
+        };
 
-        // After a rehearsal, a signal no longer ends the process by itself.
-        let mut signals = match self.origin.on_start {
-            Some(_) => Signals::catch(&[]),
-            None => catch_signals(),
-        };
+        let mut cancellation = cx.caller.cancellation();
         let lease = tokio::select! {
-            lease = Box::pin(lease) => lease?,
-            signal = signals.next() => return Err(ended_by(signal)),
+            lease = Box::pin(Lease::acquire(cx, self.history, spec)) => lease?,
+            error = &mut cancellation => return Err(error),
         };
-        let replaces_commit =
-            self.history.follows_git && self.origin.cause.is_empty() && unattended::job().is_none();
+        let replaces_commit = self.history.follows_git
+            && self.origin.cause.is_empty()
+            && self.submitter.cx.caller.job().is_none();
         if replaces_commit || (self.history.has_updates && self.restored.is_some()) {
-            output::note(format!(
+            self.submitter.cx.note(format!(
                 "Automatic updates are paused until you run: shoal project -p {} sync --resume",
                 self.stack.0
             ));
         }
 
-        let api = lease.client();
-        if let Some(on_start) = self.origin.on_start {
-            on_start();
-        }
+        let _ = cx.report(Event::Started);
 
         // Each request is atomic, so the plan may be dropped at any await.
         let result = tokio::select! {
-            result = Box::pin(self.apply(&api, &report)) => result,
+            result = Box::pin(self.apply(&lease.cx, &report)) => result,
             error = lease.hold() => Err(error.into()),
-            signal = signals.next() => {
-                output::note(format!("\nInterrupted. {}", self.next_steps()));
-                Err(ended_by(signal).into())
+            error = &mut cancellation => {
+                cx.note(format!("\nInterrupted. {}", self.next_steps()));
+                Err(error.into())
             }
         };
         if let Err(Failure(error, outcome)) = result {
@@ -139,46 +121,28 @@ impl Transaction<'_> {
             return Err(error);
         }
 
-        let finish = async {
-            let api = self.submitter.api;
-            let addresses = urls.map(|_| urls::Addresses::read(api, self.stack));
-            let (committed, addresses) =
-                tokio::join!(self.commit(lease, &report), OptionFuture::from(addresses));
-            committed?;
-
-            match urls.zip(addresses) {
-                Some((urls, addresses)) => urls.print(api, self.stack, addresses).await,
-                None => Ok(()),
-            }
-        };
+        let finish = async { tokio::join!(self.commit(lease, &report), beside_record).0 };
         tokio::select! {
             result = Box::pin(finish) => result,
-            signal = signals.next() => Err(ended_by(signal)),
+            error = &mut cancellation => Err(error),
         }
     }
 
-    async fn apply(&self, api: &Client, report: &Report) -> Result<(), Failure> {
-        let (before, stored) = tokio::try_join!(snapshot(api, self.stack), self.stored(api))?;
-        let is_planned = |service: &Service| {
-            let mut planned = self.planned.iter();
-            planned.any(|other| other.id == service.id && other.version == service.version)
-        };
-        if before.services.len() != self.planned.len() || !before.services.iter().all(is_planned) {
-            let message = "the stack has changed since the plan was made; nothing was deployed. Run the command again";
-            return Err(CliError::Overtaken(message.to_owned()).into());
-        }
+    async fn apply(&self, cx: &Context, report: &Report) -> Result<(), Failure> {
+        let (before, stored) = tokio::try_join!(snapshot(cx, self.stack), self.stored(cx))?;
+        check_unchanged(self.planned, &before.services)?;
 
         // An interrupted rename may have removed a service whose tasks still write.
         if self.history.unfinished.is_some() {
             let waits = renames::pending_stops(self.plan, &before);
-            self.execute(api, &waits, &before, &[], &Report::default())
+            self.execute(cx, &waits, &before, &[], &Report::default())
                 .await?;
         }
 
         let rollout = async {
-            self.execute(api, self.plan, &before, &stored, report)
+            self.execute(cx, self.plan, &before, &stored, report)
                 .await?;
-            Box::pin(self.watch(api, report)).await
+            Box::pin(self.watch(cx, report)).await
         };
         let Err(error) = rollout.await else {
             return Ok(());
@@ -193,14 +157,14 @@ impl Transaction<'_> {
 
         report.cause.replace(Some(error.to_string()));
         // Report it now, because the undo may take minutes.
-        output::note(format!("\n{error}\n"));
+        cx.note(format!("\n{error}\n"));
         let way_back = match self.plan.steps.first() {
             Some(Step::Point { .. }) => {
                 "\nIf it has changed the data, run shoal deploy --rollback --with-data."
             }
             _ => "",
         };
-        let (outcome, result) = self.undo(api, &before).await.map_err(|error| {
+        let (outcome, result) = self.undo(cx, &before).await.map_err(|error| {
             let next = format!(
                 "\nCheck the services with: shoal stack ps {}{way_back}",
                 self.stack.0
@@ -214,17 +178,17 @@ impl Transaction<'_> {
     }
 
     /// Returns the stack's secrets and configs, if the plan keeps any of them.
-    async fn stored(&self, api: &Client) -> Result<Vec<Secret>> {
+    async fn stored(&self, cx: &Context) -> Result<Vec<Secret>> {
         let mut steps = self.plan.steps.iter();
         if !steps.any(|step| matches!(step, Step::Store(.., Content::Same(_)))) {
             return Ok(Vec::new());
         }
 
         let own = self.stack.filters();
-        retry(&Terminal, async |_| {
+        retry(cx, async |_| {
             let (secrets, configs) = tokio::try_join!(
-                api.data_objects(DataKind::Secret, &own),
-                api.data_objects(DataKind::Config, &own),
+                cx.data_objects(DataKind::Secret, &own),
+                cx.data_objects(DataKind::Config, &own),
             )?;
             Ok([secrets, configs].concat())
         })
@@ -233,7 +197,7 @@ impl Transaction<'_> {
 
     async fn execute(
         &self,
-        api: &Client,
+        cx: &Context,
         plan: &Plan,
         before: &Snapshot,
         stored: &[Secret],
@@ -241,7 +205,7 @@ impl Transaction<'_> {
     ) -> Result {
         let confined = self.restored.map_or("", |record| &record.confined);
         let submitter = Submitter {
-            api,
+            cx,
             confined,
             ..self.submitter
         };
@@ -252,14 +216,11 @@ impl Transaction<'_> {
             _other => None,
         });
         let unchanged: Vec<&Service> = unchanged.collect();
-        retry(&Terminal, async |_| {
-            submitter.renew_credentials(&unchanged).await
-        })
-        .await?;
+        retry(cx, async |_| submitter.renew_credentials(&unchanged).await).await?;
 
         let recorder = Recorder {
             rollout: Rollout::watched(submitter, self.stack, self.quiet).with_stored(stored),
-            api,
+            cx,
             earlier: &before.tasks,
             mask: Mask::of(self.plan, self.planned),
             outputs: &report.migrations,
@@ -269,7 +230,7 @@ impl Transaction<'_> {
     }
 
     /// Fails if the new version exceeds the error rate of `x-auto-rollback`.
-    async fn watch(&self, api: &Client, report: &Report) -> Result {
+    async fn watch(&self, cx: &Context, report: &Report) -> Result {
         let rules = error_rate::rules(self.planned, self.plan, &self.names);
         let mut steps = self.plan.steps.iter();
         let is_new = self.history.unfinished.is_some()
@@ -278,17 +239,17 @@ impl Transaction<'_> {
             return Ok(());
         }
         if self.planned.is_empty() {
-            return output::line("The error rate is not watched: there is no version to return to");
+            return cx.line("The error rate is not watched: there is no version to return to");
         }
 
-        let findings = error_rate::run(api, self.stack, rules).await?;
+        let findings = error_rate::run(cx, self.stack, rules).await?;
         report.verdict.replace(findings.join("; "));
         Ok(())
     }
 
     /// Restores `before`, and returns the outcome with a sentence about it.
-    async fn undo(&self, api: &Client, before: &Snapshot) -> Result<(DeploymentOutcome, String)> {
-        let now = snapshot(api, self.stack).await?;
+    async fn undo(&self, cx: &Context, before: &Snapshot) -> Result<(DeploymentOutcome, String)> {
+        let now = snapshot(cx, self.stack).await?;
         let Some(mut plan) = undo(before, &now, &self.names, self.history) else {
             return Ok((
                 DeploymentOutcome::Unfinished,
@@ -297,28 +258,25 @@ impl Transaction<'_> {
         };
 
         if let Some(update) = self.variables() {
-            retry(&Terminal, async |_| {
-                Ok(api.update_variables(self.stack.0, &update.undo).await?)
+            retry(cx, async |_| {
+                Ok(cx.update_variables(self.stack.0, &update.undo).await?)
             })
             .await?;
         }
-        if let Err(error) = self
-            .execute(api, &plan, &now, &[], &Report::default())
-            .await
-        {
-            let after = snapshot(api, self.stack).await?;
+        if let Err(error) = self.execute(cx, &plan, &now, &[], &Report::default()).await {
+            let after = snapshot(cx, self.stack).await?;
             let mut second = redo(before, &now, &after, &self.history.storage);
             if second.steps.is_empty() {
                 return Err(error);
             }
 
-            output::note(format!("\n{error}\n"));
-            self.execute(api, &second, &after, &[], &Report::default())
+            cx.note(format!("\n{error}\n"));
+            self.execute(cx, &second, &after, &[], &Report::default())
                 .await?;
             plan.notes.append(&mut second.notes);
         }
         if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
-            output::note(format!(
+            cx.note(format!(
                 "WARNING: the changes of an earlier, unfinished deployment are still live. To undo them, run: shoal deploy --rollback {}",
                 last.number
             ));
@@ -341,7 +299,7 @@ impl Transaction<'_> {
         ))
     }
 
-    async fn commit(&self, lease: Lease<'_>, report: &Report) -> Result {
+    async fn commit(&self, lease: Lease, report: &Report) -> Result {
         let stack = self.stack.0;
         let body = LeaseRelease {
             verdict: report.verdict.take(),
@@ -357,17 +315,19 @@ impl Transaction<'_> {
         })?;
 
         if matches!(self.plan.steps[..], [Step::Variables(_)]) {
-            return output::line(format!(
+            return self.submitter.cx.line(format!(
                 "Stored the variables of {stack}. No service was updated"
             ));
         }
         let Some(number) = number else {
-            output::note(
+            self.submitter.cx.note(
                 "WARNING: --rollback may not find this deployment, whose record may be too large",
             );
-            return output::line(format!("Deployed {stack}"));
+            return self.submitter.cx.line(format!("Deployed {stack}"));
         };
-        output::line(format!("Deployed {stack} (deployment {number})"))
+        self.submitter
+            .cx
+            .line(format!("Deployed {stack} (deployment {number})"))
     }
 
     /// Returns the change of `shoal project env` that the plan rolls out.
@@ -391,18 +351,5 @@ impl Transaction<'_> {
             .map(|last| format!(", or {} to go back", rollback(last)));
         let back = back.unwrap_or_default();
         format!("Updates that have started continue. Run {again} to finish{back}.")
-    }
-}
-
-/// Catches SIGHUP only if the command does not run under `nohup`, which ignores that signal and
-/// redirects the output. Only Linux tells whether a signal is ignored.
-pub(crate) fn catch_signals() -> Signals {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    if ignored.map_or_else(|| io::stdout().is_terminal(), |mask| mask & 1 == 0) {
-        Signals::catch(platform::FATAL_SIGNALS)
-    } else {
-        Signals::catch(platform::INTERRUPT_SIGNALS)
     }
 }

@@ -6,33 +6,34 @@ use shoal_api_types::client::{Client, Endpoint, Filters};
 use shoal_compose::Loaded;
 use shoal_image_name::digest::Digest;
 
-use super::{retry::concurrently, survey::Survey};
-use crate::{
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{desired::Desired, spec::mounts, stack::Stack},
-        plan::provenance::Provenance,
-        platform,
-        translate::{
-            forked,
-            migrated::edits,
-            paths::{Uploads, content::Content, earlier::Earlier, has_binds, pin},
-        },
+use super::{retry::concurrently, survey::FullSurvey};
+use crate::engine::{
+    error::{CliError, Result},
+    model::{desired::Desired, spec::mounts, stack::Stack},
+    plan::provenance::Provenance,
+    platform,
+    translate::{
+        forked,
+        migrated::edits,
+        paths::{Uploads, content::Content, earlier::Earlier, has_binds, pin},
     },
 };
 
 impl Earlier {
-    pub(crate) fn of(api: &Client, survey: &Survey) -> Self {
-        let (services, swarm) = (&survey.existing.services, &survey.manager.info.swarm);
+    pub(crate) fn of(api: &Client, survey: &FullSurvey) -> Self {
+        let (services, swarm) = (
+            &survey.project.existing.services,
+            &survey.manager.info.swarm,
+        );
         // A fork cannot mount this machine's paths, unless it has copies of them. A preview must
         // get the files of its own branch.
         let has_paths = survey
+            .project
             .history
             .fork
             .iter()
             .all(|fork| !fork.paths.is_empty() && !fork.keeps_routes);
-        let is_checkout = unattended::job().is_some();
+        let is_checkout = survey.is_unattended;
         let is_local = has_paths
             && matches!(api.endpoint(), Endpoint::Unix(_))
             && swarm.nodes <= 1
@@ -41,7 +42,7 @@ impl Earlier {
         let specs = services.iter().map(|old| {
             let mut spec = old.spec.clone();
             edits::mark(&mut spec, old.previous_spec.iter().flat_map(mounts));
-            if let Some(fork) = &survey.history.fork {
+            if let Some(fork) = &survey.project.history.fork {
                 forked::restore_binds(&mut spec, fork);
             }
             spec
@@ -51,14 +52,14 @@ impl Earlier {
             services: specs.collect(),
             volumes: None,
             is_checkout,
-            is_fork: survey.history.fork.is_some(),
+            is_fork: survey.project.history.fork.is_some(),
             local_node: is_local.then(|| swarm.node_id.clone()),
             supports_updates: survey.manager.features.supports_changes,
         }
     }
 
     /// Adds the volumes, which outlive their services.
-    pub(crate) async fn read_volumes(&mut self, api: &Client, survey: &Survey) -> Result {
+    pub(crate) async fn read_volumes(&mut self, api: &Client, survey: &FullSurvey) -> Result {
         if !survey.sees_cluster {
             return Ok(());
         }
@@ -79,7 +80,7 @@ impl Earlier {
 pub(crate) async fn read_earlier(
     api: &Client,
     loaded: &Loaded,
-    survey: &Survey,
+    survey: &FullSurvey,
 ) -> Result<Earlier> {
     let mut earlier = Earlier::of(api, survey);
     if has_binds(loaded) && survey.manager.features.supports_projects {

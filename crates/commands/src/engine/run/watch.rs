@@ -4,28 +4,29 @@ use std::time::Duration;
 
 use futures_util::{TryStreamExt as _, future::OptionFuture};
 use shoal_api_types::{
-    client::{Client, Filters, LogOptions},
+    client::{Filters, LogOptions},
     wire::{Service, Task, TaskState, UpdateState},
 };
 use tokio::time::{Instant, timeout};
 
 use super::{
+    context::Context,
     converge::{active_nodes, image_copies, second_copy},
     retry::concurrently,
     wait::Wait,
 };
-use crate::{
-    engine::{
-        error::{CliError, Result, ServiceFailure},
-        model::{event::ProgressLines as _, step::Operation},
-        plan::{
-            convergence::{Rollout, Status},
-            progress::{Obstacle, Progress, pull_progress, view},
-            schedule,
-        },
-        text::{human, printable},
+use crate::engine::{
+    error::{CliError, Result, ServiceFailure},
+    model::{
+        event::{Channel, ProgressLines},
+        step::Operation,
     },
-    output::{Terminal, progress::Board},
+    plan::{
+        convergence::{Rollout, Status},
+        progress::{Obstacle, Progress, pull_progress, view},
+        schedule,
+    },
+    text::{human, printable},
 };
 
 /// The number of log lines that a failure shows.
@@ -34,10 +35,10 @@ const LOG_LINES: usize = 20;
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Watch<'a> {
-    api: &'a Client,
+    cx: &'a Context,
     /// Selects all services that can be added.
     filters: Filters,
-    board: Board,
+    board: Box<dyn ProgressLines>,
     pending: Vec<Pending>,
 }
 
@@ -60,11 +61,11 @@ enum Outcome {
 }
 
 impl<'a> Watch<'a> {
-    pub(crate) fn new(api: &'a Client, filters: Filters, quiet: bool) -> Self {
+    pub(crate) fn new(cx: &'a Context, filters: Filters, quiet: bool) -> Self {
         Self {
-            api,
+            cx,
             filters,
-            board: Board::new(quiet),
+            board: cx.board(Channel::Lines, quiet),
             pending: Vec::new(),
         }
     }
@@ -106,7 +107,7 @@ impl<'a> Watch<'a> {
                     .is_none_or(|(at, time)| at.elapsed() < time)
             })
         };
-        let result = Wait::unlimited(&Terminal)
+        let result = Wait::unlimited(self.cx)
             .until(async |_| {
                 if is_pending(self) {
                     Box::pin(self.poll()).await?;
@@ -121,20 +122,20 @@ impl<'a> Watch<'a> {
     }
 
     async fn poll(&mut self) -> Result {
-        let api = self.api;
+        let cx = self.cx;
         let mut of_pending = Filters::default().with("_up-to-date", "true");
         for pending in &self.pending {
             of_pending.add("service", &pending.name);
         }
         // An unchanged service usually needs only one poll, so its last check is part of it.
         let copies = self.pending.iter().map(async |pending| {
-            let copies = pending.is_settled.then(|| image_copies(api, &pending.name));
+            let copies = pending.is_settled.then(|| image_copies(cx, &pending.name));
             OptionFuture::from(copies).await?.ok()
         });
         let (services, active, all_tasks, copies) = tokio::join!(
-            api.services(&self.filters, false),
-            active_nodes(api),
-            api.tasks(&of_pending),
+            cx.services(&self.filters, false),
+            active_nodes(cx),
+            cx.tasks(&of_pending),
             concurrently(copies),
         );
         let (mut services, active) = (services?, active?);
@@ -168,7 +169,7 @@ impl<'a> Watch<'a> {
                 if !pending.was_rolled_back(service) {
                     filters.add("_up-to-date", "true");
                 }
-                tasks = api.tasks(&filters).await?;
+                tasks = cx.tasks(&filters).await?;
             }
 
             if tasks.iter().any(has_started) {
@@ -190,7 +191,7 @@ impl<'a> Watch<'a> {
                 Outcome::Done(text) => done.push((name, text, copies)),
                 Outcome::Failed(why, task) => {
                     let details = match &task {
-                        Some(task) => last_lines(api, task).await,
+                        Some(task) => last_lines(cx, task).await,
                         None => String::new(),
                     };
                     return Err(CliError::Service(Box::new(ServiceFailure {
@@ -204,7 +205,7 @@ impl<'a> Watch<'a> {
         }
 
         for (name, text, copies) in done {
-            second_copy(api, &name, copies, &mut self.board).await?;
+            second_copy(cx, &name, copies, &mut *self.board).await?;
             self.board.clear();
             self.board.message(&format!("{name}: {text}"))?;
             self.pending.retain(|other| other.name != name);
@@ -341,7 +342,7 @@ pub(crate) fn task_cause(task: &Task) -> String {
 }
 
 /// Returns the end of a task's output, as lines to append to an error. A task that never started gets a hint instead.
-async fn last_lines(api: &Client, task: &Task) -> String {
+async fn last_lines(cx: &Context, task: &Task) -> String {
     // The error about a conflict among shipped files names its own fix.
     if task.status.message == shoal_types::project_files::CONFLICT_STATUS {
         return String::new();
@@ -361,7 +362,7 @@ async fn last_lines(api: &Client, task: &Task) -> String {
     };
     let mut output = Vec::new();
     let read = async {
-        let mut frames = api.task_logs(&task.id, &options).await?;
+        let mut frames = cx.task_logs(&task.id, &options).await?;
         while let Some(frame) = frames.try_next().await? {
             output.extend_from_slice(&frame.payload);
         }

@@ -8,39 +8,44 @@ use std::{
 use shoal_api_types::{
     client::DataKind,
     wire::{
-        DataEntry, NetworkInspect, Secret, SecretSpec, Service, ServiceSpec, Task, TaskState, Time,
-        Variable,
+        DataEntry, Map, NetworkInspect, Secret, SecretSpec, Service, ServiceSpec, Task, TaskState,
+        Time, Variable,
     },
 };
 use shoal_compose::Sources;
 use shoal_image_name::digest::Digest;
 use shoal_types::{ServiceId, Timestamp};
 
-use crate::{
-    engine::{
-        error::Result,
-        model::{
-            desired::Desired,
-            existing::{Existing, Replaced, Snapshot},
-            hazard::Hazard,
-            history::{History, Record},
-            spec::{self, mounts},
-            step::{Plan, Step},
-        },
-        plan::{
-            decide,
-            hazards::{self, view::View},
-        },
-        translate::{
-            paths::earlier::Earlier,
-            project::{Facts, Options, translate},
-            subset,
-        },
+use crate::engine::{
+    error::Result,
+    model::{
+        desired::Desired,
+        existing::{Existing, Replaced, Snapshot},
+        forecast::Forecast,
+        hazard::Hazard,
+        history::{History, Record},
+        options::Options,
+        spec::{self, mounts},
+        stack::NAMESPACE,
+        step::{Plan, Step},
+        survey::{Survey, labelled_activity},
     },
-    stack::compose,
+    plan::{
+        decide::{Decision, Prepared, Source, decide},
+        hazards::Lookup,
+        provenance::Provenance,
+        recipe,
+        safety::Safety,
+    },
+    translate::{
+        paths::earlier::Earlier,
+        project::{Facts, translate},
+        subset,
+    },
 };
+use shoal_compose as compose;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Cluster {
     pub(crate) stack: Snapshot,
     pub(crate) history: History,
@@ -59,6 +64,7 @@ pub(crate) struct Planned {
     pub(crate) names: Vec<String>,
     pub(crate) hazards: Vec<Hazard>,
     pub(crate) notes: Vec<String>,
+    pub(crate) carried: Vec<DataEntry>,
 }
 
 impl Cluster {
@@ -67,7 +73,8 @@ impl Cluster {
         let mut sources = Sources::of(file);
         sources.stored.clone_from(&self.variables);
         let mut loaded = compose::load_project(&sources, Some(name))?;
-        let mut facts = self.facts();
+        let mut survey = self.survey(name);
+        let mut facts = self.facts(std::mem::take(&mut survey.existing));
         let translation = translate(&mut loaded, &facts, options)?;
         loaded.report.check()?;
 
@@ -88,7 +95,6 @@ impl Cluster {
                 .map_or(0, |old| old.spec.task_template.force_update);
         }
 
-        let (plan, names) = decide::plan(&mut desired, existing, &self.history, options);
         let sources = desired
             .specs()
             .flat_map(mounts)
@@ -96,9 +102,60 @@ impl Cluster {
         let empty: Vec<_> = sources
             .filter(|source| !self.history.storage.has_files(source))
             .collect();
-        let mut view = View::new(&existing.services, &plan, &self.history).with_project(&desired);
-        (view.variables, view.reverted, view.empty_volumes) =
-            (&self.variables, &existing.replaced.reverted, &empty);
+        let recipe = recipe::of(
+            &desired,
+            None,
+            loaded.project.restore_points,
+            self.history.recipe.as_ref(),
+            !options.services.is_empty(),
+        );
+        let by_service = translation.notes.by_service.clone();
+        let mut prepared = Prepared {
+            survey: Survey {
+                existing: facts.existing,
+                ..survey
+            },
+            desired,
+            source: Source {
+                stored: self.variables.clone(),
+                recipe,
+                ..Source::default()
+            },
+            forecast: Forecast {
+                empty_volumes: empty,
+                ..Forecast::default()
+            },
+            notes: translation.notes,
+            has_protected_data: true,
+            provenance: Some(Provenance::default()),
+            ..Prepared::default()
+        };
+
+        let decided = loop {
+            match decide(&prepared, options, &Safety::default())? {
+                Decision::Ready(decided) => break decided,
+                Decision::LookUp(Lookup::DeclaredVolumes(_)) => {
+                    prepared.findings.declared = Some(BTreeMap::new())
+                }
+                Decision::LookUp(Lookup::RecentVolumes) => {
+                    prepared.findings.recent = Some(self.history.storage.clone())
+                }
+                Decision::Carry(aliases) => {
+                    let carried = [options.carried.clone(), aliases].concat();
+                    return self.plan(
+                        file,
+                        name,
+                        &Options {
+                            carried,
+                            ..options.clone()
+                        },
+                    );
+                }
+                Decision::Compare(_) | Decision::Unpinned(_) => {
+                    unreachable!("the model has no Git, and no automatic updates")
+                }
+            }
+        };
 
         let report = loaded.report;
         let notes = [
@@ -109,35 +166,57 @@ impl Cluster {
         ];
         let notes = notes
             .into_iter()
-            .chain(translation.notes.by_service.into_values())
+            .chain(by_service.into_values())
             .flatten()
             .collect();
         Ok(Planned {
-            hazards: hazards::find(&view),
-            desired,
-            plan,
-            names,
+            hazards: decided.hazards,
+            desired: decided.desired,
+            plan: decided.plan,
+            names: decided.names,
+            carried: options.carried.clone(),
             notes,
         })
     }
 
-    fn facts(&self) -> Facts {
+    pub(crate) fn survey(&self, name: &str) -> Survey {
+        let is_own = |labels: &Map| labels.get(NAMESPACE).is_none_or(|own| own == name);
         let files = |kind| {
             self.files
                 .iter()
-                .filter(|file| file.0 == kind)
+                .filter(|file| file.0 == kind && is_own(&file.1.spec.labels))
                 .map(|file| file.1.clone())
                 .collect()
         };
-        let (services, storage) = (&self.stack.services, &self.history.storage);
-        Facts {
+        let all = &self.stack.services;
+        let survey = Survey {
+            name: name.to_owned(),
             existing: Existing {
                 networks: self.networks.clone(),
                 secrets: files(DataKind::Secret),
                 configs: files(DataKind::Config),
-                services: services.clone(),
+                services: all
+                    .iter()
+                    .filter(|own| is_own(&own.spec.labels))
+                    .cloned()
+                    .collect(),
                 ..Existing::default()
             },
+            tasks: self.stack.tasks.clone(),
+            history: History {
+                activity: Some(labelled_activity(name, all)),
+                ..self.history.clone()
+            },
+            variables: Some(self.variables.clone()),
+            all_services: all.clone(),
+        };
+        survey.normalized()
+    }
+
+    fn facts(&self, existing: Existing) -> Facts {
+        let (services, storage) = (existing.services.clone(), &self.history.storage);
+        Facts {
+            existing,
             paths: Some(Earlier {
                 is_checkout: false,
                 is_fork: false,
@@ -211,8 +290,10 @@ impl Cluster {
                 labels: Some(new.labels.clone()),
                 ..NetworkInspect::default()
             }),
-            Step::Store(kind, spec, _) => drop(self.store(*kind, spec)),
-            Step::Submit(new) => {
+            Step::Store(kind, spec, _) | Step::CopyData(kind, spec, _) => {
+                drop(self.store(*kind, spec))
+            }
+            Step::Submit(new) | Step::Edit(new, _) | Step::Hold(new) | Step::Release(new) => {
                 return Some(
                     self.write(new.bind(|kind, name| Some(self.file(kind, name)?.id.clone()))),
                 );

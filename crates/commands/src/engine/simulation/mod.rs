@@ -26,19 +26,18 @@ use crate::engine::{
     error::Result,
     model::{
         hazard::Kind,
-        pre_start,
+        options::Options,
         stack::Stack,
-        step::{Plan, Step, Submission},
+        step::{Plan, Step},
     },
     plan::{
-        decide,
+        adjust::Adjustment,
         hazards::{self, view::View},
         rollback,
         safety::Safety,
         undo::undo,
         variables::kept,
     },
-    translate::project::Options,
 };
 
 pub(crate) const STACK: Stack<'static> = Stack("shop");
@@ -96,14 +95,10 @@ impl World<'_> {
 
     /// Plans `deploy --safe`, and adds `--carry-data` if `carries`.
     fn plan(&mut self, file: &Path, mut options: Options, carries: bool) -> Result<Planned> {
-        let mut planned = self.cluster.plan(file, STACK.0, &options)?;
-        if carries && !planned.hazards.is_empty() {
-            options.carried = decide::carry_all(&planned.hazards, &SAFE)?;
-            planned = self.cluster.plan(file, STACK.0, &options)?;
-        }
-
+        options.carries_data = carries;
+        let planned = self.cluster.plan(file, STACK.0, &options)?;
         SAFE.check(&planned.hazards)?;
-        self.cluster.remember(&options.carried);
+        self.cluster.remember(&planned.carried);
         Ok(planned)
     }
 
@@ -199,7 +194,7 @@ impl World<'_> {
         }
 
         let (plan, names) = rollback::plan(&record, history, stack, true).unwrap();
-        let hazards = hazards::find(&View::new(&stack.services, &plan, history));
+        let hazards = hazards::find(&View::of(&self.cluster.survey(STACK.0), &plan));
         assert!(
             !keeps_variables || hazards.iter().all(|hazard| hazard.kind != Kind::Secret),
             "{hazards:?}"
@@ -251,13 +246,9 @@ impl World<'_> {
             3 => {
                 self.log.push("restart".to_owned());
                 let old = self.cluster.stack.services.choose(&mut self.rng).unwrap();
-                let mut spec = old.spec.clone();
-                pre_start::restart(&mut spec);
-                let steps = vec![Step::Submit(Box::new(Submission::new(Some(old), spec)))];
-                assert!(self.execute(&Plan {
-                    steps,
-                    ..Plan::default()
-                }));
+                let restart = Adjustment::Restart(vec![old.spec.name.clone()]);
+                let plan = restart.plan(&self.cluster.survey(STACK.0)).unwrap();
+                assert!(self.execute(&plan));
             }
             4 => {
                 self.log.push(
@@ -290,11 +281,9 @@ impl World<'_> {
 
 #[test]
 fn no_edit_or_mistake_damages_the_application() {
-    let seeds = std::env::var("SHOAL_SEEDS").unwrap_or_else(|_| "0..100".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
     let root = tempfile::tempdir().unwrap();
 
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    for seed in seeds() {
         let mut world = World {
             root: root.path(),
             rng: StdRng::seed_from_u64(seed),
@@ -314,4 +303,10 @@ fn no_edit_or_mistake_damages_the_application() {
             world.application.check(&world.cluster, &world.live);
         }
     }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    let seeds = std::env::var("SHOAL_SEEDS").unwrap_or_else(|_| "0..100".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    first.parse().unwrap()..end.parse().unwrap()
 }

@@ -1,5 +1,6 @@
 //! Translates the projects that `tests/cluster/differential` compares with Compose.
 
+use crate::engine::model::options::Options;
 use std::{env, fs, path::Path, process::Command};
 
 use serde_json::Value;
@@ -11,7 +12,6 @@ use crate::engine::{
         step::{Reason, Step},
     },
     platform,
-    translate::project::Options,
 };
 
 const DIRECTORY: &str = concat!(

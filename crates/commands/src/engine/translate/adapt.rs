@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use shoal_compose::{Build, Condition, FileObject, FileUse, Loaded, Mount};
 use shoal_image_name::digest::Digest;
 
-use crate::{engine::error, object};
+use crate::engine::error;
 
 /// The largest secret.
 const MAX_FILE_SIZE: usize = (500 << 10) - 1;
@@ -115,7 +115,8 @@ fn file_use(service: &str, mount: &Mount) -> Result<FileUse, Unmountable> {
     if !fs::metadata(source).is_ok_and(|metadata| metadata.is_file()) {
         return Err(Unmountable::NoFile(source.clone()));
     }
-    let content = object::read(source).map_err(Unmountable::Unreadable)?;
+    let content = shoal_compose::input_files::read_content(source)
+        .map_err(|error| Unmountable::Unreadable(error.into()))?;
     if !(1..=MAX_FILE_SIZE).contains(&content.len()) {
         return Err(Unmountable::Size(source.clone()));
     }

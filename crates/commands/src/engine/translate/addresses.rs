@@ -110,10 +110,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load},
-        json::typed,
-    };
+    use crate::engine::tests::{desired, load, typed};
 
     #[test]
     fn an_address_is_reserved_or_a_warning_says_why_not() {

@@ -11,12 +11,11 @@ use shoal_compose::{
 use shoal_image_name::digest::Digest;
 
 use super::{
-    builds,
     migrated::Fingerprint,
     migration_record::{self, Record},
     paths::content::fingerprint,
 };
-use crate::engine::model::{existing::Existing, spec::IMAGE, stack::Stack};
+use crate::engine::model::{existing::Existing, options::ImageOptions, spec::IMAGE, stack::Stack};
 
 /// Describes the inputs of a build, if they are all known.
 pub(crate) fn build_inputs(loaded: &Loaded, build: &Build) -> Option<Fingerprint> {
@@ -70,7 +69,7 @@ pub(crate) fn reuse(
     loaded: &mut Loaded,
     stack: &Stack<'_>,
     existing: &Existing,
-    options: builds::Options,
+    options: ImageOptions,
 ) {
     let mut kept = Vec::new();
     for old in existing.services.iter().map(|old| &old.spec) {
@@ -180,14 +179,14 @@ mod tests {
     use shoal_compose::Sources;
 
     use super::*;
-    use crate::{
-        engine::{
-            model::hazard::{Hazard, Kind},
-            plan::migrated::{exposes_migrated, refusal},
-            translate::builds,
+    use crate::engine::{
+        model::{
+            hazard::{Hazard, Kind},
+            options::ImageOptions,
         },
-        stack::compose::load_project,
+        plan::migrated::{exposes_migrated, refusal},
     };
+    use shoal_compose::load_project;
 
     #[test]
     fn only_the_migrated_source_of_a_secret_may_be_missing() {
@@ -214,12 +213,7 @@ mod tests {
             std::fs::write(&file, format!("{project:#}")).unwrap();
             let mut loaded = load_project(&Sources::of(&file), Some("s")).unwrap();
 
-            reuse(
-                &mut loaded,
-                &Stack("s"),
-                &existing,
-                builds::Options::default(),
-            );
+            reuse(&mut loaded, &Stack("s"), &existing, ImageOptions::default());
             assert_eq!(loaded.project.secrets["key"].external.external, is_kept);
         }
     }

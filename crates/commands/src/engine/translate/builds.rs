@@ -5,29 +5,18 @@ use std::path::Path;
 use shoal_compose::{Build, Loaded};
 use shoal_image_name::dockerfile::is_remote;
 
-use crate::{
-    build::{
-        Inline,
-        args::{BuildArgs, Progress},
-    },
-    engine::error::{CliError, Result},
+use crate::engine::{
+    error::{CliError, Result},
+    model::{build::BuildSpec, options::ImageOptions},
 };
-
-/// The flags that apply to all builds.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Options {
-    pub(crate) no_cache: bool,
-    pub(crate) pull: bool,
-    pub(crate) quiet: bool,
-}
 
 pub(crate) struct Request {
     /// The service's key in the Compose file.
     pub(crate) service: String,
     /// The service's image as it is written in its spec.
     pub(crate) image: String,
-    pub(crate) args: BuildArgs,
-    pub(crate) inline: Inline,
+    pub(crate) args: BuildSpec,
+
     /// The file sets `pull` or `no_cache`.
     pub(crate) is_always_built: bool,
 }
@@ -38,7 +27,7 @@ pub(crate) fn has_builds(loaded: &Loaded) -> bool {
 }
 
 /// Returns the builds of the project, and adds their errors to its report.
-pub(crate) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
+pub(crate) fn requests(loaded: &mut Loaded, options: ImageOptions) -> Vec<Request> {
     let mut requests: Vec<Request> = Vec::new();
     for (name, service) in loaded.project.services.0.clone() {
         let build = service.build.0;
@@ -63,13 +52,12 @@ pub(crate) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
         }
 
         match request(loaded, &build, options) {
-            Ok((mut args, inline)) => {
+            Ok(mut args) => {
                 args.tag.push(service.image.clone());
                 requests.push(Request {
                     service: name,
                     image: service.image,
                     args,
-                    inline,
                     is_always_built: build.pull || build.no_cache,
                 });
             }
@@ -79,7 +67,7 @@ pub(crate) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
     requests
 }
 
-fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArgs, Inline)> {
+fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<BuildSpec> {
     let context = match build.context.as_str() {
         "" => loaded.directory.to_string_lossy().into_owned(),
         context => context.to_owned(),
@@ -105,11 +93,7 @@ fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArg
             )));
         }
     }
-    let mut inline = Inline {
-        dockerfile: build.dockerfile_inline.clone(),
-        is_deployment: true,
-        ..Inline::default()
-    };
+    let mut secrets = std::collections::HashMap::new();
     for used in &build.secrets.0 {
         let source = &used.source;
         let object = loaded.project.secrets.get(source);
@@ -123,7 +107,7 @@ fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArg
         } else {
             &used.target
         };
-        inline.secrets.insert(id.clone(), loaded.content(object)?);
+        secrets.insert(id.clone(), loaded.content(object)?);
     }
     let contexts = &build.additional_contexts;
     if let Some(other) = contexts.values().find(|path| path.starts_with("service:")) {
@@ -137,7 +121,7 @@ fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArg
         Some(format!("{name}={value}"))
     });
     let host_network = (build.network == "host").then(|| "network.host".to_owned());
-    let args = BuildArgs {
+    let args = BuildSpec {
         add_host: build.extra_hosts.clone(),
         // As in Compose, the file's own request for the host's network is the permission.
         allow: host_network.into_iter().collect(),
@@ -148,18 +132,16 @@ fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArg
         label: build.labels.iter().map(pair).collect(),
         network: build.network.clone(),
         no_cache: build.no_cache || options.no_cache,
-        progress: if options.quiet {
-            Progress::Quiet
-        } else {
-            Progress::Auto
-        },
+        quiet: options.quiet,
+        dockerfile: build.dockerfile_inline.clone(),
+        secrets,
         pull: build.pull || options.pull,
         ssh: build.ssh.iter().map(pair).collect(),
         target: build.target.clone(),
         path: context,
-        ..BuildArgs::default()
+        ..BuildSpec::default()
     };
-    Ok((args, inline))
+    Ok(args)
 }
 
 /// Removes the secrets that only builds use, so that they are not stored in the cluster.
@@ -184,7 +166,7 @@ pub(crate) fn drop_build_secrets(loaded: &mut Loaded) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::tests::load;
+    use crate::engine::{model::options::ImageOptions, tests::load};
 
     #[test]
     fn identical_builds_of_one_tag_run_once() {
@@ -196,7 +178,7 @@ mod tests {
   e: {image: z, build: {target: other}}
 ";
         let (_root, mut loaded) = load(&[("compose.yaml", text), ("Dockerfile", "FROM scratch")]);
-        let options = Options {
+        let options = ImageOptions {
             no_cache: true,
             pull: false,
             quiet: false,

@@ -159,7 +159,7 @@ fn local_files(loaded: &Loaded, service: &Service) -> Vec<(DataKind, File)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::tests::{desired, load};
+    use crate::engine::tests::{desired, load};
 
     /// Returns the spec of a service whose secret's file has `mode`, and the plan's lines.
     fn deploy(is_compose: bool, mode: u32, old: Option<&ServiceSpec>) -> (ServiceSpec, String) {

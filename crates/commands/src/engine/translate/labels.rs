@@ -189,12 +189,10 @@ fn is_traefik(service: &Service) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load, spec},
-        engine::{
-            model,
-            plan::hazards::{self, view},
-        },
+    use crate::engine::{
+        model,
+        plan::hazards::{self, view},
+        tests::{desired, load, spec},
     };
 
     const SITE: &str = "

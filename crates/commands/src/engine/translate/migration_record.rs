@@ -324,7 +324,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::json::typed;
+    use crate::engine::tests::typed;
 
     fn deploy(container: &Value) -> (Desired, Existing) {
         let spec = |container: &Value| -> ServiceSpec {

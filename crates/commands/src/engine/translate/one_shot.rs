@@ -115,10 +115,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load, spec},
-        json::typed,
-    };
+    use crate::engine::tests::{desired, load, spec, typed};
 
     const PROJECT: &str = r#"
 services:

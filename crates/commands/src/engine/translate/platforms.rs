@@ -154,7 +154,7 @@ pub(crate) fn narrow_arm(spec: &mut ServiceSpec) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::tests::load;
+    use crate::engine::tests::load;
 
     /// An amd64 manager builds. Service `any` may use all nodes, and `pi` only those with ARM.
     fn mixed() -> Architectures {

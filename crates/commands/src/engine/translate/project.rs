@@ -3,9 +3,9 @@
 //! The result depends only on the project's files, the facts and the options. Nothing is sent or
 //! printed: warnings and errors go to the project's report.
 
+use crate::engine::model::options::Options;
 use std::{collections::BTreeSet, mem::take};
 
-use shoal_api_types::wire::DataEntry;
 use shoal_compose::{Loaded, input_files};
 use shoal_types::fork::Fork;
 
@@ -57,19 +57,6 @@ impl Facts {
             ..Self::default()
         }
     }
-}
-
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Options {
-    pub(crate) images: builds::Options,
-    pub(crate) prunes: bool,
-    pub(crate) with_registry_auth: bool,
-    /// The value of `--expires`.
-    pub(crate) lifetime: Option<i64>,
-    /// The keys of the services to deploy. Empty for all.
-    pub(crate) services: Vec<String>,
-    /// The aliases that this deployment adds.
-    pub(crate) carried: Vec<DataEntry>,
 }
 
 pub(crate) struct Translation {
@@ -212,7 +199,7 @@ pub(crate) fn translate(
 fn mark_builds(desired: &mut Desired, builds: &[builds::Request]) {
     for build in builds {
         let text = build
-            .inline
+            .args
             .dockerfile
             .clone()
             .or_else(|| input_files::read_file(build.args.file.as_ref()?).ok());

@@ -131,7 +131,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{engine::model::desired::DesiredService, json::typed};
+    use crate::engine::{model::desired::DesiredService, tests::typed};
 
     fn project(argument: &str) -> Desired {
         let socket = json!([{"Type": "bind", "Source": "/var/run/docker.sock"}]);

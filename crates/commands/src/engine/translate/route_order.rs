@@ -64,7 +64,7 @@ mod tests {
     use shoal_compose::Condition;
 
     use super::*;
-    use crate::{engine::model::desired::Dependency, json::typed};
+    use crate::engine::{model::desired::Dependency, tests::typed};
 
     #[test]
     fn a_canary_and_its_dependants_follow_the_service_that_gets_a_weight() {

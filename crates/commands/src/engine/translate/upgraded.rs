@@ -3,12 +3,9 @@
 use shoal_api_types::{convert::options, wire::Service};
 use shoal_compose::{Loaded, Report, Sources};
 
-use crate::{
-    engine::{
-        error::Result,
-        model::{desired::Desired, existing::Existing, stack::Stack},
-    },
-    stack::compose,
+use crate::engine::{
+    error::Result,
+    model::{desired::Desired, existing::Existing, stack::Stack},
 };
 
 /// The label that says where the files get `COMPOSE_PROJECT_NAME` from, if the flag and the
@@ -22,14 +19,15 @@ pub(crate) fn load_project(
     sources: &Sources,
     name: Option<&str>,
     deployed: &[Service],
+    notify: &dyn Fn(String),
 ) -> Result<Loaded> {
     if name.is_none() {
-        return compose::load_project(sources, None);
+        return Ok(shoal_compose::load_with_notices(sources, None, notify)?);
     }
 
     let mut sources = sources.clone();
     sources.keeps_name_variable = uses_variable(deployed);
-    let mut loaded = compose::load_project(&sources, name)?;
+    let mut loaded = shoal_compose::load_with_notices(&sources, name, notify)?;
     let Some(other) = loaded.other_name() else {
         return Ok(loaded);
     };
@@ -104,10 +102,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        deploy::tests::{desired, load},
-        json::typed,
-    };
+    use crate::engine::tests::{desired, load, typed};
 
     #[test]
     fn a_deployed_service_keeps_the_words_after_an_operator() {

@@ -57,7 +57,7 @@ fn read(survey: &Survey, name: &str) -> Option<Definition> {
         .collect();
 
     // Compose keeps the labels of a container that a later command, with other files, left alone.
-    let load = |sources: &Sources| compose::load_with_notices(sources, Some(name), drop).ok();
+    let load = |sources: &Sources| compose::load_with_notices(sources, Some(name), &drop).ok();
     let mut candidates = all.iter().copied().filter_map(sources_of);
     let newest = candidates.clone().next()?;
     let is_complete = |loaded: Loaded| {

@@ -11,12 +11,15 @@ use shoal_types::variable::{MAX_NAME, is_name};
 use super::Project;
 use crate::{
     engine::{
-        model::variables::values,
-        ops::variables,
-        plan::{self, variables::change::Current},
-        run,
+        model::{options::Options, survey::Survey, variables::values},
+        ops::{self},
+        plan, run,
     },
     error::{CliError, Result},
+    opts::{
+        Confirmation,
+        hazards::{self, SafetyArgs},
+    },
     output,
     spelling::nearest,
 };
@@ -41,7 +44,7 @@ enum EnvCommand {
 #[derive(Debug, Args)]
 struct ChangeFlags {
     #[command(flatten)]
-    rollout: variables::Flags,
+    rollout: RolloutFlags,
     /// Change the variables of this service only
     #[arg(short, long, value_name = "list", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Vec<String>,
@@ -55,6 +58,20 @@ struct UnsetArgs {
     names: Vec<String>,
 }
 
+#[derive(Debug, clap::Args)]
+struct RolloutFlags {
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    safety: SafetyArgs,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    /// Update no service until the next deployment
+    #[arg(long)]
+    stage: bool,
+}
+
 pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     let (flags, mut given) = match &args.command {
         EnvCommand::Ls(args) => return list::run(project, args).await,
@@ -63,11 +80,16 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     };
 
     let (session, stack) = (project.session, project.stack());
-    let (stored, current) = tokio::try_join!(stored(project), Current::read(session, &stack))?;
+    let cx = &session.engine();
+    let (stored, current) =
+        tokio::try_join!(stored(project), Box::pin(Survey::read(cx, stack.0, false)))?;
     let changes = if let EnvCommand::Unset(args) = &args.command {
         removals(project, args, &stored, &current)?
     } else {
-        let (local, services) = (set::local_uses(project, &mut given), current.services());
+        let (local, services) = (
+            set::local_uses(project, &mut given),
+            &current.existing.services,
+        );
         if services.is_empty() && stored.is_empty() {
             crate::project::similar::check(project, &local).await?;
         }
@@ -94,7 +116,34 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     };
 
     let update = VariableUpdate { changes };
-    Box::pin(current.change(session, &stack, &stored, update, &flags.rollout)).await
+    let (flags, mut consent) = (&flags.rollout, flags.rollout.safety.consent());
+    let options = Options {
+        quiet: flags.quiet,
+        ..Options::default()
+    };
+    let Some(proposal) = Box::pin(ops::variables::plan(
+        cx,
+        current,
+        update,
+        flags.stage,
+        options,
+    ))
+    .await?
+    else {
+        return Ok(());
+    };
+
+    let lines = proposal.summary().lines().join("\n  ");
+    output::line(format!(
+        "Plan for {} on {}:\n  {lines}\n",
+        stack.0,
+        cx.endpoint()
+    ))?;
+    proposal.remarks.iter().for_each(output::note);
+    if !flags.confirmation.yes {
+        hazards::ask(&mut consent, &proposal.hazards)?;
+    }
+    proposal.apply(cx, &consent).await
 }
 
 async fn stored(project: &Project<'_>) -> Result<Vec<Variable>> {
@@ -136,13 +185,13 @@ fn removals(
     project: &Project<'_>,
     args: &UnsetArgs,
     stored: &[Variable],
-    current: &Current,
+    current: &Survey,
 ) -> Result<Vec<VariableChange>> {
     let mut changes = Vec::new();
     for (index, name) in args.names.iter().enumerate() {
         let named: Vec<_> = stored.iter().filter(|v| v.spec.name == *name).collect();
         // After a rollback or an interruption, a service may have a value that is no longer stored.
-        let mut services = current.services().iter();
+        let mut services = current.existing.services.iter();
         let is_left = named.is_empty() && services.any(|s| values(&s.spec).contains_key(name));
 
         for scope in args.flags.scopes() {

@@ -6,9 +6,8 @@ pub(super) mod sync;
 use std::path::PathBuf;
 
 use clap::Args;
-use shoal_api_types::{
-    client::Client,
-    wire::{FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult},
+use shoal_api_types::wire::{
+    FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult,
 };
 
 use super::Project;
@@ -266,13 +265,5 @@ pub(super) async fn unfollow(project: &Project<'_>) -> Result {
             }
             Ok(())
         }
-    }
-}
-
-/// Returns the repository that `stack` follows. Docker and older releases follow none.
-pub(crate) async fn source(api: &Client, stack: &str) -> Result<Option<String>> {
-    match api.follow_status(stack).await {
-        Err(error) if matches!(error.status(), Some(400..=499 | 501 | 503)) => Ok(None),
-        status => Ok(status?.git.map(|git| git.source)),
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         text::printable,
     },
     error::{CliError, Result},
-    opts::consent::hazard_id,
+    opts::hazards::hazard_id,
     output::{self, Terminal},
     project::Project,
 };

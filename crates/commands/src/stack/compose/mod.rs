@@ -70,7 +70,7 @@ impl FromArgMatches for SourceArgs {
 
 /// Loads the project of `shoal deploy`, and prints the notices about its choice of files.
 pub(crate) fn load_project(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
-    Ok(load_with_notices(sources, name, output::note)?)
+    Ok(load_with_notices(sources, name, &output::note)?)
 }
 
 pub(crate) fn print_warnings(loaded: &Loaded) {

@@ -1,7 +1,7 @@
 //! Compares what runs with what would run, and finds the changes that may damage production.
 //!
 //! A hazard may be intended, so it is not an error. [`safety`](crate::engine::plan::safety) decides whether
-//! the plan goes ahead. Only [`lookup`] performs IO.
+//! the plan goes ahead.
 
 pub(crate) mod access;
 pub(crate) mod data;
@@ -11,8 +11,62 @@ pub(crate) mod secrets;
 mod tests;
 pub(crate) mod view;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_types::anonymous::inherited_prefix;
+
 use self::view::View;
-use crate::engine::model::hazard::{Behind, Hazard, Kind};
+use crate::engine::model::{
+    hazard::{Behind, Hazard, Kind},
+    places::Storage,
+};
+
+/// A fact that only a doubtful plan needs. A routine release makes no request for these.
+#[derive(Debug)]
+pub(crate) enum Lookup {
+    /// The volumes that the images of these services declare. The keys are the prefixes of their
+    /// anonymous volumes.
+    DeclaredVolumes(BTreeMap<String, String>),
+    /// A recent report of which volumes have files.
+    RecentVolumes,
+}
+
+/// The answers to the lookups so far.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) declared: Option<BTreeMap<String, BTreeSet<String>>>,
+    pub(crate) recent: Option<Storage>,
+}
+
+/// Returns the hazards of a change, or the fact that they depend on.
+pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Hazard>, Lookup> {
+    let at_worst = |view: &View<'_>| {
+        find(&View {
+            storage: view.storage.filled(),
+            ..view.clone()
+        })
+    };
+    if at_worst(&view).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let Some(declared) = &findings.declared else {
+        let services = view.before.iter().filter_map(|spec| {
+            let prefix = inherited_prefix(&spec.labels)?;
+            view.storage.slots(&prefix).next()?;
+            Some((prefix, spec.name.clone()))
+        });
+        return Err(Lookup::DeclaredVolumes(services.collect()));
+    };
+    view.storage.declared.extend(declared.clone());
+
+    // The plan is harmless only if a volume is empty, so that report must be recent.
+    if at_worst(&view) != find(&view) {
+        let recent = findings.recent.as_ref().ok_or(Lookup::RecentVolumes)?;
+        view.storage.volumes.clone_from(&recent.volumes);
+    }
+    Ok(find(&view))
+}
 
 /// Returns the hazards of a change, those about data first.
 pub(crate) fn find(view: &View<'_>) -> Vec<Hazard> {

@@ -1,6 +1,7 @@
+use crate::engine::model::options::Options;
 use std::fs;
 
-use crate::engine::{plan::safety, simulation::cluster::Cluster, translate::project::Options};
+use crate::engine::{plan::safety, simulation::cluster::Cluster};
 
 /// Deploys each version of `services` in turn. Returns the last one's hazards, or its error.
 fn hazards(versions: &[&str], prunes: bool) -> String {

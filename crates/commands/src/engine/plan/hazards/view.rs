@@ -1,5 +1,6 @@
 //! The facts that hazards follow from.
 
+use crate::engine::model::survey::Survey;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::wire::{Service, ServiceSpec, Variable, VariableChange};
@@ -49,6 +50,22 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
+    /// Describes `plan` with all facts of the survey.
+    pub(crate) fn of(survey: &'a Survey, plan: &Plan) -> Self {
+        Self {
+            all_services: &survey.all_services,
+            variables: survey.stored(),
+            reverted: &survey.existing.replaced.reverted,
+            ..Self::new(&survey.existing.services, plan, &survey.history)
+        }
+    }
+
+    /// Returns the services of other stacks.
+    pub(crate) fn foreign(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let all = self.all_services.iter().map(|service| &service.spec);
+        all.filter(|spec| self.before.iter().all(|own| own.name != spec.name))
+    }
+
     pub(crate) fn new(services: &[Service], plan: &Plan, history: &'a History) -> Self {
         let lasting = services
             .iter()
@@ -67,7 +84,7 @@ impl<'a> View<'a> {
                 Step::Remove(old) => {
                     obsolete.extend(after.remove(&old.spec.name).map(|spec| spec.name));
                 }
-                Step::Submit(new) => {
+                Step::Submit(new) | Step::Edit(new, _) | Step::Release(new) => {
                     after.insert(
                         new.spec.name.clone(),
                         with_volumes_of(new.spec.clone(), new.old.as_ref()),

@@ -13,22 +13,19 @@ use shoal_compose::{rehearse, variables::find};
 use shoal_types::{image::tag_of, unattended::Outcome};
 
 use super::recipe::{self, Settings};
-use crate::{
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::{Desired, DesiredService},
-            existing::Existing,
-            history::History,
-            internals::REHEARSE_LABEL,
-            pre_start, spec,
-            stack::Stack,
-            variables::bind::Layout,
-        },
-        text::printable,
-        translate::variables,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::{Desired, DesiredService},
+        existing::Existing,
+        history::History,
+        internals::REHEARSE_LABEL,
+        pre_start, spec,
+        stack::Stack,
+        variables::bind::Layout,
     },
+    text::printable,
+    translate::variables,
 };
 
 pub(crate) struct Update<'a> {
@@ -42,14 +39,8 @@ pub(crate) struct Update<'a> {
     pub(crate) is_admin: bool,
 }
 
-/// Returns an error that a deployment from files can resolve. It says nothing about the images.
-fn untried(message: String) -> CliError {
-    unattended::record_need_for_files();
-    CliError::message(message)
-}
-
 fn refusal(service: &str, reason: &str) -> CliError {
-    untried(format!(
+    CliError::NeedsFiles(format!(
         "cannot update the images without the project's files: {service} {reason}. Nothing was changed\nRun shoal deploy with the files first"
     ))
 }
@@ -239,7 +230,7 @@ impl Update<'_> {
             let entry = entry
                 .ok_or_else(|| refusal(name, &format!("needs {migration}, which was removed")))?;
             if tag_of(&entry.image) == tag_of(image) && entry.image != image {
-                return Err(untried(format!(
+                return Err(CliError::NeedsFiles(format!(
                     "{name} needs {migration} to run with the new image, but that service is not updated. Nothing was changed\nSee why with: shoal project outdated"
                 )));
             }
@@ -273,7 +264,7 @@ impl Update<'_> {
                 _ => tag_of(&status.image) == tag_of(image) && status.image != *image,
             };
             if is_behind {
-                return Err(untried(format!(
+                return Err(CliError::NeedsFiles(format!(
                     "{migration} would run with a new image while {name}, which waits for it, keeps its old one. Nothing was changed\nName both after shoal deploy --update-images, or give both the label shoal.updates=false"
                 )));
             }

@@ -1,23 +1,20 @@
 use super::Update;
+use crate::engine::model::options::Options;
 use serde_json::json;
 use shoal_api_types::wire::{ImageStatus, Recipe};
 use shoal_compose::restore_points::PointScope;
 
-use crate::{
-    deploy::tests::{self, load},
-    engine::{
-        error::Result,
-        model::{
-            desired::Desired,
-            existing::Existing,
-            history::{History, Record},
-            stack::Stack,
-            step::Step,
-        },
-        plan::{decide, recipe},
-        translate::project::Options,
+use crate::engine::{
+    error::Result,
+    model::{
+        desired::Desired,
+        existing::Existing,
+        history::{History, Record},
+        stack::Stack,
+        step::Step,
     },
-    json::typed,
+    plan::{decide, recipe},
+    tests::{self, load, typed},
 };
 
 const FILE: &str = "

@@ -1,5 +1,8 @@
 //! Decides what a rename carries, and what keeps it from starting.
 
+use crate::engine::model::survey::Survey;
+use shoal_types::object::is_deployment_config;
+use shoal_types::object::project::RenamePhase as Phase;
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
@@ -15,7 +18,7 @@ use shoal_types::{
 use super::names::{Names, SLOT};
 use crate::engine::model::{
     existing::Existing,
-    held::{self, Hold, Phase},
+    held::{self, Hold},
     spec::{self, has_stopped, mounts},
     stack::Stack,
     variables::{bind::Layout, values},
@@ -94,6 +97,25 @@ fn anonymous_prefix(service: &Service) -> Option<String> {
 }
 
 impl Facts {
+    /// Takes the cluster's part of the facts from the surveys of the old and the new name.
+    pub(crate) fn refresh(&mut self, surveys: &[Survey; 2], volumes: Vec<SwarmVolume>) {
+        for (side, survey) in [&mut self.old, &mut self.new].into_iter().zip(surveys) {
+            (side.existing, side.variables) = (survey.existing.clone(), survey.stored().to_vec());
+            side.existing
+                .configs
+                .retain(|config| !is_deployment_config(&config.spec.labels));
+        }
+
+        let [old, new] = surveys;
+        self.volumes = volumes;
+        self.aliases.clone_from(&old.history.storage.entries);
+        self.aliases.retain(|entry| !entry.alias.is_empty());
+        let own = [Some(old.name.as_str()), Some(&new.name)];
+        self.others.clone_from(&old.all_services);
+        self.others
+            .retain(|service| !own.contains(&stack_of(&service.spec.labels)));
+    }
+
     /// Returns whether all old services have been told to stop.
     fn is_stopped(&self) -> bool {
         let phases = self.old.phases(&self.new.name);

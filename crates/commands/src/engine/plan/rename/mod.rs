@@ -2,5 +2,6 @@
 
 pub(crate) mod facts;
 pub(crate) mod names;
+pub(crate) mod stages;
 #[cfg(test)]
 mod tests;

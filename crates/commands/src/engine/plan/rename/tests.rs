@@ -1,13 +1,11 @@
 use serde_json::json;
 use shoal_api_types::wire::Service;
 use shoal_compose::Sources;
+use shoal_types::object::project::RenamePhase as Phase;
 
 use super::facts::Facts;
-use crate::{
-    engine::model::held::{self, Phase},
-    json::typed,
-    stack::compose::load_project,
-};
+use crate::engine::{model::held, tests::typed};
+use shoal_compose::load_project;
 
 fn facts(files: &str) -> Facts {
     let directory = tempfile::tempdir().unwrap();
@@ -32,7 +30,10 @@ fn service(stack: &str, phase: Option<Phase>) -> Service {
         "TaskTemplate": {"ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "a_data"}]}},
     }}));
     if let Some(phase) = phase {
-        service.spec = held::hold(&service.spec, if stack == "a" { "b" } else { "a" }, phase);
+        service.spec = held::hold(
+            &service.spec,
+            held::Cause::Rename(if stack == "a" { "b" } else { "a" }, phase),
+        );
     }
     service
 }

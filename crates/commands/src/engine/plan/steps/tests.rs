@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 use shoal_api_types::convert::options;
 
 use super::*;
-use crate::{engine::model::step::Content, json::typed};
+use crate::engine::{model::step::Content, tests::typed};
 
 const DETACHED: Mode = Mode::Stack { detach: true };
 

@@ -2,26 +2,23 @@
 
 pub(crate) mod observation;
 
+use crate::engine::run::context::Context;
 use std::{collections::BTreeMap, time::Duration};
 
 use shoal_api_types::{
-    client::Client,
     convert::{AutoRollback, options},
     wire::Service,
 };
 
 use self::observation::Observation;
 use super::wait::Wait;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            stack::Stack,
-            step::{Plan, Step},
-        },
-        text::printable,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        stack::Stack,
+        step::{Plan, Step},
     },
-    output::{self, Terminal},
+    text::printable,
 };
 
 const POLL: Duration = Duration::from_secs(1);
@@ -49,29 +46,29 @@ pub(crate) fn rules(before: &[Service], plan: &Plan, names: &[String]) -> Rules 
 }
 
 /// Prints and returns the findings, unless they fail the deployment.
-pub(crate) async fn run(api: &Client, stack: &Stack<'_>, rules: Rules) -> Result<Vec<String>> {
+pub(crate) async fn run(cx: &Context, stack: &Stack<'_>, rules: Rules) -> Result<Vec<String>> {
     let monitor = rules
         .values()
         .map(|rule| rule.monitor)
         .max()
         .unwrap_or_default();
 
-    let first = Wait::within(&Terminal, DRAIN_TIMEOUT)
+    let first = Wait::within(cx, DRAIN_TIMEOUT)
         .until(async |is_late| {
-            let responses = api.stack_responses(stack.0).await?;
+            let responses = cx.stack_responses(stack.0).await?;
             Ok((is_late || !responses.has_old_tasks).then_some(responses))
         })
         .await?;
 
-    output::line(format!(
+    cx.line(format!(
         "Watching the error rate for {}s",
         monitor.as_secs()
     ))?;
     let mut observation = Observation::new(rules, first);
-    Wait::within(&Terminal, monitor)
+    Wait::within(cx, monitor)
         .every(POLL)
         .until(async |is_over| {
-            observation.add(api.stack_responses(stack.0).await?);
+            observation.add(cx.stack_responses(stack.0).await?);
             match observation.failure(is_over) {
                 Some(reason) => Err(CliError::Message(reason)),
                 None => Ok(is_over.then_some(())),
@@ -81,10 +78,10 @@ pub(crate) async fn run(api: &Client, stack: &Stack<'_>, rules: Rules) -> Result
 
     let (mut findings, doubts) = observation.findings();
     for line in &findings {
-        output::line(line)?;
+        cx.line(line)?;
     }
     for line in &doubts {
-        output::note(format!("WARNING: {}", printable::one_line(line)));
+        cx.note(format!("WARNING: {}", printable::one_line(line)));
     }
     findings.extend(doubts);
     Ok(findings)

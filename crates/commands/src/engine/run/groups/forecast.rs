@@ -33,7 +33,7 @@ impl Forecaster<'_> {
             return Ok(Some(verdict.clone()));
         }
 
-        match deployment.api.check_deployment(&request).await {
+        match deployment.cx.check_deployment(&request).await {
             Err(error) if error.status() == Some(413) => Ok(None),
             verdict => Ok(Some(verdict?)),
         }

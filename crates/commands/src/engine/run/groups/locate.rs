@@ -2,17 +2,14 @@
 
 use shoal_compose::Loaded;
 
-use crate::{
-    engine::{
-        error::Result,
-        model::existing::Existing,
-        run::{dry_run, outside::Deployment},
-        translate::{
-            groups::members::{key, mounts, specs},
-            host_paths,
-        },
+use crate::engine::{
+    error::Result,
+    model::existing::Existing,
+    run::{dry_run, outside::Deployment},
+    translate::{
+        groups::members::{key, mounts, specs},
+        host_paths,
     },
-    output,
 };
 
 /// Asks the nodes for the files in the host paths, and restricts the services accordingly.
@@ -31,7 +28,7 @@ pub(crate) async fn locate_host_paths(
 
     let request = dry_run::services(&deployment.desired, existing, &deployment.stack, prunes);
     let verdict = match deployment
-        .api
+        .cx
         .check_deployment(&request)
         .flag("hostPaths", true)
         .await
@@ -45,7 +42,7 @@ pub(crate) async fn locate_host_paths(
                 host_paths::keep(&mut service.spec, &old.spec);
             }
         }
-        output::note(
+        deployment.cx.note(
             "WARNING: failed to look for the files of host paths. If only some nodes have them, add a placement constraint",
         );
         return Ok(());
@@ -60,7 +57,7 @@ pub(crate) async fn locate_host_paths(
     }
     loaded.report.check()?;
 
-    outcome.warnings.iter().for_each(output::note);
+    deployment.cx.notes(&outcome.warnings);
     loaded.report.plan_notes.extend(outcome.notes);
     loaded.report.plan_notes.extend(outcome.warnings);
     Ok(())

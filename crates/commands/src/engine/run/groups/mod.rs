@@ -14,24 +14,21 @@ use shoal_compose::Loaded;
 
 use self::{forecast::Forecaster, locate::locate_host_paths};
 use super::outside::Deployment;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            existing::{Cluster, Existing},
-            forecast::Forecast,
-            step::{Plan, Step},
-        },
-        translate::{
-            groups::{
-                labels::{keep_ungrouped, resolve_links, set_nodes},
-                members::{is_filled, key, specs, stays},
-                notes::{describe, notes_without_groups, proxy_note, refusal},
-            },
-            proxies::{self, Reach},
-        },
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        existing::{Cluster, Existing},
+        forecast::Forecast,
+        step::{Plan, Step},
     },
-    output,
+    translate::{
+        groups::{
+            labels::{keep_ungrouped, resolve_links, set_nodes},
+            members::{is_filled, key, specs, stays},
+            notes::{describe, notes_without_groups, proxy_note, refusal},
+        },
+        proxies::{self, Reach},
+    },
 };
 
 /// Fails if a group cannot run on any node.
@@ -100,7 +97,7 @@ pub(crate) async fn plan(
         && answer.problems.is_empty()
     {
         verdict = answer;
-        warnings.iter().for_each(output::note);
+        deployment.cx.notes(&warnings);
         loaded.report.plan_notes.extend(warnings);
     }
 

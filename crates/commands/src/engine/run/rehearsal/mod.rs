@@ -15,9 +15,8 @@ use std::{cell::RefCell, convert::Infallible, time::Duration};
 
 use futures_util::FutureExt as _;
 use shoal_api_types::{
-    client::Client,
     convert::options,
-    wire::{DeploymentOutcome, ForkRequest, LeaseRelease, MigrationOutput},
+    wire::{DeploymentOutcome, ForkRequest, LeaseRelease, LeaseSpec, MigrationOutput},
 };
 use shoal_compose::rehearse::Settings;
 use shoal_types::{
@@ -30,25 +29,15 @@ use self::{
     trial::{say, state::Trial},
     verdict::{Findings, Phase, Setback},
 };
-use super::{
-    fork,
-    lease::{Lease, local_user},
-    submit::Submitter,
-    transaction::{Transaction, catch_signals},
-};
-use crate::{
-    container::signals::ended_by,
-    deploy::unattended,
-    engine::{
-        error::{CliError, Result, is_transient},
-        model::{
-            existing::Cluster,
-            journal::Mask,
-            step::{Plan, Step},
-        },
-        plan::{differences::changed, rehearsal::Decision},
+use super::{context::Context, fork, lease::Lease, submit::Submitter, transaction::Transaction};
+use crate::engine::{
+    error::{CliError, Result, is_transient},
+    model::{
+        existing::Cluster,
+        journal::Mask,
+        step::{Plan, Step},
     },
-    output,
+    plan::{differences::changed, rehearsal::Decision},
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +52,10 @@ pub(crate) async fn prepare(
     let settings = match decision {
         Decision::Off => return Ok(None),
         Decision::Skip(reason) => {
-            return output::line(format!("Not rehearsed: {reason}")).map(|()| None);
+            return submitter
+                .cx
+                .line(format!("Not rehearsed: {reason}"))
+                .map(|()| None);
         }
         Decision::Rehearse(settings) => settings,
     };
@@ -106,28 +98,28 @@ pub(crate) async fn prepare(
 pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Result {
     let source = production.stack.0;
     let name = Fork::rehearsal_name(source, rand::random());
-    let api = production.submitter.api.clone().with_stack(&name);
+    let cx = production.submitter.cx.for_stack(&name).muted();
     let mask = Mask::of(production.plan, production.planned);
 
     let work = async {
-        let result = attempt(production, settings, &api, &name, &mask)
+        let result = attempt(production, settings, &cx, &name, &mask)
             .boxed_local()
             .await;
-        remove(&api, &name, source).await;
+        remove(&cx, &name, source).await;
         if let Err(error) = record(production, &result, &mask).boxed_local().await {
-            output::note(format!(
+            production.submitter.cx.note(format!(
                 "WARNING: failed to add the rehearsal to the history: {error}"
             ));
         }
         result
     };
-    let mut signals = catch_signals();
+
     let result = tokio::select! {
         biased;
-        signal = signals.next() => {
-            remove(&api, &name, source).await;
-            output::note(format!("\nInterrupted. {source} was not changed."));
-            return Err(ended_by(signal));
+        error = cx.caller.cancellation() => {
+            remove(&cx, &name, source).await;
+            production.submitter.cx.note(format!("\nInterrupted. {source} was not changed."));
+            return Err(error);
         }
         result = work.boxed_local() => result,
     };
@@ -135,8 +127,10 @@ pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Re
     let Err(setback) = result else { return Ok(()) };
     let (outcome, advice) = match setback.outcome() {
         DeploymentOutcome::RehearsalFailed => (Outcome::RehearsalFailed, ""),
-        _ if setback.is_transient && unattended::job().is_some() => (Outcome::Transient, ""),
-        _ if unattended::job().is_some() => (
+        _ if setback.is_transient && production.submitter.cx.caller.job().is_some() => {
+            (Outcome::Transient, "")
+        }
+        _ if production.submitter.cx.caller.job().is_some() => (
             Outcome::Inconclusive,
             " To deploy without a rehearsal, use sync --retry --no-rehearse.",
         ),
@@ -155,7 +149,7 @@ pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Re
 async fn attempt(
     production: &Transaction<'_>,
     settings: &Settings,
-    api: &Client,
+    cx: &Context,
     name: &str,
     mask: &Mask,
 ) -> Result<Findings, Setback> {
@@ -168,17 +162,17 @@ async fn attempt(
             production.planned,
             &production.history.storage,
         ),
-        user: local_user(),
+        user: cx.caller.user(),
         ..ForkRequest::default()
     };
-    let created = fork::create(production.submitter.api, name, &request)
+    let created = fork::create(production.submitter.cx, name, &request)
         .boxed_local()
         .await;
     let status = created.map_err(|error| Setback {
         is_transient: is_transient(&error),
         ..Setback::inconclusive(Phase::Copy, error.to_string())
     })?;
-    say(&fork::summary(&status));
+    say(production, &fork::summary(&status));
 
     let fork = status.rules();
     let trial = Trial {
@@ -186,33 +180,33 @@ async fn attempt(
         settings,
         expected: steps::expectations(&fork, production.plan, production.planned),
         fork: &fork,
-        api,
+        cx,
         mask,
         obstacle: RefCell::default(),
     };
     tokio::select! {
         result = trial.run().boxed_local() => result,
-        never = renew(api, name) => match never {},
+        never = renew(cx, name) => match never {},
     }
 }
 
 /// Errors are ignored, because the trial notices when the fork has expired.
-async fn renew(api: &Client, name: &str) -> Infallible {
+async fn renew(cx: &Context, name: &str) -> Infallible {
     loop {
         sleep(Fork::RENEWAL).await;
-        let _ = timeout(REQUEST_TIMEOUT, api.renew_fork(name)).await;
+        let _ = timeout(REQUEST_TIMEOUT, cx.renew_fork(name)).await;
     }
 }
 
 /// Starts the removal of the fork, if it exists. After an error, it expires.
-async fn remove(api: &Client, name: &str, source: &str) {
+async fn remove(cx: &Context, name: &str, source: &str) {
     let removal = async {
-        if api
+        if cx
             .fork_status(name)
             .await
             .is_ok_and(|status| status.source == source)
         {
-            let _ = api.remove_stack(name).await;
+            let _ = cx.remove_stack(name).await;
         }
     };
     let _ = timeout(REQUEST_TIMEOUT, removal).await;
@@ -247,16 +241,12 @@ async fn record(
     let mut details = production.origin.details(production.plan, mask);
     details.data.clear();
     details.is_rehearsal = true;
-    let user = production.origin.user.clone().unwrap_or_else(local_user);
-    let lease = Lease::acquire(
-        production.submitter.api,
-        production.stack,
-        production.history,
-        None,
-        user,
-        details,
-        0,
-    );
+    let spec = LeaseSpec {
+        name: production.stack.0.to_owned(),
+        details: Some(details),
+        ..LeaseSpec::default()
+    };
+    let lease = Lease::acquire(production.submitter.cx, production.history, spec);
     lease.await?.release(body).await;
     Ok(())
 }

@@ -93,9 +93,20 @@ impl Mapping<'_> {
                 | Step::RemoveJobs { .. }
                 | Step::Point { .. }
                 | Step::Snapshot(_) => {}
-                Step::Variables(_) | Step::Revert { .. } => {
+                Step::Variables(_)
+                | Step::Revert { .. }
+                | Step::Edit(..)
+                | Step::Hold(_)
+                | Step::Release(_)
+                | Step::AwaitSurplus { .. }
+                | Step::AwaitNoTasks
+                | Step::AwaitDependencies(_)
+                | Step::AwaitRunning(_)
+                | Step::CopyVolume { .. }
+                | Step::CopyData(..)
+                | Step::CopyVariables(_) => {
                     return Err(CliError::message(
-                        "rollbacks and changes of variables cannot be rehearsed",
+                        "only the deployment of a running project can be rehearsed",
                     ));
                 }
             }

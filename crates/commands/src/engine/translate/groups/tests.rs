@@ -5,12 +5,12 @@ use super::{
     labels::{keep_ungrouped, set_nodes},
     notes::{describe, notes_without_groups},
 };
-use crate::{
-    engine::model::{
+use crate::engine::{
+    model::{
         desired::{Desired, DesiredService},
         existing::Existing,
     },
-    json::typed,
+    tests::typed,
 };
 
 fn group(holder: &str) -> DeployedGroup {

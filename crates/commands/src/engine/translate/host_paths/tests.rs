@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::{engine::model::desired::DesiredService, json::typed};
+use crate::engine::{model::desired::DesiredService, tests::typed};
 
 fn service(constraints: &[&str]) -> ServiceSpec {
     let mount = json!({"Type": "bind", "Source": "/m", "BindOptions": {"CreateMountpoint": true}});

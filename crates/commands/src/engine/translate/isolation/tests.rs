@@ -4,10 +4,8 @@ use shoal_api_types::wire::ServiceSpec;
 use shoal_types::spec::ContainerOptions;
 
 use super::{translator::OLD_NODE, *};
-use crate::{
-    engine::model::{desired::Desired, pre_start},
-    stack::compose,
-};
+use crate::engine::model::{desired::Desired, pre_start};
+use shoal_compose as compose;
 
 /// Returns the spec of service `a`, which has `keys`, with all warnings and plan lines.
 fn translate(keys: &str, facts: &Facts) -> Result<(ServiceSpec, String), String> {

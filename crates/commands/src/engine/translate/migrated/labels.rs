@@ -1,8 +1,5 @@
 //! The labels that a migration leaves on services and mounts.
 
-/// Marks a service that waits for its data. The value identifies the Docker host.
-pub(crate) const HELD_LABEL: &str = "shoal-stack.migration";
-
 /// The label of a volume mount with the host path that it replaces.
 pub(crate) const FROM_LABEL: &str = "shoal.migrated.from";
 

@@ -8,25 +8,19 @@ use std::path::Path;
 
 use shoal_api_types::{
     convert::options::VOLUMES,
-    wire::{Mount, Service, ServiceSpec},
+    wire::{Mount, ServiceSpec},
 };
 use shoal_compose::Loaded;
 use shoal_types::project_files::PATH_LABEL;
 
 use self::labels::{
-    CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, HELD_LABEL, OWN_LABEL, PLACEMENT_LABEL, WORKERS_LABEL,
+    CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL, PLACEMENT_LABEL, WORKERS_LABEL,
 };
 use super::migrated_ports;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::Desired,
-            existing::Existing,
-            spec::{self, is_compose},
-        },
-    },
-    output,
+use crate::engine::model::{
+    desired::Desired,
+    existing::Existing,
+    spec::{self, is_compose},
 };
 
 /// Describes the files at a path, without their owners and times, which differ between checkouts.
@@ -55,19 +49,6 @@ impl Fingerprint {
 pub(crate) fn selects_workers(constraint: &str) -> bool {
     let plain = constraint.replace(' ', "").to_lowercase();
     plain == "node.role==worker" || plain == "node.role!=manager"
-}
-
-/// Fails while the stack's volumes may hold an incomplete copy.
-pub(crate) fn check_finished(services: &[Service]) -> Result {
-    if services
-        .iter()
-        .any(|service| service.spec.labels.contains_key(HELD_LABEL))
-    {
-        return Err(CliError::message(
-            "the migration of this stack is unfinished: run shoal migrate again, or cancel it with shoal migrate --undo",
-        ));
-    }
-    Ok(())
 }
 
 /// Finds the mount that replaces the bind mount of `source` at `target` in `service`.
@@ -168,8 +149,9 @@ pub(crate) fn keep_volumes(desired: &mut Desired, existing: &Existing) {
     }
 }
 
-/// Replaces the bind mounts of `stack deploy`.
-pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
+/// Replaces the bind mounts of `stack deploy`, and returns a note for each.
+pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) -> Vec<String> {
+    let mut notes = Vec::new();
     keep_volumes(desired, existing);
 
     let deployed: Vec<_> = existing
@@ -186,7 +168,7 @@ pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
             .filter(|mount| mount.kind == "bind")
         {
             if let Some(old) = find(&deployed, &name, (&mount.source, &mount.target)) {
-                output::note(notice(&name, &mount.source, old));
+                notes.push(notice(&name, &mount.source, old));
                 *mount = Mount {
                     target: mount.target.clone(),
                     read_only: mount.read_only,
@@ -195,6 +177,7 @@ pub(crate) fn keep_in_stack(desired: &mut Desired, existing: &Existing) {
             }
         }
     }
+    notes
 }
 
 /// Replaces the bind mounts of `shoal deploy`.

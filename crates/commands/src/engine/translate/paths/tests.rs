@@ -3,13 +3,11 @@ use std::fs;
 use shoal_api_types::wire::ServiceSpec;
 
 use super::{identity, *};
-use crate::{
-    engine::{
-        error::Result,
-        model::{desired, existing, spec},
-    },
-    stack::compose,
+use crate::engine::{
+    error::Result,
+    model::{desired, existing, spec},
 };
+use shoal_compose as compose;
 
 const STACK: Stack<'static> = Stack("s");
 

@@ -1,4 +1,4 @@
-//! Applies the stored variables in a deployment. [`change`] rolls them out without one.
+//! Applies the stored variables in a deployment.
 
 pub(crate) mod checks;
 pub(crate) mod lost;
@@ -20,40 +20,30 @@ use shoal_compose::{
 };
 
 use super::upgraded;
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{
-            desired::{Desired, DesiredService},
-            file_reference::FileReference,
-            pre_start, spec,
-            stack::Stack,
-            variables::bind::{Layout, reference},
-        },
+use crate::engine::{
+    error::{CliError, Result},
+    model::{
+        desired::{Desired, DesiredService},
+        file_reference::FileReference,
+        pre_start, spec,
+        stack::Stack,
+        variables::bind::{Layout, reference},
     },
-    output,
 };
 
-/// Loads the project with the result of [`read`]. `first` is the project without them, if it had
+/// Loads the project with the `stored` variables. `first` is the project without them, if it had
 /// to be loaded for its name.
-///
-/// The second value is whether the cluster supports variables. Its error comes later, because
-/// errors in the files are reported even without a cluster.
 pub(crate) fn load(
     sources: &Sources,
     name: Option<&str>,
     first: Option<Loaded>,
-    stored: Result<Option<Vec<Variable>>>,
+    stored: Vec<Variable>,
     deployed: &[Service],
-) -> Result<(Loaded, Result<bool>)> {
-    let (stored, is_supported) = match stored {
-        Ok(Some(stored)) => (stored, Ok(true)),
-        other => (Vec::new(), other.map(|_| false)),
-    };
-
+    notify: &dyn Fn(String),
+) -> Result<Loaded> {
     let mut sources = sources.clone();
     match first {
-        Some(loaded) if stored.is_empty() => return Ok((loaded, is_supported)),
+        Some(loaded) if stored.is_empty() => return Ok(loaded),
         Some(_) if sources.has_pipe() => {
             return Err(CliError::message(
                 "this project has stored variables, so reading a file from a pipe needs --project-name",
@@ -77,14 +67,14 @@ pub(crate) fn load(
         }
     }
 
-    let mut loaded = upgraded::load_project(&sources, name, deployed)?;
-    limit_overrides(&mut loaded, stored);
-    Ok((loaded, is_supported))
+    let mut loaded = upgraded::load_project(&sources, name, deployed, notify)?;
+    limit_overrides(&mut loaded, stored, notify);
+    Ok(loaded)
 }
 
 /// Returns to the `stored` value of each variable that the files do not refer to. A token could
 /// otherwise store the name `GITHUB_TOKEN`, and get that value from the next deployment's shell.
-fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
+fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>, notify: &dyn Fn(String)) {
     let uses = loaded.report.variables.uses.values();
     let mut referenced: BTreeSet<String> = uses.flat_map(Uses::references).collect();
     // The same applies to the value of a build secret, which must not reach any service.
@@ -96,7 +86,7 @@ fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
         if !referenced.contains(&original.spec.name) {
             *variable = original;
         } else if variable.value != original.value {
-            output::note(format!(
+            notify(format!(
                 "The shell's {} overrides the stored value in this deployment",
                 original.spec.name
             ));
@@ -104,7 +94,7 @@ fn limit_overrides(loaded: &mut Loaded, stored: Vec<Variable>) {
     }
 }
 
-/// Like [`Desired::of`], with the stored variables. `equal` is the result of [`compare`].
+/// Like [`Desired::of`], with the stored variables. `equal` is the result of `compare`.
 pub(crate) fn convert(
     loaded: &mut Loaded,
     stack: &Stack<'_>,

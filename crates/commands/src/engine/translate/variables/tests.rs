@@ -2,18 +2,16 @@ use shoal_api_types::wire::{ServiceSpec, VariableChange, VariableOccurrence, Var
 use shoal_types::object::Sensitive;
 
 use super::*;
-use crate::{
-    engine::{
-        model::{
-            existing::Snapshot,
-            history::History,
-            step::{Step, Submission},
-            variables,
-        },
-        plan::variables::{change::Current, set},
+use crate::engine::{
+    model::{
+        existing::Snapshot,
+        history::History,
+        step::{Step, Submission},
+        variables,
     },
-    stack::compose::load_project,
+    plan::variables::{change::Current, set},
 };
+use shoal_compose::load_project;
 
 const STACK: Stack<'static> = Stack("s");
 const COMPOSE: &str = r#"
@@ -229,7 +227,7 @@ fn the_shell_overrides_only_variables_that_files_name() {
     }
 
     let mut loaded = load_project(&sources, Some("s")).unwrap();
-    limit_overrides(&mut loaded, stored);
+    limit_overrides(&mut loaded, stored, &drop);
     let values: Vec<_> = loaded.stored().iter().map(|v| v.value.as_deref()).collect();
     assert_eq!(values, [Some("shell"), None, None]);
 }

@@ -21,22 +21,20 @@ use super::{
     steps::{self, Mapping},
     verdict::{self, Findings, Phase, Setback},
 };
-use crate::{
-    engine::{
-        error::{CliError, Result},
-        model::{existing::Snapshot, stack::Stack, step::Plan},
-        plan::differences::changed,
-        run::{
-            migrations,
-            retry::retry,
-            rollout::Rollout,
-            submit::Submitter,
-            survey::{read_existing, snapshot},
-            wait::Wait,
-        },
-        text::printable,
+use crate::engine::{
+    error::{CliError, Result},
+    model::{existing::Snapshot, stack::Stack, step::Plan},
+    plan::differences::changed,
+    run::{
+        migrations,
+        retry::retry,
+        rollout::Rollout,
+        submit::Submitter,
+        survey::{read_existing, snapshot},
+        transaction::Transaction,
+        wait::Wait,
     },
-    output::{self, Terminal},
+    text::printable,
 };
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -48,14 +46,17 @@ impl Trial<'_> {
 
         let start = async { self.settle(&mut readiness(), &old_routes).await }.boxed_local();
         let (before, baseline, _) = self.phase(Phase::Current, None, start).await?;
-        say(&format!("{}: ready", Phase::Current.label()));
+        say(
+            self.production,
+            &format!("{}: ready", Phase::Current.label()),
+        );
 
         // The plan depends on which services keep running on the copy.
         let plan = self
             .phase(
                 Phase::Copy,
                 None,
-                retry(&Terminal, async |_| self.plan().await).boxed_local(),
+                retry(self.cx, async |_| self.plan().await).boxed_local(),
             )
             .await?;
 
@@ -89,12 +90,18 @@ impl Trial<'_> {
                 self.shown(&watch.untested.join(", "))
             );
         }
-        say(&format!("{}: ready\n{timing}", Phase::New.label()));
+        say(
+            self.production,
+            &format!("{}: ready\n{timing}", Phase::New.label()),
+        );
 
         if !self.settings.check.is_empty() {
             let check = self.check(&after, self.settings, "x-rehearse");
             self.phase(Phase::Check, None, check.boxed_local()).await?;
-            say(&format!("{}: passed", Phase::Check.label()));
+            say(
+                self.production,
+                &format!("{}: passed", Phase::Check.label()),
+            );
 
             let again = self.settle(&mut watch, &new_routes).boxed_local();
             self.phase(Phase::New, None, again).await?;
@@ -105,7 +112,7 @@ impl Trial<'_> {
             .boxed_local()
             .await
             .unwrap_or_else(|setback| setback.text());
-        say(&text);
+        say(self.production, &text);
 
         Ok(Findings {
             summary: format!("{timing} {}.", text.lines().next().unwrap_or_default()),
@@ -133,16 +140,16 @@ impl Trial<'_> {
     }
 
     async fn plan(&self) -> Result<Plan> {
-        let (source, stack) = (self.production.submitter.api, self.stack());
+        let (source, stack) = (self.production.submitter.cx, self.stack());
         let read = async {
             Ok::<_, CliError>(tokio::try_join!(
                 source.networks(&Filters::default()),
                 source.variables(&self.fork.source),
-                self.api.variables(stack.0)
+                self.cx.variables(stack.0)
             )?)
         };
         let (copy, (networks, originals, copies)) =
-            tokio::try_join!(read_existing(self.api, &stack), read)?;
+            tokio::try_join!(read_existing(self.cx, &stack), read)?;
 
         let mapping = Mapping {
             fork: self.fork,
@@ -157,7 +164,7 @@ impl Trial<'_> {
     async fn execute(&self, plan: &Plan) -> Result {
         let (submitter, stack) = (
             Submitter {
-                api: self.api,
+                cx: self.cx,
                 ..self.production.submitter
             },
             self.stack(),
@@ -190,10 +197,10 @@ impl Trial<'_> {
     ) -> Result<(Snapshot, Baseline, Instant)> {
         let mut restarted_at = None;
         let (started, earlier) = (Instant::now(), readiness.observed_at);
-        Wait::unlimited(&Terminal)
+        Wait::unlimited(self.cx)
             .until(async |_| {
-                let (elapsed, now) = (started.elapsed(), snapshot(self.api, &self.stack()).await?);
-                let samples = examine::samples(self.api, &now, routes, readiness.baseline)
+                let (elapsed, now) = (started.elapsed(), snapshot(self.cx, &self.stack()).await?);
+                let samples = examine::samples(self.cx, &now, routes, readiness.baseline)
                     .boxed_local()
                     .await;
 
@@ -220,7 +227,7 @@ impl Trial<'_> {
                 for sample in samples.iter().filter(|own| readiness.needs_restart(own)) {
                     // After an error, the next round tries again.
                     let spec = steps::restarted(sample.service);
-                    let _ = self.api.replace_service(sample.service, &spec).await;
+                    let _ = self.cx.replace_service(sample.service, &spec).await;
                     restarted_at = Some(Instant::now());
                 }
                 Ok(None)
@@ -248,7 +255,7 @@ impl Trial<'_> {
         for task in completed {
             // The task's own times include the pull of its image.
             let (start, end) =
-                match timeout(NODE_TIMEOUT, self.api.container(container_id(task))).await {
+                match timeout(NODE_TIMEOUT, self.cx.container(container_id(task))).await {
                     Ok(Ok(container)) => (container.state.started_at, container.state.finished_at),
                     _ => (task.created_at, task.status.timestamp),
                 };
@@ -264,7 +271,7 @@ impl Trial<'_> {
     }
 
     async fn output(&self, task: &str) -> String {
-        match timeout(NODE_TIMEOUT, migrations::output_of(self.api, task)).await {
+        match timeout(NODE_TIMEOUT, migrations::output_of(self.cx, task)).await {
             Ok(Ok(text)) => self.mask.text(&text),
             _ => "(failed to read the output)".to_owned(),
         }
@@ -279,6 +286,6 @@ impl Trial<'_> {
 }
 
 /// Prints progress. A closed output must not keep the fork from being removed.
-pub(crate) fn say(text: &str) {
-    let _ = output::line(printable::lines(text));
+pub(crate) fn say(production: &Transaction<'_>, text: &str) {
+    let _ = production.submitter.cx.line(printable::lines(text));
 }

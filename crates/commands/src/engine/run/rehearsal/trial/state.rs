@@ -1,8 +1,9 @@
 //! The state that the phases of a rehearsal share.
 
+use crate::engine::run::context::Context;
 use std::{cell::RefCell, time::Duration};
 
-use shoal_api_types::{client::Client, wire::Task};
+use shoal_api_types::wire::Task;
 use shoal_compose::rehearse::Settings;
 use shoal_types::fork::Fork;
 
@@ -20,8 +21,8 @@ pub(crate) struct Trial<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) expected: Expectations,
     pub(crate) fork: &'a Fork,
-    /// The client for the fork.
-    pub(crate) api: &'a Client,
+    /// The context for the fork. It reports nothing, because each phase has one line of progress.
+    pub(crate) cx: &'a Context,
     pub(crate) mask: &'a Mask,
     /// What the running phase is waiting for.
     pub(crate) obstacle: RefCell<Option<ServiceFailure>>,

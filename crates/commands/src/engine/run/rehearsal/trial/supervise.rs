@@ -1,5 +1,6 @@
 //! Supervises one phase, and tells a failure of the release from one of the rehearsal itself.
 
+use crate::engine::model::event::Channel;
 use std::time::Duration;
 
 use futures_util::{
@@ -13,25 +14,21 @@ use shoal_api_types::{
 use tokio::time::timeout;
 
 use super::state::{NODE_TIMEOUT, Trial, name_of};
-use crate::{
-    engine::{
-        error::{CliError, Result, ServiceFailure, is_transient},
-        model::{
-            event::ProgressLines as _,
-            pre_start,
-            step::{Operation, Plan, Step},
-        },
-        run::{
-            rehearsal::{
-                examine::container_id,
-                verdict::{Phase, Setback},
-            },
-            retry::retry,
-            survey::snapshot,
-            wait::Wait,
-        },
+use crate::engine::{
+    error::{CliError, Result, ServiceFailure, is_transient},
+    model::{
+        pre_start,
+        step::{Operation, Plan, Step},
     },
-    output::{self, Terminal, progress::Board},
+    run::{
+        rehearsal::{
+            examine::container_id,
+            verdict::{Phase, Setback},
+        },
+        retry::retry,
+        survey::snapshot,
+        wait::Wait,
+    },
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(15);
@@ -39,19 +36,23 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_mins(15);
 const GUARD_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Trial<'_> {
-    /// Runs `work` without its output, until it ends, takes too long or loses its fork.
+    /// Runs `work`  until it ends, takes too long or loses its fork.
     pub(crate) async fn phase<T>(
         &self,
         phase: Phase,
         plan: Option<&Plan>,
         work: LocalBoxFuture<'_, Result<T>>,
     ) -> Result<T, Setback> {
-        let mut board = Board::new(self.production.quiet || !output::is_terminal());
+        let mut board = self
+            .production
+            .submitter
+            .cx
+            .board(Channel::Transient, self.production.quiet);
         let _ = board.show(phase.label(), "running", None);
         self.obstacle.take();
 
         let guarded = async {
-            let wait = Wait::unlimited(&Terminal).every(GUARD_INTERVAL);
+            let wait = Wait::unlimited(self.cx).every(GUARD_INTERVAL);
             let guard = wait.until(async |_| self.check_intact().await.map(|()| None));
             // A fork without services would look ready, so its loss also overrules a success.
             tokio::select! {
@@ -62,7 +63,7 @@ impl Trial<'_> {
         let limit = self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
             + self.settings.monitor.unwrap_or_default()
             + self.expected.longest_monitor();
-        let result = timeout(limit, output::muted(guarded.boxed_local())).await;
+        let result = timeout(limit, guarded.boxed_local()).await;
         board.clear();
 
         Err(match result {
@@ -90,12 +91,12 @@ impl Trial<'_> {
 
     /// Fails if the fork has ended, or a node with its tasks is down.
     async fn check_intact(&self) -> Result {
-        let api = self.api;
-        let (status, nodes, tasks) = retry(&Terminal, async |_| {
+        let cx = self.cx;
+        let (status, nodes, tasks) = retry(self.cx, async |_| {
             Ok(tokio::try_join!(
-                api.fork_status(&self.fork.name),
-                api.nodes(&Filters::default()),
-                api.tasks(&self.stack().filters())
+                cx.fork_status(&self.fork.name),
+                cx.nodes(&Filters::default()),
+                cx.tasks(&self.stack().filters())
             )?)
         })
         .await?;
@@ -120,7 +121,7 @@ impl Trial<'_> {
 
     /// The managers notice a lost node later than the tasks that depend on it.
     async fn nodes_answer(&self) -> bool {
-        let Ok(now) = snapshot(self.api, &self.stack()).await else {
+        let Ok(now) = snapshot(self.cx, &self.stack()).await else {
             return false;
         };
         let running = now
@@ -128,7 +129,7 @@ impl Trial<'_> {
             .iter()
             .filter(|task| task.status.state == TaskState::Running);
         let answers = join_all(
-            running.map(|task| timeout(NODE_TIMEOUT, self.api.container(container_id(task)))),
+            running.map(|task| timeout(NODE_TIMEOUT, self.cx.container(container_id(task)))),
         )
         .await;
         answers.into_iter().all(|answer| {
@@ -162,7 +163,7 @@ impl Trial<'_> {
         let mut obstacle = self.obstacle.take();
         // The executor was still waiting, most likely for the task that it had started last.
         if obstacle.is_none()
-            && let Ok(now) = snapshot(self.api, &self.stack()).await
+            && let Ok(now) = snapshot(self.cx, &self.stack()).await
         {
             obstacle = now
                 .tasks

@@ -1,0 +1,109 @@
+//! The flags and questions that accept hazards.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use shoal_api_types::wire::DataEntry;
+use shoal_compose::syntax::BadValue;
+
+use super::Consent;
+use crate::{
+    engine::{
+        model::hazard::{Hazard, Kind},
+        plan::safety::{self, Safety},
+    },
+    error::{CliError, Result},
+    output,
+};
+
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct SafetyArgs {
+    /// Accept this hazard, as the plan names it
+    #[arg(long, value_name = "list", value_parser = hazard_id)]
+    pub(crate) accept: Vec<String>,
+    /// Ask nothing, and refuse a plan that has a hazard
+    #[arg(long)]
+    pub(crate) safe: bool,
+}
+
+impl SafetyArgs {
+    pub(crate) fn consent(&self) -> Safety {
+        Safety {
+            accept: self.accept.clone(),
+            safe: self.safe,
+        }
+    }
+}
+
+pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
+    match text.split_once(':') {
+        Some((kind, subject)) if Kind::NAMES.contains(&kind) && !subject.is_empty() => {
+            Ok(text.to_owned())
+        }
+        _ => Err(BadValue::new(
+            "copy the hazard from the plan, such as detach:shop_data",
+        )),
+    }
+}
+
+/// On a terminal, asks about each hazard. Returns the alias of a volume as soon as the user
+/// chooses to carry its data over, because that needs a new plan.
+pub(crate) fn ask(consent: &mut Safety, hazards: &[Hazard]) -> Result<Option<DataEntry>> {
+    if consent.safe || !io::stdin().is_terminal() {
+        return Ok(None);
+    }
+
+    for hazard in hazards {
+        if consent.accepts(hazard) {
+            continue;
+        }
+        output::line(format!("The plan above has the hazard {}.", hazard.id))?;
+        let is_accepted = match &hazard.carry {
+                Some(entry) => match output::ask(&format!(
+                    "  1) Carry the data over to {}\n  2) Start empty, and keep the old volume\n  3) Cancel\nChoose 1, 2 or 3: ", entry.alias
+                ))?.as_str() {
+                    "1" => return Ok(Some(entry.clone())),
+                    answer => answer == "2",
+                },
+                None => output::confirm("Do you intend that?")?,
+            };
+        if !is_accepted {
+            return Err(CliError::message("Nothing was changed."));
+        }
+        consent.accept.push(hazard.id.clone());
+    }
+    Ok(None)
+}
+
+/// Prints the hazards of a command that shows no plan of its own.
+pub(crate) fn show(hazards: &[Hazard]) -> Result {
+    if hazards.is_empty() {
+        return Ok(());
+    }
+    let lines: Vec<_> = hazards.iter().map(safety::line).collect();
+    output::line(format!("Hazards:\n  {}\n", lines.join("\n  ")))
+}
+
+/// Asks what the flags leave open about a plan that was shown. Returns `None` if the user only
+/// wants to see it. `outcome` starts the error of a refusal.
+pub(crate) fn confirm(
+    flags: Consent,
+    safety: &SafetyArgs,
+    hazards: &[Hazard],
+    outcome: &str,
+) -> Result<Option<Safety>> {
+    let mut consent = safety.consent();
+    if consent.safe {
+        consent.check(hazards)?;
+    }
+    if flags.preview.plan {
+        return Ok(None);
+    }
+
+    if !flags.confirmation.yes && !consent.safe {
+        ask(&mut consent, hazards)?;
+        consent.check(hazards)?;
+        flags.confirmation.ask("Apply this plan?", outcome)?;
+    }
+    Ok(Some(consent))
+}

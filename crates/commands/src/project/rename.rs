@@ -1,0 +1,67 @@
+//! `shoal project rename`.
+
+use clap::Args;
+
+use super::Project;
+use crate::engine::ops::rename::{self, Request};
+use crate::{
+    error::Result,
+    opts::{
+        Consent,
+        hazards::{self, SafetyArgs},
+    },
+    output,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct RenameArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    safety: SafetyArgs,
+    /// Stop the project NAME, and start this one again with the data that it had before the rename
+    #[arg(long)]
+    undo: bool,
+    /// Send your registry credentials to the nodes, so that they can pull private images
+    #[arg(long)]
+    with_registry_auth: bool,
+
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+pub(super) async fn run(project: &Project<'_>, args: &RenameArgs) -> Result {
+    let (cx, old, new) = (&project.session.engine(), &project.name, &args.name);
+    let request = Request {
+        old,
+        new,
+        is_undo: args.undo,
+        with_registry_auth: args.with_registry_auth,
+        load: &|name, stored| project.load(name, stored),
+    };
+    let planned = Box::pin(rename::plan(cx, request))
+        .await?
+        .ok_or_else(|| project.not_deployed())?;
+
+    output::line(format!(
+        "Plan for {old} on {}:\n  {}\n",
+        cx.endpoint(),
+        planned.lines.join("\n  ")
+    ))?;
+    hazards::show(&planned.hazards)?;
+    let Some(consent) = hazards::confirm(
+        args.consent,
+        &args.safety,
+        &planned.hazards,
+        "Nothing was changed",
+    )?
+    else {
+        return Ok(());
+    };
+    Box::pin(rename::apply(cx, planned, &consent)).await?;
+
+    let (live, stopped) = if args.undo { (old, new) } else { (new, old) };
+    output::line(format!(
+        "The project is now called {live}. Use that name in its Compose file\nWhen you have checked it, delete the other copy with: shoal project -p {stopped} rm --volumes"
+    ))
+}

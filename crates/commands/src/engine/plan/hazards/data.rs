@@ -3,11 +3,16 @@
 use std::path::Path;
 
 use shoal_api_types::{
+    client::DataKind,
     convert::options,
     wire::{DataEntry, ServiceSpec},
 };
 use shoal_compose::variables::uses::{entry, environment, key_of};
-use shoal_types::{anonymous::prefix_in, project_files::IMAGE_LABEL};
+use shoal_types::{
+    anonymous::prefix_in,
+    project_files::IMAGE_LABEL,
+    variable::{PLACEHOLDER, TARGET, placeholder},
+};
 
 use super::view::View;
 use crate::engine::{
@@ -104,7 +109,19 @@ fn lost(
     let has_writer = users.iter().any(|(_, other)| {
         other.is_writable && !other.target.is_empty() && place.path().starts_with(other.path())
     });
-    if (!place.is_writable && !users.is_empty()) || (has_writer && !is_needed) {
+    let has_foreign_writer = !place.is_host_path()
+        && view.foreign().any(|other| {
+            concurrent_tasks(other) > 0
+                && view
+                    .storage
+                    .written(other)
+                    .iter()
+                    .any(|own| own.path() == place.path())
+        });
+    if (new.is_none() && has_foreign_writer)
+        || (!place.is_writable && !users.is_empty())
+        || (has_writer && !is_needed)
+    {
         return None;
     }
 
@@ -223,7 +240,7 @@ fn stranded(view: &View<'_>, new: &ServiceSpec, place: &Place) -> Option<String>
     ))
 }
 
-fn ignores_home(spec: &ServiceSpec) -> bool {
+pub(super) fn ignores_home(spec: &ServiceSpec) -> bool {
     let policy = spec.labels.get(options::VOLUMES);
     policy.is_some_and(|policy| policy == "any") || spec.mode.global.is_some()
 }
@@ -278,6 +295,19 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
         .chain(["--dir", "--datadir", "--data-dir", "--dbpath", "-D"])
         .find(|key| {
             let values = [old, new].map(|spec| entry(spec, key).or_else(|| option(spec, key)));
+            if values
+                .iter()
+                .flatten()
+                .any(|value| value.contains(PLACEHOLDER))
+            {
+                // A stored value is unknown here, so any change of it may select another directory.
+                let is_elsewhere = values[0].is_some_and(|from| {
+                    from.starts_with('/') && !is_inside(from) && !from.contains(PLACEHOLDER)
+                });
+                return !is_elsewhere
+                    && identify(view, old, old, values[0]) != identify(view, old, new, values[1]);
+            }
+
             let [from, to] = values.map(|value| value.unwrap_or(&place.target));
             (is_only_place || values.iter().flatten().any(|value| is_inside(value)))
                 && is_inside(from)
@@ -287,6 +317,36 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
     Some(format!(
         "{name} would look for its data in another directory of {place}, because {changed} changes"
     ))
+}
+
+/// Replaces each placeholder in a setting of `spec` with the stored value if that is known, for
+/// example from the environment of `running`. Otherwise the ID of the value stands for it.
+fn identify(
+    view: &View<'_>,
+    running: &ServiceSpec,
+    spec: &ServiceSpec,
+    setting: Option<&str>,
+) -> Option<String> {
+    let mut text = setting?.to_owned();
+    for file in spec::files(spec, DataKind::Secret) {
+        let Some(name) = file.target().strip_prefix(TARGET) else {
+            continue;
+        };
+        let stored = view
+            .variables
+            .iter()
+            .find(|own| own.secret_name == file.source() && own.id == file.id());
+        let known = stored.and_then(|variable| {
+            let found = variable
+                .occurrences
+                .iter()
+                .find(|own| own.service == running.name)?;
+            entry(running, &found.key)?
+                .get(usize::try_from(found.start).ok()?..usize::try_from(found.end).ok()?)
+        });
+        text = text.replace(&placeholder(name), known.unwrap_or_else(|| file.id()));
+    }
+    Some(text)
 }
 
 /// Returns the value of an option in the service's command, which may be a script.

@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod data;
 pub(crate) mod images;
 pub(crate) mod secrets;
+mod servers;
 #[cfg(test)]
 mod tests;
 pub(crate) mod view;
@@ -70,7 +71,13 @@ pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Haza
 
 /// Returns the hazards of a change, those about data first.
 pub(crate) fn find(view: &View<'_>) -> Vec<Hazard> {
-    let mut hazards = access::routes_opened(view);
+    // These come first, so that they replace a guess about the same data.
+    let mut hazards: Vec<_> = view
+        .after
+        .iter()
+        .filter_map(|new| servers::second(view, new))
+        .collect();
+    hazards.extend(access::routes_opened(view));
     let lineage = view.lineage();
     for &(old, new) in &lineage {
         hazards.extend(data::detached(view, old, new));

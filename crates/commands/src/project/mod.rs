@@ -10,6 +10,7 @@ pub(crate) mod fork;
 mod forward;
 pub(crate) mod hints;
 mod history;
+mod list;
 mod logs;
 pub(crate) mod maintenance;
 mod outdated;
@@ -64,6 +65,9 @@ enum ProjectCommand {
     Run(run::RunArgs),
     /// Run a command in a running task of a service
     Exec(exec::ExecArgs),
+    /// List the projects of the cluster
+    #[command(visible_alias = "list")]
+    Ls(list::ListArgs),
     /// List the images whose tags have moved in their registries
     Outdated(outdated::OutdatedArgs),
     /// List the project's tasks on all nodes
@@ -101,6 +105,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         is_named_after_directory: args.is_named_after_directory,
     };
     let result = match &args.command {
+        ProjectCommand::Ls(args) => return Box::pin(list::run(session, args)).await,
         ProjectCommand::Env(args) => Box::pin(env::run(project, args)).await,
         ProjectCommand::Fork(args) => Box::pin(fork::run(project, args)).await,
         ProjectCommand::Follow(args) => Box::pin(follow::run(project, args)).await,

@@ -80,7 +80,7 @@ pub(crate) fn apply(
             }
             flags.check_variables(&values(matches, "env"))?;
 
-            if let crate::project::ProjectCommand::Follow(follow) = &mut args.command {
+            if let super::ProjectCommand::Follow(follow) = &mut args.command {
                 follow.files.clone_from(&flags.files);
                 follow.environment.clone_from(&flags.environment);
                 // The files may exist only in the repository.
@@ -89,14 +89,18 @@ pub(crate) fn apply(
                 }
             }
 
-            let (name, cluster) = flags.resolve(target, config)?;
-            let is_env = matches!(args.command, crate::project::ProjectCommand::Env(_));
+            // The list needs no project, but the files of one may select its cluster.
+            let is_list = matches!(args.command, super::ProjectCommand::Ls(_));
+            let (name, cluster) = match flags.resolve(target, config) {
+                Err(_) if is_list && flags.environment.is_none() => return Ok(None),
+                resolved => resolved?,
+            };
+            let is_env = matches!(args.command, super::ProjectCommand::Env(_));
             check_new_name(name.strip_suffix("-*").filter(|_| is_env).unwrap_or(&name))?;
             if is_env
                 || matches!(
                     args.command,
-                    crate::project::ProjectCommand::Rename(_)
-                        | crate::project::ProjectCommand::Run(_)
+                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
                 )
             {
                 *args.sources = flags.sources();

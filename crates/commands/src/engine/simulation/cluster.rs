@@ -54,6 +54,7 @@ pub(crate) struct Cluster {
     pub(crate) files: Vec<(DataKind, Secret)>,
     /// Changes the digests of all images.
     pub(crate) build: u32,
+    pub(crate) has_protected_data: bool,
     networks: Vec<NetworkInspect>,
     clock: u32,
 }
@@ -126,7 +127,7 @@ impl Cluster {
                 ..Forecast::default()
             },
             notes: translation.notes,
-            has_protected_data: true,
+            has_protected_data: self.has_protected_data,
             provenance: Some(Provenance::default()),
             ..Prepared::default()
         };
@@ -286,6 +287,7 @@ impl Cluster {
         match step {
             Step::Remove(old) => self.stack.services.retain(|service| service.id != old.id),
             Step::CreateNetwork(new) => self.networks.push(NetworkInspect {
+                id: new.name.clone(),
                 name: new.name.clone(),
                 labels: Some(new.labels.clone()),
                 ..NetworkInspect::default()

@@ -6,6 +6,7 @@
 pub(crate) mod application;
 pub(crate) mod cluster;
 pub(crate) mod edits;
+mod interruptions;
 #[cfg(unix)]
 pub(crate) mod projects;
 pub(crate) mod variables;
@@ -296,6 +297,7 @@ fn no_edit_or_mistake_damages_the_application() {
         world
             .cluster
             .change_variable(&given("ROOT", "root-secret", ""));
+        world.cluster.has_protected_data = seed % 2 == 0;
         world.force(Project::default(), &Options::default());
 
         for number in 1..=STEPS {

@@ -90,8 +90,13 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         &["shoal-api-types", "shoal-image-name", "shoal-types"],
     ),
     (
+        "shoal-project",
+        &["shoal-api-types", "shoal-compose", "shoal-types"],
+    ),
+    (
         "shoal-commands",
         &[
+            "shoal-project",
             "shoal-compose",
             "shoal-buildkit",
             "shoal-api-types",

@@ -7,10 +7,10 @@ use shoal_api_types::{
     client::{Client, ClientError, Filters},
     wire::{Alert, AlertSpec},
 };
+use shoal_project::text::{human, printable};
 use shoal_types::{object::Sensitive, spec::STACK_LABEL};
 
 use crate::{
-    engine::text::{human, printable},
     error::{CliError, Result},
     input_files,
     opts::{GoDuration, TableFormat},

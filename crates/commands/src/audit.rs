@@ -3,9 +3,9 @@
 use clap::Args;
 use futures_util::future::join_all;
 use shoal_api_types::wire::AuditEntry;
+use shoal_project::text::{human, printable};
 
 use crate::{
-    engine::text::{human, printable},
     error::{CliError, Result},
     opts::{self, Filter, TableFormat},
     output::{self, Columns, Row, table},

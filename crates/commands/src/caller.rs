@@ -7,17 +7,17 @@ use std::{
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::{client::Client, wire::ServiceSpec};
+use shoal_project::{
+    model::build::BuildSpec,
+    platform::local_user,
+    run::context::{Built, Caller, Cancellation, Context},
+};
 use shoal_types::unattended::Job;
 
 use crate::{
     build,
     config::Config,
     container::{Signals, ended_by},
-    engine::{
-        model::build::BuildSpec,
-        platform::local_user,
-        run::context::{Built, Caller, Cancellation, Context},
-    },
     error::Result,
     output::Terminal,
     platform, service,

@@ -8,10 +8,10 @@ use shoal_api_types::{
     client::{Client, Endpoint},
     wire::{AccessToken, ApiAccess, ApiListener},
 };
+use shoal_project::{error::unsupported, run::wait::Wait, text::human};
 use tokio::time::timeout;
 
 use crate::{
-    engine::{error::unsupported, run::wait::Wait, text::human},
     error::{CliError, Result},
     output::{self, Terminal},
     session::Session,

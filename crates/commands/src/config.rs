@@ -10,10 +10,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
 use shoal_fs::Durability;
 use shoal_go_json::{Document, ReadError, Schema};
+use shoal_project::model::reference::Reference;
 
 use crate::{
     credentials,
-    engine::model::reference::Reference,
     error::{CliError, Result},
     json::text,
     output, platform,

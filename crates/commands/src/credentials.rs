@@ -8,9 +8,9 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 use shoal_go_json::{Document, Schema};
+use shoal_project::text::printable;
 
 use crate::{
-    engine::text::printable,
     error::{CliError, Result},
     json::text,
     output,

@@ -8,8 +8,9 @@ use shoal_api_types::{
     client::{ClientError, Endpoint},
     wire::ErrorBody,
 };
+use shoal_project::error::hints::for_code;
 
-use crate::{engine::error::hints::for_code, error::CliError, template::TemplateError};
+use crate::{error::CliError, template::TemplateError};
 
 pub(crate) const FLAG_AFTER_IMAGE: &str =
     "\nFlags go before the image: everything after it is the container's command";
@@ -91,12 +92,12 @@ impl From<TemplateError> for CliError {
 mod tests {
     use shoal_api_types::wire::ErrorCode;
     use shoal_compose::syntax::{PROTOCOL, SIZE};
-
-    use super::*;
-    use crate::engine::{
+    use shoal_project::{
         error::hints::{EXTRA_HOST, REFERENCE, SECURITY_OPTION, ULIMIT, for_transport},
         model::reference,
     };
+
+    use super::*;
 
     fn hinted(mut body: ErrorBody, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();

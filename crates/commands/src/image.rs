@@ -11,10 +11,10 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use shoal_api_types::{client::ByteStream, wire::DeleteItem};
 use shoal_image_name::digest::Digest;
+use shoal_project::model::reference::{Reference, parse};
 use tokio::io::AsyncWriteExt;
 
 use crate::{
-    engine::model::reference::{Reference, parse},
     error::{CliError, Result},
     inspect,
     opts::ObjectFormat,

@@ -26,7 +26,7 @@ mod container;
 mod context;
 mod credentials;
 mod deploy;
-pub(crate) mod engine;
+
 mod error_hints;
 mod image;
 mod inspect;
@@ -68,10 +68,9 @@ mod web;
 
 use std::{ffi::OsString, process::ExitCode};
 
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 use futures_util::FutureExt as _;
 use shoal_compose::{input_files, spelling};
-
-use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 use crate::{
     cli::{Cli, Extension, Global, Refusal, TopCommand},
@@ -84,11 +83,11 @@ pub use self::{
     cli::{command, shape},
     container::terminal::RawMode,
     deploy::unattended::run as deploy_unattended,
-    engine::{error, text::tabs},
     system::version::COMMIT,
 };
 #[cfg(unix)]
-pub use crate::engine::platform::rootless_exec_root;
+pub use shoal_project::platform::rootless_exec_root;
+pub use shoal_project::{error, model::spec::capability, text::tabs};
 
 /// Runs the command line `words`, which starts with the program's name.
 ///

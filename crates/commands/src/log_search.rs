@@ -9,10 +9,10 @@ use shoal_api_types::{
     client::{Client, JsonStream, LogSearch},
     wire::LogEntry,
 };
+use shoal_project::text::printable;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    engine::text::printable,
     error::{CliError, Result},
     output,
     time::{Clock, Range},

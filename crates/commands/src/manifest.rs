@@ -5,10 +5,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 use shoal_image::{Manifests, RegistryAuth, RegistryConfig, ResolveError};
+use shoal_project::model::reference::parse;
 use shoal_types::text::error_chain;
 
 use crate::{
-    engine::model::reference::parse,
     error::{CliError, Result},
     json::text,
     output,

@@ -3,8 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::client::{Client, ClientError, DataKind, Filters};
-
-use crate::engine::model::stack::NAMESPACE;
+use shoal_project::model::stack::NAMESPACE;
 
 /// How long to wait for the daemon before continuing without names.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);

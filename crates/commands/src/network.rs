@@ -8,9 +8,9 @@ use shoal_api_types::wire::{
     ConfigReference, Ipam, IpamConfig, NetworkConnect, NetworkCreate, NetworkDisconnect,
     NetworkInspect,
 };
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, NetworkAttachment, ObjectFormat, int, list, network::driver_option},

@@ -6,7 +6,6 @@ mod reboot;
 mod remove;
 mod retire;
 
-use crate::output::Terminal;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use shoal_api_types::{
@@ -15,16 +14,16 @@ use shoal_api_types::{
         Map, Node, NodeRole, NodeRow, NodeSpec, OverviewQuery, OverviewTable, SwarmInfo, TlsInfo,
     },
 };
+use shoal_project::{
+    run::retry::retry,
+    text::{human, printable},
+};
 
 use crate::{
-    engine::{
-        run::retry::retry,
-        text::{human, printable},
-    },
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, list},
-    output::{self, Columns, Row, table},
+    output::{self, Columns, Row, Terminal, table},
     service::{TaskListArgs, node_id, print_tasks},
     session::{Session, refusal},
 };

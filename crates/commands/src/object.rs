@@ -8,12 +8,12 @@ use shoal_api_types::{
     client::{Client, DataKind, Filters},
     wire::{FileReference, Secret, SecretSpec},
 };
+use shoal_project::{
+    model::spec::{driver, files},
+    text::{human, printable},
+};
 
 use crate::{
-    engine::{
-        model::spec::{driver, files},
-        text::{human, printable},
-    },
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, list},

@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Plugin, PluginPrivilege};
+use shoal_project::{model::reference::parse, text::human};
 
 use crate::{
-    engine::{model::reference::parse, text::human},
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, ObjectFormat},

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use clap::Subcommand;
 use jiff::Timestamp;
 use shoal_api_types::wire::{CertificateState, Route, RouteCertificate, RouteState, Time};
+use shoal_project::{
+    run::outside,
+    text::{human, printable},
+};
 
 use crate::{
-    engine::{
-        run::outside,
-        text::{human, printable},
-    },
     error::Result,
     opts::{self, Filter, TableFormat},
     output::{self, Columns, Row, table},

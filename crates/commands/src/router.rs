@@ -1,16 +1,14 @@
 //! `shoal router`: the router's settings, its local CA and its access log.
 
 use clap::{Args, Subcommand};
-use futures_util::StreamExt as _;
-use futures_util::TryStreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use shoal_api_types::{
     client::{ByteStream, Call, Client},
     wire::{ListenerSpec, RouterSpec},
 };
+use shoal_project::run::outside::explain;
 
 use crate::{
-    engine::run::outside::explain,
     error::{CliError, Result},
     input_files, inspect,
     opts::{GoDuration, ObjectFormat, assign},

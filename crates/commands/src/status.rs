@@ -6,15 +6,15 @@ use shoal_api_types::{
     client::{Client, ClientError, Filters},
     wire::{Info, LocalNodeState, Maintenance, OverviewCounts, OverviewQuery, Problem, Severity},
 };
+use shoal_project::{
+    run::expiry,
+    text::{
+        human::{self, plural},
+        printable,
+    },
+};
 
 use crate::{
-    engine::{
-        run::expiry,
-        text::{
-            human::{self, plural},
-            printable,
-        },
-    },
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},

@@ -5,9 +5,9 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{ErrorCode, ObjectRef},
 };
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::CliError,
     names::{self, Kind, TIMEOUT},
     spelling::nearest,

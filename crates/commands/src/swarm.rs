@@ -11,6 +11,7 @@ use shoal_api_types::{
     client::{Client, Editable},
     wire::{ADDRESS_LOST, InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
 };
+use shoal_project::text::number::uint;
 
 use self::{
     ca::{CaArgs, CaSettings, apply_ca, ca},
@@ -18,7 +19,6 @@ use self::{
     lock::{UnlockKeyArgs, print_unlock_command, unlock, unlock_key},
 };
 use crate::{
-    engine::text::number::uint,
     error::{CliError, Result},
     opts::{BadValue, GoDuration, assign, int},
     output,

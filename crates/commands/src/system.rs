@@ -14,9 +14,9 @@ use shoal_api_types::{
     client::{Client, EventOptions, Filters},
     wire::{Event, LocalNodeState},
 };
+use shoal_project::text::{human, printable};
 
 use crate::{
-    engine::text::{human, printable},
     error::{CliError, Result},
     inspect,
     opts::{self, Filter, ObjectFormat},

@@ -8,10 +8,10 @@ use shoal_api_types::{
     client::{Client, ClientError, Filters},
     wire::{self, Time},
 };
+use shoal_project::{error, text::human};
 use shoal_types::{object::Grant, spec::stack_of};
 
 use crate::{
-    engine::{error, text::human},
     error::{CliError, Result},
     opts::{BadValue, GoDuration, TableFormat},
     output::{self, Columns, Row, table},

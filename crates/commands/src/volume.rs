@@ -11,9 +11,9 @@ pub(crate) mod support;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     inspect,
     opts::{self, ListArgs, ObjectFormat, list},

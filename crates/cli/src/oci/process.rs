@@ -72,7 +72,7 @@ fn apply_flags(mut process: Value, args: &ExecArgs) -> Result<Value> {
         process["user"]["additionalGids"] = json!(args.additional_gids);
     }
     for capability in &args.cap {
-        let capability = json!(opts::list::capability(capability));
+        let capability = json!(shoal_commands::capability(capability));
         for set in ["bounding", "effective", "permitted"] {
             let known = process["capabilities"][set].as_array().cloned();
             let mut known = known.unwrap_or_default();

@@ -11,6 +11,7 @@ use shoal_api_types::{
     client::Client,
     wire::{BackupOverview, BackupSetup},
 };
+use shoal_project::{run::retry::retry, text::human};
 use shoal_types::{
     object::{RecoveryFile, Sensitive},
     wire::backup::{Location, Target},
@@ -18,7 +19,6 @@ use shoal_types::{
 
 use super::ssh_keys;
 use crate::{
-    engine::{run::retry::retry, text::human},
     error::{CliError, Result},
     input_files,
     opts::Confirmation,

@@ -6,9 +6,9 @@ use shoal_api_types::{
     client::Client,
     wire::{BackupOverview, BackupRepository, StoredBackup, Time},
 };
+use shoal_project::text::{human, printable};
 
 use crate::{
-    engine::text::{human, printable},
     error::Result,
     opts::TableFormat,
     output::{self, Columns, Row, table},

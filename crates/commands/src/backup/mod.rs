@@ -14,13 +14,13 @@ use shoal_api_types::{
     client::{Client, ClientError},
     wire::{BackupOverview, BackupRemoval},
 };
+use shoal_project::{
+    run::{retry::retry, wait::Wait},
+    text::{human, printable},
+};
 use shoal_types::object::PROJECT_BACKUP;
 
 use crate::{
-    engine::{
-        run::{retry::retry, wait::Wait},
-        text::{human, printable},
-    },
     error::{CliError, Result},
     opts::Confirmation,
     output::{

@@ -7,13 +7,13 @@ use shoal_api_types::{
     client::Client,
     wire::{BackupOverview, BackupRepository, BackupRunRequest},
 };
+use shoal_project::{
+    model::event::{Fraction, ProgressLines as _},
+    run::wait::Wait,
+    text::human,
+};
 
 use crate::{
-    engine::{
-        model::event::{Fraction, ProgressLines as _},
-        run::wait::Wait,
-        text::human,
-    },
     error::{CliError, Result},
     output::{Terminal, progress::Board},
 };
@@ -95,11 +95,11 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
 async fn poll(api: &Client) -> Result<BackupOverview> {
     Wait::within(&Terminal, OUTAGE_TIMEOUT)
         .until(async |is_late| match api.backup_overview().await {
-            Ok(overview) => return Ok(Some(overview)),
+            Ok(overview) => Ok(Some(overview)),
             Err(_) if !is_late => Ok(None),
             Err(error) => {
                 let hint = "\nThe backups may still complete: see \"shoal backup ls\"";
-                return Err(CliError::from(error).wrap("", hint));
+                Err(CliError::from(error).wrap("", hint))
             }
         })
         .await

@@ -6,10 +6,10 @@ use std::{
 };
 
 use shoal_buildkit::{client::Archive, protocol::POLICY_SUFFIX};
+use shoal_project::platform;
 
 use super::files::MemoryFiles;
 use crate::{
-    engine::platform,
     error::{CliError, Result},
     input_files,
 };

@@ -1,6 +1,5 @@
 //! Lists and reads the user's directories for a build.
 
-use crate::engine::platform::info::FileInfo;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fs::{self, File, Metadata},
@@ -11,6 +10,7 @@ use std::{
 
 use shoal_buildkit::{client::Selection, directory::Directory, messages::Stat};
 use shoal_image_name::pattern::{Ignored, Pattern};
+use shoal_project::platform::info::FileInfo;
 
 use crate::{
     error::{CliError, lower_os},
@@ -190,7 +190,7 @@ impl Directory for PartialDirectory {
 
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         // It may have become a link or a pipe since it was listed.
-        let file = crate::engine::platform::open_regular_file(&self.local_path(path))
+        let file = shoal_project::platform::open_regular_file(&self.local_path(path))
             .map_err(self.failed(path))?;
         Ok(Box::new(file))
     }
@@ -260,7 +260,7 @@ impl Walk<'_> {
 }
 
 fn stat(path: Vec<u8>, metadata: &Metadata) -> Stat {
-    let info = crate::engine::platform::file_info(metadata);
+    let info = shoal_project::platform::file_info(metadata);
     let (seconds, nanoseconds) = info.modified;
     Stat {
         path,

@@ -9,9 +9,10 @@ use std::{
 
 use shoal_buildkit::{client::Selection, directory::Directory as _};
 use shoal_image_name::digest::{Digest, HashingWriter};
+use shoal_project::model::build::BuildInputs;
 
 use super::files::PartialDirectory;
-use crate::{engine::model::build::BuildInputs, platform};
+use crate::platform;
 
 /// Larger inputs are not read a second time.
 const MAX_BYTES: u64 = 500_000_000;
@@ -53,7 +54,7 @@ impl BuildInputs for Inputs {
         for (context, name, path) in self.files()? {
             let found = path.symlink_metadata().ok()?;
             let (info, name) = (
-                crate::engine::platform::file_info(&found),
+                shoal_project::platform::file_info(&found),
                 name.escape_ascii(),
             );
             bytes += found.len();
@@ -77,7 +78,7 @@ impl BuildInputs for Inputs {
                 )
                 .ok()?;
                 io::copy(
-                    &mut crate::engine::platform::open_regular_file(&path).ok()?,
+                    &mut shoal_project::platform::open_regular_file(&path).ok()?,
                     &mut out,
                 )
                 .ok()?;

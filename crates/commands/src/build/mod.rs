@@ -33,6 +33,10 @@ use shoal_buildkit::{
     protocol,
 };
 use shoal_image_name::dockerfile::{self, Lines};
+use shoal_project::model::{
+    build::{BuildInputs, BuildSpec},
+    reference,
+};
 
 use self::{
     attachments::LocalDirectories,
@@ -42,10 +46,6 @@ use self::{
     remote_cache::Caches,
 };
 use crate::{
-    engine::model::{
-        build::{BuildInputs, BuildSpec},
-        reference,
-    },
     error::{CliError, Result, own_commands},
     json::text,
     session::Session,

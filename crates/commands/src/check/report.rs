@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use shoal_project::text::printable::one_line;
 
 use super::plan::{
     Answers, Layout,
     Outcome::{self, Failed, Passed, Skipped, Unfinished},
     Probe, Site,
 };
-use crate::engine::text::printable::one_line;
 
 const ALONE: &str = "the test needs a second node";
 const NO_INGRESS: &str = "the swarm has no ingress network";

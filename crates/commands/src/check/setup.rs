@@ -11,12 +11,12 @@ use shoal_api_types::{
     },
 };
 use shoal_image_name::reference::HELLO_REFERENCE;
+use shoal_project::run::wait::Wait;
 use shoal_types::{check, spec::NetworkSpec};
 use tokio::time::timeout;
 
 use super::plan::{Container, Layout, Outcome, Site};
 use crate::{
-    engine::run::wait::Wait,
     error::{CliError, Result},
     output::{self, Terminal},
 };

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use shoal_project::model::reference;
 
 use super::find;
-use crate::{engine::model::reference, error::Result, image, output, session::Session};
+use crate::{error::Result, image, output, session::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {

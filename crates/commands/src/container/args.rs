@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::Value;
 use shoal_api_types::wire::{ThrottleDevice, WeightDevice};
+use shoal_project::text::number::uint;
 
-use crate::{
-    engine::text::number::uint,
-    opts::{Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list},
+use crate::opts::{
+    Bytes, GoDuration, Mount, NanoCpus, NetworkAttachment, Ulimit, device, int, list,
 };
 
 /// The flags of `run` and `create`.

@@ -17,6 +17,7 @@ use shoal_api_types::{
     client::{ByteStream, Client},
     wire::PathStat,
 };
+use shoal_project::text::human;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     sync::oneshot,
@@ -25,7 +26,6 @@ use tokio_util::io::StreamReader;
 
 use super::{find, relay::Output};
 use crate::{
-    engine::text::human,
     error::{CliError, Result, lower_os},
     output, platform,
     session::Session,
@@ -392,7 +392,7 @@ impl Upload {
                 _ => Ok(Bytes::new()),
             }
         });
-        let reader = crate::engine::platform::async_reader(reader)?;
+        let reader = shoal_project::platform::async_reader(reader)?;
         Ok(reader.chain(StreamReader::new(last.boxed())))
     }
 }

@@ -7,13 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_project::model::reference::{self, Reference};
+
 use super::{
     args::ContainerFlags,
     request::{self, CreateRequest},
     terminal,
 };
 use crate::{
-    engine::model::reference::{self, Reference},
     error::{CliError, Result, USAGE},
     image,
     output::{self, progress::Board},

@@ -6,8 +6,9 @@ use shoal_api_types::{
     client::{Call, Client, Filters},
     wire::{ContainerInspect, ContainerPhase, ContainerSummary, TaskState},
 };
+use shoal_project::text::human;
 
-use crate::{engine::text::human, error::Result, output};
+use crate::{error::Result, output};
 
 /// Inspects a container, or the container of a task.
 pub(super) async fn inspect(api: &Client, name: &str) -> Result<ContainerInspect> {

@@ -3,12 +3,12 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::wire::{ContainerSummary, PortSummary};
+use shoal_project::{
+    model::reference::{self, Reference},
+    text::human,
+};
 
 use crate::{
-    engine::{
-        model::reference::{self, Reference},
-        text::human,
-    },
     error::Result,
     opts,
     output::{Columns, Row, table},

@@ -7,13 +7,13 @@ use shoal_api_types::wire::{
     ContainerConfig, ContainerCreate, Empty, HealthConfig, HostConfig, LogConfig, Map,
     NetworkingConfig,
 };
+use shoal_project::model::spec;
 
 use super::{
     args::{ContainerFlags, HealthFlags, IsolationFlags, LimitFlags},
     networks::{Ports, endpoints},
 };
 use crate::{
-    engine::model::spec,
     opts::{
         BadValue, Device, Ulimit, Volume,
         isolation::{self, shared},

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use shoal_api_types::{client::ClientError, wire::docker_phrases};
+use shoal_project::text::human;
 
 use super::{args::ContainerFlags, attached, create, relay::Relay, signals::Forwarding, terminal};
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     error_hints, output,
     session::Session,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use shoal_api_types::wire::PortBinding;
+use shoal_project::text::{human, printable, tabs};
 
 use super::find;
 use crate::{
-    engine::text::{human, printable, tabs},
     error::{CliError, Result},
     output,
     session::Session,

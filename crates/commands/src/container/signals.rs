@@ -3,11 +3,11 @@
 use std::task::Poll;
 
 use shoal_api_types::client::Client;
+use shoal_project::text::human;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     platform::{self, Signal, SignalName as Name},
 };

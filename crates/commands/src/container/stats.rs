@@ -11,6 +11,7 @@ use shoal_api_types::{
     client::Client,
     wire::{MemoryStats, Stats},
 };
+use shoal_project::text::human;
 use shoal_types::wire::Period;
 use tokio::{sync::mpsc, time};
 use tokio_util::task::AbortOnDropHandle;
@@ -18,7 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 use self::services::{RunningTask, Services};
 use super::find;
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},

@@ -13,17 +13,17 @@ pub(crate) mod urls;
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DataEntry, NEVER_EXPIRES, ProjectRestoreRequest};
+use shoal_project::{
+    model::{
+        options::{ImageOptions, Options, Rehearsal},
+        stack::check_new_name,
+    },
+    ops,
+    plan::{proposal::Proposal, safety::Safety},
+    run::{context::Context, queue},
+};
 
 use crate::{
-    engine::{
-        model::{
-            options::{ImageOptions, Options, Rehearsal},
-            stack::check_new_name,
-        },
-        ops,
-        plan::{proposal::Proposal, safety::Safety},
-        run::{context::Context, queue},
-    },
     error::{CliError, Result},
     opts::{
         BadValue, Consent,
@@ -57,9 +57,9 @@ pub(crate) struct DeployArgs {
     no_cache: bool,
     /// Do not wait for certificates, and do not look up or request the URLs
     #[arg(long)]
-    pub(crate) no_check: bool,
+    no_check: bool,
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    consent: Consent,
     /// Name of the stack (default: name in the Compose file, or else the name of its directory)
     #[arg(short, long, value_name = "string")]
     pub(crate) project_name: Option<String>,
@@ -68,10 +68,10 @@ pub(crate) struct DeployArgs {
     prune: bool,
     /// Look for newer versions of the images and base images in their registries
     #[arg(long)]
-    pub(crate) pull: bool,
+    pull: bool,
     /// Suppress progress output
     #[arg(short, long)]
-    pub(crate) quiet: bool,
+    quiet: bool,
     /// Return to the previous deployment, or to the deployment with this number
     #[arg(long, value_name = "int", conflicts_with_all = ["no_cache", "prune", "pull"])]
     #[expect(
@@ -94,12 +94,12 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     with_registry_auth: bool,
     #[command(flatten)]
-    pub(crate) safety: SafetyArgs,
+    safety: SafetyArgs,
     #[command(flatten)]
-    pub(crate) rehearsal: RehearsalArgs,
+    rehearsal: RehearsalArgs,
     /// Give each renamed or newly named volume the data of the volume that it replaces
     #[arg(long, conflicts_with = "rollback")]
-    pub(crate) carry_data: bool,
+    carry_data: bool,
     /// With --rollback, keep the current values of variables and secrets
     #[arg(long, requires = "rollback")]
     keep_variables: bool,
@@ -111,10 +111,10 @@ pub(crate) struct DeployArgs {
     partial: bool,
     /// Also show internal labels and defaults in the plan
     #[arg(long)]
-    pub(crate) verbose: bool,
+    verbose: bool,
     /// Deploy only these services, with their migrations and missing dependencies
     #[arg(value_name = "SERVICE", conflicts_with_all = ["prune", "rollback"])]
-    pub(crate) services: Vec<String>,
+    services: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, Args)]

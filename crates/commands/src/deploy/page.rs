@@ -7,6 +7,23 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use shoal_image_name::digest::Digest;
+use shoal_project::{
+    model::{
+        changes,
+        event::{Event, Reporter},
+        journal::Origin,
+        options::Options,
+    },
+    ops::rollback,
+    plan::{
+        hazards::{self, view::View},
+        proposal::Proposal,
+        safety::Safety,
+        summary::Summary,
+    },
+    platform::local_user,
+    run::context::{Caller, Context},
+};
 use shoal_web::{Deployer, PlanResult, RollbackPlan, RollbackRequest};
 use tokio::{
     runtime::Handle,
@@ -15,23 +32,6 @@ use tokio::{
 };
 
 use crate::{
-    engine::{
-        model::{
-            changes,
-            event::{Event, Reporter},
-            journal::Origin,
-            options::Options,
-        },
-        ops::rollback,
-        plan::{
-            hazards::{self, view::View},
-            proposal::Proposal,
-            safety::Safety,
-            summary::Summary,
-        },
-        platform::local_user,
-        run::context::{Caller, Context},
-    },
     error::{CliError, Result},
     output,
 };

@@ -6,9 +6,10 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::Node,
 };
+use shoal_project::text::printable::one_line;
 use tokio::time::{sleep, timeout};
 
-use crate::{engine::text::printable::one_line, output};
+use crate::output;
 
 /// A deployment that prints at least this often sends no additional request.
 const INTERVAL: Duration = Duration::from_secs(10);

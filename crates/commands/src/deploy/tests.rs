@@ -2,9 +2,10 @@ use std::io;
 
 use serde_json::json;
 use shoal_api_types::wire::{Route, RouterNode};
+use shoal_project::run::probe::Answer;
 
 use super::urls;
-use crate::{engine::run::probe::Answer, json::typed};
+use crate::json::typed;
 
 #[test]
 fn each_problem_of_a_url_has_a_next_step() {

@@ -13,19 +13,19 @@ use shoal_api_types::{
     convert::options,
     wire::{CertificateState, Map, Problem, Route, RouteState, Router, RouterNode, Service},
 };
+use shoal_project::{
+    model::{changes::port_scope, event::ProgressLines as _, stack::Stack},
+    run::{
+        probe::{self, Answer, Request},
+        ready::is_broken,
+        retry::retry,
+        wait::Wait,
+    },
+};
 use tokio::time::{Instant, sleep};
 
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
-    engine::{
-        model::{changes::port_scope, event::ProgressLines as _, stack::Stack},
-        run::{
-            probe::{self, Answer, Request},
-            ready::is_broken,
-            retry::retry,
-            wait::Wait,
-        },
-    },
     error::{CliError, Result, lower_os},
     output::{self, Terminal, progress::Board},
 };

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use jiff::Timestamp;
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::Result,
     opts::TableFormat,
     output::{Columns, Row, table},

@@ -3,9 +3,9 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::wire::ImageSummary;
+use shoal_project::{model::reference::Reference, text::human};
 
 use crate::{
-    engine::{model::reference::Reference, text::human},
     error::Result,
     opts,
     output::{Columns, Row, table},

@@ -1,9 +1,9 @@
 //! `shoal image push`.
 
 use clap::Args;
+use shoal_project::model::reference::{Reference, parse};
 
 use crate::{
-    engine::model::reference::{Reference, parse},
     error::{CliError, Result},
     output::{
         self,

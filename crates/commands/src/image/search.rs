@@ -1,9 +1,9 @@
 //! `shoal search`.
 
 use clap::Args;
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::Result,
     opts::{self, Filter, TableFormat},
     output::{Columns, Row, table},

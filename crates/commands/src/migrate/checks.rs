@@ -8,6 +8,14 @@ use shoal_api_types::{
     client::Filters,
     wire::{DeployedService, DeploymentCheck, Node, Service, ServiceSpec},
 };
+use shoal_project::{
+    model::{
+        hazard::{Hazard, Kind},
+        spec,
+        stack::NAMESPACE,
+    },
+    text::human,
+};
 
 use super::{
     PARALLEL,
@@ -20,14 +28,6 @@ use super::{
     target::Target,
 };
 use crate::{
-    engine::{
-        model::{
-            hazard::{Hazard, Kind},
-            spec,
-            stack::NAMESPACE,
-        },
-        text::human,
-    },
     error::{CliError, Result},
     json::text,
 };

@@ -14,6 +14,10 @@ use shoal_api_types::{
     wire::Service,
 };
 use shoal_image_name::digest::Digest;
+use shoal_project::{
+    run::wait::Wait,
+    text::{human, printable},
+};
 use shoal_types::{
     anonymous::{part, service_prefix},
     wire::VolumeFrame,
@@ -31,10 +35,6 @@ use super::{
     target::Target,
 };
 use crate::{
-    engine::{
-        run::wait::Wait,
-        text::{human, printable},
-    },
     error::{CliError, Result},
     output::{self, Terminal},
 };
@@ -97,33 +97,33 @@ pub(super) async fn live(target: &Target<'_>, host: &Host, all: &[Transfer]) -> 
         }
     }
 
-    Wait::within(&Terminal, IDLE_TIMEOUT).until(async |is_late| {
-        let known = target
-            .session
-            .api
-            .swarm_volumes(&Filters::default())
-            .await?;
-        let is_known = |name: &str| {
-            let nodes: BTreeSet<_> = all
-                .iter()
-                .filter(|transfer| transfer.volume == name)
-                .map(|transfer| &transfer.node)
-                .collect();
-            known
-                .iter()
-                .any(|volume| volume.name == name && volume.copies.len() == nodes.len())
-        };
-        match all.iter().find(|transfer| !is_known(&transfer.volume)) {
-            None => return Ok(Some(())),
-            Some(transfer) if is_late => {
-                return Err(CliError::message(format!(
+    Wait::within(&Terminal, IDLE_TIMEOUT)
+        .until(async |is_late| {
+            let known = target
+                .session
+                .api
+                .swarm_volumes(&Filters::default())
+                .await?;
+            let is_known = |name: &str| {
+                let nodes: BTreeSet<_> = all
+                    .iter()
+                    .filter(|transfer| transfer.volume == name)
+                    .map(|transfer| &transfer.node)
+                    .collect();
+                known
+                    .iter()
+                    .any(|volume| volume.name == name && volume.copies.len() == nodes.len())
+            };
+            match all.iter().find(|transfer| !is_known(&transfer.volume)) {
+                None => Ok(Some(())),
+                Some(transfer) if is_late => Err(CliError::message(format!(
                     "volume {} is not on exactly the planned nodes: see shoal volume ls --cluster",
                     transfer.volume
-                )));
+                ))),
+                Some(_) => Ok(None),
             }
-            Some(_) => Ok(None),
-        }
-    }).await
+        })
+        .await
 }
 
 /// The final pass compares every block of both copies, and fails if a file changes meanwhile.

@@ -6,23 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use shoal_api_types::wire::{DriverConfig, VariableChange};
+use shoal_project::{
+    model::{
+        spec,
+        variables::{Uses, uses::key_of},
+    },
+    text::printable,
+    translate::migration_record::{Record, log_digest},
+};
 
 use super::{
     plan::Project,
     protocol::{Entry, fields, items},
     storage::Storage,
 };
-use crate::{
-    engine::{
-        model::{
-            spec,
-            variables::{Uses, uses::key_of},
-        },
-        text::printable,
-        translate::migration_record::{Record, log_digest},
-    },
-    json::text,
-};
+use crate::json::text;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Definition {

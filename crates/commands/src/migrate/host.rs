@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use shoal_project::text::{printable, shell::quote};
 use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
     sync::{
@@ -23,7 +24,6 @@ use super::{
     protocol::{Reply, Request},
 };
 use crate::{
-    engine::text::{printable, shell::quote},
     error::{CliError, Result},
     node::add::program::Program,
     output,

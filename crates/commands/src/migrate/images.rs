@@ -10,6 +10,7 @@ use shoal_api_types::{
     client::{Call, Client, JsonStream},
     wire::{ImageInspect, Progress, ServiceSpec},
 };
+use shoal_project::text::human;
 
 use super::{
     host::{self, Host},
@@ -18,7 +19,6 @@ use super::{
     target::Target,
 };
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     json::text,
     output, service,

@@ -8,18 +8,15 @@ use std::{
 
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
+use shoal_project::{
+    model::hazard::Kind, plan::differences::has_template, translate::isolation::facts::UNAPPLIED,
+};
 
 use super::{
     protocol::{below, is_running, is_transient, items},
     storage::Storage,
 };
-use crate::{
-    engine::{
-        model::hazard::Kind, plan::differences::has_template,
-        translate::isolation::facts::UNAPPLIED,
-    },
-    json::text,
-};
+use crate::json::text;
 
 /// The number of files and directories that a hazard names.
 const MAX_PLACES: usize = 8;

@@ -35,6 +35,13 @@ use futures_util::{FutureExt as _, future::join_all};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shoal_api_types::client::Filters;
+use shoal_project::{
+    model::{hazard::Hazard, history::History, stack::Stack},
+    ops::adopt,
+    plan::safety::Safety,
+    run::lease::{Lease, with_leases},
+    text::printable,
+};
 use shoal_types::object::project::Action;
 
 use self::{
@@ -45,13 +52,6 @@ use self::{
     target::Target,
 };
 use crate::{
-    engine::{
-        model::{hazard::Hazard, history::History, stack::Stack},
-        ops::adopt,
-        plan::safety::Safety,
-        run::lease::{Lease, with_leases},
-        text::printable,
-    },
     error::{CliError, Result},
     opts::{Consent, hazards::hazard_id},
     output,

@@ -1,6 +1,5 @@
 //! Makes the plan of a migration, and checks it against the cluster. It changes nothing.
 
-use shoal_types::object::project::MIGRATION_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -9,6 +8,16 @@ use shoal_api_types::{
     convert::{container_options::port_addresses, options},
     wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec, VariableChange},
 };
+use shoal_project::{
+    model::{
+        hazard::Hazard,
+        stack::{NAMESPACE, check_new_name},
+    },
+    ops::adopt,
+    plan::safety,
+    text::human,
+};
+use shoal_types::object::project::MIGRATION_LABEL;
 
 use super::{
     checks::{check_volumes, docker_mounts, objections, surroundings},
@@ -24,15 +33,6 @@ use super::{
     target::Target,
 };
 use crate::{
-    engine::{
-        model::{
-            hazard::Hazard,
-            stack::{NAMESPACE, check_new_name},
-        },
-        ops::adopt,
-        plan::safety,
-        text::human,
-    },
     error::{CliError, Result},
     stack::compose::Condition,
 };

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
+use shoal_project::model::stack::NAMESPACE;
 
 use super::{definition::Definition, exposure::Firewall, phase::State};
-use crate::{engine::model::stack::NAMESPACE, json::text};
+use crate::json::text;
 
 pub(super) const MAX_SECRET_BYTES: u64 = 500 << 10;
 pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";

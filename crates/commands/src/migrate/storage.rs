@@ -4,25 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use shoal_api_types::wire::{DriverConfig, Mount, Node};
+use shoal_project::{
+    model::{
+        hazard::{Hazard, Kind},
+        stack::NAMESPACE,
+    },
+    translate::{
+        migrated::labels::{FROM_LABEL, OWN_LABEL},
+        paths::{data_volume, is_data_file},
+    },
+};
 use shoal_types::project_files::{PATH_LABEL, SINGLE_FILE};
 
 use super::protocol::{
     PROJECT_LABEL, Survey, below, directory_of, fields, is_running, is_system, is_task, items,
     label, name_of, project_of,
 };
-use crate::{
-    engine::{
-        model::{
-            hazard::{Hazard, Kind},
-            stack::NAMESPACE,
-        },
-        translate::{
-            migrated::labels::{FROM_LABEL, OWN_LABEL},
-            paths::{data_volume, is_data_file},
-        },
-    },
-    json::text,
-};
+use crate::json::text;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Destination {

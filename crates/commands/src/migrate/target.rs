@@ -7,6 +7,15 @@ use shoal_api_types::{
     wire::{Availability, DeploymentCheck, Node, NodeState, SecretSpec, Service},
 };
 use shoal_image_name::digest::Digest;
+use shoal_project::{
+    model::{
+        held::{self, Cause},
+        stack::Stack,
+        step::{Step, Submission},
+    },
+    ops::adopt,
+    run::{lease::Lease, retry::retry},
+};
 use shoal_types::object::project::{MIGRATION_LABEL, MIGRATION_SOURCE_LABEL};
 
 use super::{
@@ -19,15 +28,6 @@ use super::{
     variables,
 };
 use crate::{
-    engine::{
-        model::{
-            held::{self, Cause},
-            stack::Stack,
-            step::{Step, Submission},
-        },
-        ops::adopt,
-        run::{lease::Lease, retry::retry},
-    },
     error::{CliError, Result},
     json::text,
     node::set_label,

@@ -1,6 +1,10 @@
 mod sameness;
 
 use serde_json::{Value, json};
+use shoal_project::{
+    model::{desired::Desired, existing, held, spec, stack::Stack},
+    translate::migrated,
+};
 
 use super::{
     compose,
@@ -10,13 +14,7 @@ use super::{
     storage::Storage,
     swarm,
 };
-use crate::{
-    engine::{
-        model::{desired::Desired, existing, held, spec, stack::Stack},
-        translate::migrated,
-    },
-    stack,
-};
+use crate::stack;
 
 fn container(service: &str, is_running: bool, mounts: Value) -> Value {
     json!({

@@ -14,6 +14,7 @@ use shoal_api_types::{
     convert::options,
     wire::{Mount, ServiceSpec, Task, TaskState},
 };
+use shoal_project::{run::wait::Wait, text::printable};
 use shoal_types::{TaskStatus, spec::ContainerOptions};
 
 use super::{
@@ -25,7 +26,6 @@ use super::{
     target::{Target, is_usable},
 };
 use crate::{
-    engine::{run::wait::Wait, text::printable},
     error::{CliError, Result},
     output::{self, Terminal},
     service,
@@ -210,12 +210,10 @@ async fn watch(target: &Target<'_>, job: &str) -> Result<Outcomes> {
                 .iter()
                 .map(|task| Some((task.node_id.clone(), outcome(task, age)?)));
             match outcomes.collect::<Option<Outcomes>>() {
-                Some(outcomes) if !outcomes.is_empty() => return Ok(Some(outcomes)),
-                Some(_) if age > TIMEOUT => {
-                    return Err(CliError::message(
-                        "no active node has its platform and devices, and meets its constraints",
-                    ));
-                }
+                Some(outcomes) if !outcomes.is_empty() => Ok(Some(outcomes)),
+                Some(_) if age > TIMEOUT => Err(CliError::message(
+                    "no active node has its platform and devices, and meets its constraints",
+                )),
                 _ => Ok(None),
             }
         })

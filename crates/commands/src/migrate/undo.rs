@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use shoal_project::run::{
+    stopped::{DownNodes, until_ended},
+    wait::Wait,
+};
+
 use super::{
     MigrateArgs, confirm,
     host::Host,
@@ -11,10 +16,6 @@ use super::{
     variables,
 };
 use crate::{
-    engine::run::{
-        stopped::{DownNodes, until_ended},
-        wait::Wait,
-    },
     error::{CliError, Result},
     output::{self, Terminal},
 };

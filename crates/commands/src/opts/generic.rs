@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::wire;
+use shoal_project::model::spec::discrete;
 use shoal_types::spec::GenericResource;
 
 use super::BadValue;
-use crate::engine::model::spec::discrete;
 
 /// Checks the form of one flag.
 pub(crate) fn entry(text: &str) -> Result<String, BadValue> {

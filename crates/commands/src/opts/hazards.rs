@@ -5,13 +5,13 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use shoal_api_types::wire::DataEntry;
 use shoal_compose::syntax::BadValue;
+use shoal_project::{
+    model::hazard::{Hazard, Kind},
+    plan::safety::{self, Safety},
+};
 
 use super::Consent;
 use crate::{
-    engine::{
-        model::hazard::{Hazard, Kind},
-        plan::safety::{self, Safety},
-    },
     error::{CliError, Result},
     output,
 };

@@ -1,9 +1,10 @@
 //! Security options and shared namespaces of a container.
 
 use serde_json::Value;
+use shoal_project::error::hints::SECURITY_OPTION;
 
 use super::BadValue;
-use crate::{engine::error::hints::SECURITY_OPTION, error::lower_os};
+use crate::error::lower_os;
 
 /// The combined `--security-opt` flags of a command.
 #[derive(Debug, Default, PartialEq, Eq)]

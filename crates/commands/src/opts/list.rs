@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use shoal_project::error::hints::EXTRA_HOST;
+
 use super::BadValue;
-use crate::{engine::error::hints::EXTRA_HOST, input_files};
+use crate::input_files;
 
 pub(crate) use shoal_compose::syntax::without_brackets;
 
@@ -248,8 +250,9 @@ pub(crate) fn env_files(paths: &[std::path::PathBuf]) -> Result<Vec<String>, Bad
 
 #[cfg(test)]
 mod tests {
+    use shoal_project::model::spec::{capabilities, hosts_lines};
+
     use super::*;
-    use crate::engine::model::spec::{capabilities, hosts_lines};
 
     #[test]
     fn entries_are_checked_with_docker_messages() {

@@ -16,13 +16,10 @@ pub(crate) mod volume;
 
 pub use shoal_compose::syntax::BadValue;
 use shoal_compose::syntax::split_sign;
-
-use crate::engine::text::number::{TOO_LARGE, digits};
+use shoal_project::text::number::{TOO_LARGE, digits};
 
 pub(crate) use shoal_compose::syntax::{csv, duration, port, shell_words, size};
 
-pub(crate) use crate::engine::model::file_reference::FileReference;
-pub(crate) use crate::engine::model::route::RouteOption;
 pub(crate) use consent::{Confirmation, Consent, Preview};
 pub(crate) use device::Device;
 pub use duration::GoDuration;
@@ -33,6 +30,8 @@ pub(crate) use mount::Mount;
 pub(crate) use network::NetworkAttachment;
 pub(crate) use port::Ports;
 pub(crate) use shell_words::ShellWords;
+pub(crate) use shoal_project::model::file_reference::FileReference;
+pub(crate) use shoal_project::model::route::RouteOption;
 pub use size::Bytes;
 pub(crate) use size::NanoCpus;
 pub use ulimit::Ulimit;
@@ -72,8 +71,9 @@ pub fn boolean(text: &str) -> Result<bool, BadValue> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_project::text::number::uint;
+
     use super::*;
-    use crate::engine::text::number::uint;
 
     #[test]
     fn numbers_take_go_prefixes() {

@@ -3,9 +3,9 @@
 use std::str::FromStr;
 
 use shoal_api_types::wire;
+use shoal_project::error::hints::ULIMIT;
 
 use super::BadValue;
-use crate::engine::error::hints::ULIMIT;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ulimit {

@@ -1,6 +1,6 @@
 //! Fits a table into a narrow terminal, dropping the least important content first.
 
-use crate::engine::text::{
+use shoal_project::text::{
     human::ellipsis,
     tabs::{align, align_with, width},
 };

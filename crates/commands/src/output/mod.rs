@@ -7,19 +7,22 @@ pub(crate) mod progress;
 pub(crate) mod secret;
 pub(crate) mod table;
 
-use self::progress::Board;
-use crate::engine::model::event::{Channel, Event, ProgressLines, Reporter};
 use std::{
     cell::Cell,
     io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
-use crate::{
-    engine::text::{human, printable},
-    error::{CliError, Result},
+use shoal_project::{
+    model::event::{Channel, Event, ProgressLines, Reporter},
+    text::printable,
 };
 
+use self::progress::Board;
+use crate::error::{CliError, Result};
+
+// The fuzzer compiles the templates without that crate, and supplies its own `output::human`.
+pub(crate) use shoal_project::text::human;
 pub(crate) use table::{Columns, Row};
 
 thread_local! {

@@ -1,23 +1,23 @@
 //! Progress lines. A terminal redraws them in place; other outputs get one line per change.
 
-use crate::engine::model::event::ProgressLines;
-use futures_util::TryStreamExt as _;
 use std::{
     collections::HashMap,
     io::{self, IsTerminal},
 };
 
+use futures_util::TryStreamExt as _;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 use shoal_api_types::{
     client::{Call, JsonStream},
     wire::Progress,
 };
-
-use crate::{
-    engine::{model::event::Fraction, text::human},
-    error::{CliError, Result, own_commands},
+use shoal_project::{
+    model::event::{Fraction, ProgressLines},
+    text::human,
 };
+
+use crate::error::{CliError, Result, own_commands};
 
 /// Named progress lines, in the order in which they first appeared.
 pub(crate) struct Board {

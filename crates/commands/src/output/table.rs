@@ -3,10 +3,10 @@
 use std::fmt::Display;
 
 use serde_json::{Map, Value};
+use shoal_project::text::{printable, tabs};
 
 use super::fit;
 use crate::{
-    engine::text::{printable, tabs},
     error::Result,
     template::{Scope, Template, TemplateError},
 };

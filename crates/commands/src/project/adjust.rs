@@ -2,14 +2,14 @@
 
 use clap::Args;
 use shoal_api_types::wire::Service;
+use shoal_project::{
+    model::{options::Options, survey::Survey},
+    ops::adjust,
+    plan::adjust::Adjustment,
+};
 
 use super::Project;
 use crate::{
-    engine::{
-        model::{options::Options, survey::Survey},
-        ops::adjust,
-        plan::adjust::Adjustment,
-    },
     error::{CliError, Result},
     opts::{
         BadValue,

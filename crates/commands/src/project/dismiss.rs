@@ -1,13 +1,13 @@
 //! `shoal project history --dismiss`: forgets an unfinished deployment.
 
 use shoal_api_types::client::DataKind;
+use shoal_project::run::{
+    queue::{LeaseObserver, POLL},
+    wait::Wait,
+};
 
 use super::Project;
 use crate::{
-    engine::run::{
-        queue::{LeaseObserver, POLL},
-        wait::Wait,
-    },
     error::Result,
     output::{self, Terminal},
 };

@@ -1,6 +1,5 @@
 //! `shoal project exec`: runs a command in a task, on whichever node it is.
 
-use crate::engine::model::spec::idle_reason;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
@@ -8,6 +7,7 @@ use shoal_api_types::{
     client::Filters,
     wire::{Node, NodeState, Service, Task, TaskState},
 };
+use shoal_project::model::spec::idle_reason;
 
 use super::{Project, ps::container_id};
 use crate::{

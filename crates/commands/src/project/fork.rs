@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use clap::Args;
 use shoal_api_types::wire::ForkRequest;
+use shoal_project::{
+    error::unsupported,
+    model::{event::ProgressLines as _, stack::Stack},
+    ops::restore,
+    platform::local_user,
+    run::{
+        expiry,
+        fork::{create, print_notes, print_plan, read, summary},
+        ready,
+        retry::retry,
+    },
+    text::printable,
+};
 
 use super::Project;
 use crate::{
-    engine::{
-        error::unsupported,
-        model::{event::ProgressLines as _, stack::Stack},
-        ops::restore,
-        platform::local_user,
-        run::{
-            expiry,
-            fork::{create, print_notes, print_plan, read, summary},
-            ready,
-            retry::retry,
-        },
-        text::printable,
-    },
     error::{CliError, Result},
     opts::Preview,
     output::{self, Terminal, progress::Board},

@@ -13,6 +13,7 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::TaskState,
 };
+use shoal_project::text::printable;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Notify, watch},
@@ -23,7 +24,6 @@ use tokio::{
 use super::{Project, run::explain_old_release};
 use crate::{
     container::Signals,
-    engine::text::printable,
     error::{CliError, Result, lower_os},
     output, platform,
 };

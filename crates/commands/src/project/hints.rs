@@ -1,10 +1,10 @@
 //! Points from the commands of one node to `shoal project`, in the directory of a deployed project.
 
 use shoal_api_types::{client::Client, wire::TaskState};
+use shoal_project::model::stack::Stack;
 use tokio::time::timeout;
 
 use crate::{
-    engine::model::stack::Stack,
     names::TIMEOUT,
     output,
     stack::compose::{Outline, Sources},

@@ -4,10 +4,10 @@ use clap::Args;
 use futures_util::future::OptionFuture;
 use jiff::Timestamp;
 use shoal_api_types::wire::{DeploymentCommit, DeploymentEntry, FollowPhase, json};
+use shoal_project::text::{human, printable};
 
 use super::Project;
 use crate::{
-    engine::text::{human, printable},
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},

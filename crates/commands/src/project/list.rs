@@ -8,18 +8,18 @@ use shoal_api_types::{
     client::Filters,
     wire::{Route, RouteState, Service, Task},
 };
+use shoal_project::{
+    model::{
+        history::History,
+        stack::{NAMESPACE, Stack},
+        survey::labelled_activity,
+    },
+    run::{ready, retry::concurrently},
+    text::human,
+};
 use shoal_types::object::{PROJECT_BACKUP, project::Activity};
 
 use crate::{
-    engine::{
-        model::{
-            history::History,
-            stack::{NAMESPACE, Stack},
-            survey::labelled_activity,
-        },
-        run::{ready, retry::concurrently},
-        text::human,
-    },
     error::Result,
     opts::TableFormat,
     output::{self, Columns, Row, table},

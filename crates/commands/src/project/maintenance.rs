@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::MaintenanceSpec;
+use shoal_project::text::printable;
 use shoal_types::spec::Cidr;
 
 use super::Project;
 use crate::{
-    engine::text::printable,
     error::{CliError, Result},
     output,
 };

@@ -24,10 +24,10 @@ mod similar;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Service, Variable};
+use shoal_project::model::{held, stack::Stack, survey::labelled_activity};
 use shoal_types::object::project::Action;
 
 use crate::{
-    engine::model::{held, stack::Stack, survey::labelled_activity},
     error::{CliError, Result},
     session::Session,
     spelling::nearest,

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use shoal_api_types::wire::{ImageState, ImageStatus};
+use shoal_project::{ops::images, plan};
 use shoal_types::image::{digest_of, tag_of};
 
 use super::Project;
 use crate::{
-    engine::{ops::images, plan},
     error::Result,
     opts::TableFormat,
     output::{self, Columns, Row, table},

@@ -7,15 +7,15 @@ use shoal_api_types::{
     convert::options,
     wire::{Node, NodeState, Service, Task, TaskState},
 };
+use shoal_project::{
+    model::{reference, spec::idle_reason},
+    run::expiry,
+    text::{human, printable},
+};
 use shoal_types::spec::Route;
 
 use super::Project;
 use crate::{
-    engine::{
-        model::{reference, spec::idle_reason},
-        run::expiry,
-        text::{human, printable},
-    },
     error::Result,
     opts::TableFormat,
     output::{self, Columns, Row, table},

@@ -1,10 +1,10 @@
 //! `shoal project rm`: removes the project from every node, after confirmation.
 
 use clap::Args;
+use shoal_project::run::{expiry, survey::followed_source};
 
 use super::Project;
 use crate::{
-    engine::run::{expiry, survey::followed_source},
     error::Result,
     opts::Confirmation,
     output,

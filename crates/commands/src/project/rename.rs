@@ -1,9 +1,9 @@
 //! `shoal project rename`.
 
 use clap::Args;
+use shoal_project::ops::rename::{self, Request};
 
 use super::Project;
-use crate::engine::ops::rename::{self, Request};
 use crate::{
     error::Result,
     opts::{

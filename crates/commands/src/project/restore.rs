@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use jiff::{SignedDuration, Timestamp};
 use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, RestorePoint};
+use shoal_project::{
+    ops::restore,
+    run::context::Context,
+    text::{human, printable},
+};
 
 use super::Project;
 use crate::{
-    engine::{
-        ops::restore,
-        run::context::Context,
-        text::{human, printable},
-    },
     error::{CliError, Result},
     opts::{
         Consent, TableFormat,

@@ -12,6 +12,7 @@ use shoal_api_types::{
     client::{Client, Filters, Hijacked},
     wire::{OneOffCreated, OneOffRequest, TaskState},
 };
+use shoal_project::{ops::undeployed, run::wait::Wait, text::printable};
 use tokio::time::timeout;
 
 use super::Project;
@@ -20,7 +21,6 @@ use crate::{
         Output, Signals, ended_by,
         terminal::{self, RawMode},
     },
-    engine::{ops::undeployed, run::wait::Wait, text::printable},
     error::{CliError, Result, USAGE},
     opts::{list, shell_words::ShellWords},
     output::{self, Terminal},

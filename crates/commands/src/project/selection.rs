@@ -1,13 +1,13 @@
 //! The flags that select a project. They may stand before or after the subcommand.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use shoal_project::model::stack::check_new_name;
 
 use super::cluster::{self, Choice, Facts};
 use crate::{
     cli::TopCommand,
     config::Config,
     deploy::DeployArgs,
-    engine::model::stack::check_new_name,
     error::{CliError, Result},
     output,
     remote::{Selection, Target},

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::client::Filters;
+use shoal_project::model::{
+    stack::{NAMESPACE, Stack},
+    variables::{Layout, Uses},
+};
 
 use super::Project;
-use crate::{
-    engine::model::{
-        stack::{NAMESPACE, Stack},
-        variables::{Layout, Uses},
-    },
-    error::{CliError, Result},
-};
+use crate::error::{CliError, Result};
 
 /// Returns the stacks with a related name, and the short names of their services.
 async fn stacks(project: &Project<'_>) -> BTreeMap<String, BTreeSet<String>> {

@@ -6,6 +6,7 @@ use shoal_api_types::{
     client::Client,
     wire::{ErrorCode, RecoveryRequest, json},
 };
+use shoal_project::run::retry::retry;
 use shoal_types::{
     object::{RecoveryFile, Sensitive},
     wire::backup::{Backup, Repository},
@@ -13,7 +14,6 @@ use shoal_types::{
 
 use crate::{
     backup::credentials,
-    engine::run::retry::retry,
     error::{CliError, Result},
     opts::Confirmation,
     output::{self, Terminal},

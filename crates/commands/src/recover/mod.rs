@@ -13,14 +13,14 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{Map, RecoveryPlan, RecoveryRequest, Time},
 };
+use shoal_project::{
+    run::retry::retry,
+    text::{human, printable::one_line},
+};
 use shoal_types::object::RecoveryFile;
 
 use crate::{
     deploy::urls,
-    engine::{
-        run::retry::retry,
-        text::{human, printable::one_line},
-    },
     error::{CliError, Result},
     input_files,
     node::add::{self, ServerArgs},

@@ -1,17 +1,17 @@
 //! Waits for the volumes, services and routes of a recovery, and lists those that did not come back.
 
-use crate::session::Session;
 use std::time::Duration;
 
 use shoal_api_types::{client::Client, wire::RecoveryPlan};
+use shoal_project::{
+    model::event::{Fraction, ProgressLines as _},
+    run::{ready, wait::Wait},
+};
 
 use crate::{
-    engine::{
-        model::event::{Fraction, ProgressLines as _},
-        run::{ready, wait::Wait},
-    },
     error::Result,
     output::{Terminal, progress::Board},
+    session::Session,
 };
 
 /// The timeout if a volume is missing, so that some services cannot start anyway.

@@ -13,6 +13,7 @@ use shoal_api_types::{
     client::{Connection, Dialer, Endpoint},
     wire::{Info, SwarmInfo, json},
 };
+use shoal_project::text::{printable::one_line, shell::quote};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     process::{Child, ChildStdin},
@@ -20,10 +21,7 @@ use tokio::{
 };
 
 use super::{search::Search, ssh::Ssh};
-use crate::{
-    engine::text::{printable::one_line, shell::quote},
-    error::Result,
-};
+use crate::error::Result;
 
 /// The exit status of a shell that did not find the command.
 const NOT_FOUND: i32 = 127;

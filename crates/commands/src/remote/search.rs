@@ -10,6 +10,7 @@ use std::{
 };
 
 use shoal_api_types::wire::{LocalNodeState, SwarmInfo};
+use shoal_project::text::shell::quote;
 
 use super::{
     address::SshAddress,
@@ -18,7 +19,6 @@ use super::{
     ssh::Ssh,
 };
 use crate::{
-    engine::text::shell::quote,
     error::{CliError, Result},
     output,
 };

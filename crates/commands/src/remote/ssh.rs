@@ -5,10 +5,9 @@ use std::{
     process::{Output, Stdio},
     time::{Duration, SystemTime},
 };
-use tokio::io::AsyncWriteExt as _;
 
 use shoal_image_name::digest::Digest;
-use tokio::process::Command;
+use tokio::{io::AsyncWriteExt as _, process::Command};
 
 use super::address::SshAddress;
 use crate::{
@@ -210,8 +209,9 @@ pub(super) fn parse_persistence(text: &str) -> Result<Option<Duration>> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_project::text::shell::quote;
+
     use super::*;
-    use crate::engine::text::shell::quote;
 
     #[test]
     fn a_connection_is_never_kept_without_a_limit() {

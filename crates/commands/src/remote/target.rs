@@ -12,6 +12,7 @@ use shoal_api_types::{
     client::{Endpoint, TlsFiles},
     wire::AccessToken,
 };
+use shoal_project::platform;
 
 use super::{
     address::{SshAddress, parse_host},
@@ -23,7 +24,6 @@ use super::{
 };
 use crate::{
     config::Config,
-    engine::platform,
     error::{CliError, Result},
     output,
 };

@@ -4,16 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use shoal_api_types::wire::PlacementPreference;
+use shoal_project::{model::spec::preference, text::number::uint};
 use shoal_types::spec::VolumePolicy;
 
-use super::schedule::ScheduleFlags;
-use crate::{
-    engine::{model::spec::preference, text::number::uint},
-    opts::{
-        BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
-        PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list,
-    },
-    service::WaitFlags,
+use super::{WaitFlags, schedule::ScheduleFlags};
+use crate::opts::{
+    BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
+    PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list,
 };
 
 /// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.

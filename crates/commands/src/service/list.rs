@@ -7,10 +7,10 @@ use shoal_api_types::{
     convert::container_options,
     wire::{PortConfig, Service, ServiceMode, ServiceSpec},
 };
+use shoal_project::{model::reference, text::human};
 
 use super::unplaced::explain_unplaced;
 use crate::{
-    engine::{model::reference, text::human},
     error::Result,
     opts::{self, ListArgs},
     output::{Columns, Row, table},

@@ -9,9 +9,9 @@ use shoal_api_types::{
     percent,
     wire::{LogEntry, LogStream, Task, TaskState},
 };
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     log_search::{self, Filter, Format},
     output,

@@ -6,10 +6,10 @@ use shoal_api_types::{
     client::{Client, DataKind, Filters},
     wire::{self, ContainerSpec, ServiceSpec},
 };
+use shoal_project::model::reference;
 
 use super::args::CredentialSpec;
 use crate::{
-    engine::model::reference,
     error::{CliError, Result},
     opts::FileReference,
     session::Session,

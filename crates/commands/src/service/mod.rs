@@ -13,9 +13,9 @@ mod update;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::client::Client;
+use shoal_project::run::{converge, dry_run::require_protection};
 
 use crate::{
-    engine::run::{converge, dry_run::require_protection},
     error::{CliError, Result},
     inspect,
     opts::{ListArgs, ObjectFormat},
@@ -83,11 +83,11 @@ pub(crate) enum ServiceCommand {
 
 pub(crate) use self::args::DEFAULTS;
 pub(crate) use self::lookup::{node_id, registry_auth};
-pub(crate) use crate::engine::model::spec::no_healthcheck;
-pub(crate) use crate::engine::model::step::Operation;
-pub(crate) use crate::engine::run::pin::pin_image;
 pub(crate) use list::{list, port_hosts, print as print_list};
 pub(crate) use ps::{TaskListArgs, print_tasks};
+pub(crate) use shoal_project::model::spec::no_healthcheck;
+pub(crate) use shoal_project::model::step::Operation;
+pub(crate) use shoal_project::run::pin::pin_image;
 pub(crate) use unplaced::explain_unplaced;
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {

@@ -10,17 +10,13 @@ use shoal_api_types::{
         UpdateConfig, UpdateState, UpdateStatus,
     },
 };
+use shoal_project::{
+    plan::schedule,
+    text::{human, printable},
+};
 
 use super::list;
-use crate::{
-    engine::{
-        plan::schedule,
-        text::{human, printable},
-    },
-    error::Result,
-    opts::GoDuration,
-    output,
-};
+use crate::{error::Result, opts::GoDuration, output};
 
 pub(super) async fn run(api: &Client, services: &[String]) -> Result {
     for name in services {

@@ -8,10 +8,10 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{NodeState, Service, ServiceSpec, Task, TaskState},
 };
+use shoal_project::{model::reference, plan::progress::pull_progress, text::human};
 
 use super::{list::port_hosts, lookup::node_id, unplaced::explain_unplaced};
 use crate::{
-    engine::{model::reference, plan::progress::pull_progress, text::human},
     error::{CliError, Result},
     opts::{self, Filter},
     output::{self, Columns, Row, table},

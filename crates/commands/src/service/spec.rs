@@ -10,16 +10,16 @@ use shoal_api_types::{
         ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
     },
 };
+use shoal_project::model::{
+    route,
+    spec::{self, no_healthcheck},
+};
 
 use super::{
     args::{Common, CreateArgs, UpdateFlags},
     lookup,
 };
 use crate::{
-    engine::model::{
-        route,
-        spec::{self, no_healthcheck},
-    },
     error::{CliError, Result},
     opts::{assign, generic, list},
     router,

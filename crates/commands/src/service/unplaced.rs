@@ -1,8 +1,9 @@
 //! Explains global services that run nowhere. They have no task whose error could say why.
 
 use shoal_api_types::wire::Service;
+use shoal_project::plan::progress::constraints;
 
-use crate::{engine::plan::progress::constraints, output};
+use crate::output;
 
 /// Prints a note for each global service without a node. The services must have been listed with their status.
 pub(crate) fn explain_unplaced(services: &[Service]) {

@@ -9,6 +9,7 @@ use shoal_api_types::{
     client::Client,
     wire::{GenericResource, PortConfig, ServiceSpec, TaskSpec},
 };
+use shoal_project::model::route;
 
 use self::{
     container::{edit_map, edit_sorted},
@@ -16,7 +17,6 @@ use self::{
 };
 use super::{args::UpdateArgs, lookup, spec};
 use crate::{
-    engine::model::route,
     error::{CliError, Result},
     opts::generic,
     router,

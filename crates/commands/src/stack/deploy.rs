@@ -2,24 +2,23 @@
 
 use clap::Args;
 use shoal_api_types::{client::Client, wire::DeploymentCheck};
+use shoal_project::{
+    model::{
+        desired::Desired,
+        stack::{Stack, check_new_name},
+        survey::labelled_activity,
+        variables,
+    },
+    plan::steps::{self, Mode},
+    run::{
+        dry_run, outside::Deployment, rollout::Rollout, submit::Submitter, survey::read_existing,
+    },
+    translate::{migrated, migration_record, route_order, traefik::completed},
+};
 use shoal_types::object::project::Action;
 
 use super::compose::{self, Condition, Loaded};
 use crate::{
-    engine::{
-        model::{
-            desired::Desired,
-            stack::{Stack, check_new_name},
-            survey::labelled_activity,
-            variables,
-        },
-        plan::steps::{self, Mode},
-        run::{
-            dry_run, outside::Deployment, rollout::Rollout, submit::Submitter,
-            survey::read_existing,
-        },
-        translate::{migrated, migration_record, route_order, traefik::completed},
-    },
     error::{CliError, Result},
     opts::Preview,
     output,

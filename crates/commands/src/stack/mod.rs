@@ -12,22 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use shoal_api_types::client::{DataKind, Filters};
+use shoal_project::{
+    model::{
+        desired,
+        stack::{NAMESPACE, Stack},
+    },
+    run::{
+        expiry,
+        stopped::{DownNodes, until_ended},
+        survey::followed_source,
+        wait::Wait,
+    },
+    text::human,
+};
 
 use self::objects::{Kind, remove};
 use crate::{
-    engine::{
-        model::{
-            desired,
-            stack::{NAMESPACE, Stack},
-        },
-        run::{
-            expiry,
-            stopped::{DownNodes, until_ended},
-            survey::followed_source,
-            wait::Wait,
-        },
-        text::human,
-    },
     error::{CliError, Result},
     opts::{self, Confirmation, ListArgs, TableFormat},
     output::{self, Columns, Row, Terminal, table},

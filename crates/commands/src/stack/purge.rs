@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use shoal_project::{
+    error::unsupported,
+    run::{retry::retry, wait::Wait},
+};
+
 use crate::{
-    engine::{
-        error::unsupported,
-        run::{retry::retry, wait::Wait},
-    },
     error::{CliError, Result},
     output::{self, Terminal},
     session::Session,

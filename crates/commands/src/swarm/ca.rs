@@ -5,12 +5,12 @@ use shoal_api_types::{
     client::Filters,
     wire::{CaConfig, ExternalCa, Map, NodeState, Swarm},
 };
+use shoal_project::{
+    model::event::{Fraction, ProgressLines as _},
+    run::wait::Wait,
+};
 
 use crate::{
-    engine::{
-        model::event::{Fraction, ProgressLines as _},
-        run::wait::Wait,
-    },
     error::{CliError, Result, lower_os},
     opts::{BadValue, GoDuration, assign, csv},
     output::{self, Terminal, progress::Board},

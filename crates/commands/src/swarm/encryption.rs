@@ -6,9 +6,9 @@ use shoal_api_types::{
     client::Client,
     wire::{SwarmInfo, TRAFFIC_EXPOSED},
 };
+use shoal_project::run::wait::Wait;
 
 use crate::{
-    engine::run::wait::Wait,
     error::{CliError, Result},
     output::{self, Terminal},
 };

@@ -3,10 +3,10 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::wire::DiskUsage;
+use shoal_project::text::human;
 
 use crate::{
     container,
-    engine::text::human,
     error::{CliError, Result},
     image,
     opts::TableFormat,

@@ -4,8 +4,9 @@ use std::fmt::Display;
 
 use serde_json::{Value, json};
 use shoal_api_types::wire::{ClusterInfo, Info, LocalNodeState, SwarmInfo};
+use shoal_project::text::human;
 
-use crate::{engine::text::human, error::Result, inspect, output, session::Session};
+use crate::{error::Result, inspect, output, session::Session};
 
 pub(crate) async fn info(session: &Session, format: &str) -> Result {
     if !format.is_empty() {

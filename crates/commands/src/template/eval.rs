@@ -8,7 +8,7 @@ use super::{
     parse::{Base, Branch, Call, MAX_DEPTH, Named, Node, Operand, Pipeline},
     print,
 };
-use crate::{engine::text::human, opts::GoDuration};
+use crate::{opts::GoDuration, output::human};
 
 /// The limits of one evaluation.
 #[derive(Debug, Clone, Copy)]

@@ -4,7 +4,7 @@
 //! loops and text by [`Limits`].
 
 mod eval;
-pub(crate) mod functions;
+mod functions;
 mod lex;
 mod parse;
 mod print;

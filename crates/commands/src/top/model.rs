@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 use shoal_api_types::wire::{Overview, OverviewQuery, OverviewTable};
+use shoal_project::text::human;
 use shoal_types::text::without_colors;
 
 use super::{
     keys::Key,
     rows::{self, Row, Target},
 };
-use crate::engine::text::human;
 
 /// The tables that the number keys select.
 pub(super) const TABS: [OverviewTable; 5] = [

@@ -2,15 +2,13 @@
 
 use jiff::Timestamp;
 use shoal_api_types::wire::{Condition, OverviewTable};
+use shoal_project::text::{human, printable, tabs};
 
 use super::{
     model::{Logs, Model, TABS},
     rows::{self, Row},
 };
-use crate::{
-    engine::text::{human, printable, tabs},
-    status,
-};
+use crate::status;
 
 /// The number of lines for problems above the table, and for the selected row's details below it.
 const PANEL_LINES: usize = 2;

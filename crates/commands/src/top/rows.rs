@@ -5,8 +5,7 @@ use shoal_api_types::wire::{
     Amount, Availability, Condition, NodeRow, NodeState, Overview, OverviewTable, Problem,
     ServiceRow, StackRow, TaskRow, TaskState, Time, UpdateState,
 };
-
-use crate::engine::text::human;
+use shoal_project::text::human;
 
 /// The object that the keys of a row act on.
 #[derive(Debug, Clone, PartialEq, Eq)]

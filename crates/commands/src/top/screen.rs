@@ -15,6 +15,7 @@ use shoal_api_types::{
     client::{Client, ClientError, LogOptions},
     wire::{Condition, LogFrame, Overview},
 };
+use shoal_project::text::tabs;
 use tokio::{io::AsyncReadExt, time::sleep};
 
 use super::{
@@ -29,7 +30,6 @@ use crate::{
         Signals, ended_by,
         terminal::{self, RawMode},
     },
-    engine::text::tabs,
     error::{CliError, Result},
     output, platform,
     session::Session,

@@ -2,6 +2,7 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 use serde_json::json;
 use shoal_api_types::wire::{Overview, OverviewTable};
+use shoal_project::text::tabs;
 
 use super::{
     keys::{Key, decode},
@@ -9,7 +10,7 @@ use super::{
     render::render,
     rows::Target,
 };
-use crate::{engine::text::tabs, json::typed};
+use crate::json::typed;
 
 const HOSTILE: &str = "a\x1b[2J\n日本語の名前はとても長いです日本語の名前はとても長いです";
 

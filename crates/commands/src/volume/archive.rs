@@ -7,9 +7,9 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::client::ClientError;
+use shoal_project::run::volumes::wait_until_reported;
 
 use crate::{
-    engine::run::volumes::wait_until_reported,
     error::{CliError, Result},
     image, output,
     service::node_id,

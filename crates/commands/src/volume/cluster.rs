@@ -2,9 +2,9 @@
 
 use clap::Args;
 use shoal_api_types::wire::{SwarmVolume, VolumeCopy};
+use shoal_project::{model::event::ProgressLines as _, run::wait::Wait, text::human};
 
 use crate::{
-    engine::{model::event::ProgressLines as _, run::wait::Wait, text::human},
     error::{CliError, Result},
     opts::{self, ListArgs},
     output::{self, Columns, Row, Terminal, progress::Board, table},

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use shoal_api_types::wire::{VolumeFailover, VolumeState};
+use shoal_project::{run::wait::Wait, text::human};
 
 use crate::{
-    engine::{run::wait::Wait, text::human},
     error::{CliError, Result},
     opts::{Consent, Preview},
     output::{self, Terminal},
@@ -99,9 +99,9 @@ pub(super) async fn wait_for_promotion(session: &Session, name: &str, home: &str
             } else {
                 return Ok(None);
             };
-            return Err(CliError::message(format!(
+            Err(CliError::message(format!(
                 "failed to promote the replica of volume {name}: {problem}"
-            )));
+            )))
         })
         .await
 }

@@ -8,10 +8,10 @@ use shoal_api_types::{
     client::{ByteStream, Client},
     wire::{VolumeMergePlan, VolumeMerged, VolumeNode},
 };
+use shoal_project::run::{volumes::REPORT_TIMEOUT, wait::Wait};
 use tokio_util::io::StreamReader;
 
 use crate::{
-    engine::run::{volumes::REPORT_TIMEOUT, wait::Wait},
     error::{CliError, Result},
     opts::Preview,
     output::{self, Terminal},

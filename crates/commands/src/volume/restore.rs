@@ -6,14 +6,14 @@ use shoal_api_types::{
     client::Client,
     wire::{RestorePlan, RestoreRequest},
 };
+use shoal_project::{
+    model::event::{Fraction, ProgressLines as _},
+    run::wait::Wait,
+    text::human,
+};
 use shoal_types::wire::SnapshotKind;
 
 use crate::{
-    engine::{
-        model::event::{Fraction, ProgressLines as _},
-        run::wait::Wait,
-        text::human,
-    },
     error::{CliError, Result},
     opts::Preview,
     output::{self, Terminal, progress::Board},

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use shoal_api_types::wire::{SnapshotCreate, VolumeSnapshot};
+use shoal_project::text::human;
 
 use crate::{
-    engine::text::human,
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},

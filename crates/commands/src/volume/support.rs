@@ -1,11 +1,9 @@
 //! Detects daemons that lack protected volumes.
 
 use shoal_api_types::client::Client;
+use shoal_project::run::dry_run::UNSUPPORTED;
 
-use crate::{
-    engine::run::dry_run::UNSUPPORTED,
-    error::{CliError, Result},
-};
+use crate::error::{CliError, Result};
 
 /// Replaces the "page not found" of Docker and of older releases.
 pub(super) async fn explained(api: &Client, result: Result) -> Result {

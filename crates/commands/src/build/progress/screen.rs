@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use shoal_project::text::{human::ellipsis, tabs};
+
 use super::steps::{End, Step, Steps};
-use crate::engine::text::{human::ellipsis, tabs};
 
 /// Lines of output below a running step.
 const OUTPUT: usize = 6;

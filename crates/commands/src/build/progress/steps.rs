@@ -6,8 +6,7 @@ use std::{
 };
 
 use shoal_buildkit::messages::{StatusResponse, Vertex, VertexStatus};
-
-use crate::engine::text::{human, printable};
+use shoal_project::text::{human, printable};
 
 /// Lines of output that are kept for the report of a failure.
 const KEPT: usize = 20;

@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 use shoal_buildkit::messages::{Timestamp, Vertex, VertexLog};
+use shoal_project::text::tabs;
 
 use super::{screen::frame, *};
-use crate::engine::text::tabs;
 
 fn step(name: &str, end: Option<&str>) -> StatusResponse {
     let vertex = Vertex {

@@ -2,12 +2,12 @@
 
 use jiff::tz::TimeZone;
 use shoal_api_types::{client::Client, wire::UsagePoint};
+use shoal_project::text::human;
 use shoal_types::wire::Period;
 
 use super::services::service_id;
 use crate::{
     container::find,
-    engine::text::human,
     error::{CliError, Result},
     output::{self, Columns, Row, table},
     time::display_zone,

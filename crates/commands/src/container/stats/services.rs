@@ -6,8 +6,9 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::TaskState,
 };
+use shoal_project::text::human;
 
-use crate::{engine::text::human, error::Result, output};
+use crate::{error::Result, output};
 
 /// Each task takes a connection, so only this many are shown.
 const MAX_TASKS: usize = 200;

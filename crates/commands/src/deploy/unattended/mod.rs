@@ -8,20 +8,20 @@ use shoal_api_types::{
     wire::ErrorCode,
 };
 use shoal_compose::Sources;
+use shoal_project::{
+    error::is_transient,
+    model::{
+        event::{Channel, Event, ProgressLines, Reporter},
+        options::{Options, Rehearsal},
+    },
+    ops,
+    plan::safety::Safety,
+    run::context::Context,
+};
 use shoal_types::unattended::{Job, OpenHazard, Outcome, Report, SOCKET};
 
 use crate::{
     caller::CommandLine,
-    engine::{
-        error::is_transient,
-        model::{
-            event::{Channel, Event, ProgressLines, Reporter},
-            options::{Options, Rehearsal},
-        },
-        ops,
-        plan::safety::Safety,
-        run::context::Context,
-    },
     error::{CliError, Result},
     output::{self, Terminal},
     session::{self, Session},

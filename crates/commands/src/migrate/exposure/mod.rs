@@ -16,6 +16,10 @@ use shoal_api_types::{
     convert::container_options::port_addresses,
     wire::{Node, PortConfig, ServiceSpec},
 };
+use shoal_project::{
+    model::hazard::{Hazard, Kind},
+    translate::migrated_ports,
+};
 use shoal_types::nat::is_private;
 
 use self::rules::{Hook, Packet, Table};
@@ -24,13 +28,7 @@ use super::{
     protocol::{Start, Survey, fields, is_running, items, label, project_of},
     storage::Storage,
 };
-use crate::{
-    engine::{
-        model::hazard::{Hazard, Kind},
-        translate::migrated_ports,
-    },
-    json::text,
-};
+use crate::json::text;
 
 const FIRST_EPHEMERAL: u32 = 32768;
 const ANY4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);

@@ -1,7 +1,8 @@
 use serde_json::json;
+use shoal_project::translate::migrated_ports;
 
 use super::*;
-use crate::{engine::translate::migrated_ports, json::typed};
+use crate::json::typed;
 
 const NAT: &str = "*nat\n-A DOCKER ! -i br-0123456789ab -p tcp -m tcp --dport 15432 -j DNAT --to-destination 172.18.0.2:5432\n";
 const UFW: &str =

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 use shoal_api_types::wire::{Platform, ServiceSpec};
+use shoal_project::model::hazard::Kind;
 
 use crate::{
-    engine::model::hazard::Kind,
     error::Result,
     json::text,
     migrate::{

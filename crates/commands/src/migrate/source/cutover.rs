@@ -5,10 +5,10 @@ use std::{cmp::Reverse, time::Duration};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use shoal_api_types::client::Client;
+use shoal_project::{model::event::Silent, run::wait::Wait};
 
 use super::{find, journal::Journal, list};
 use crate::{
-    engine::{model::event::Silent, run::wait::Wait},
     error::{CliError, Result},
     json::text,
     migrate::{

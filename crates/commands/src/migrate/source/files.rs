@@ -11,22 +11,22 @@ use shoal_api_types::{
     client::DataKind,
     wire::{DriverConfig, Variable, VariableSpec},
 };
+use shoal_project::{
+    model::stack::Stack,
+    text::shell::quote_if_needed,
+    translate::{
+        after_migration::{build_inputs, source_name},
+        migrated::Fingerprint,
+        migration_record::file_path,
+        paths::{fingerprint, relative},
+    },
+};
 
 use super::{
     originals::{head, is_committed},
     variables::{self, Containers},
 };
 use crate::{
-    engine::{
-        model::stack::Stack,
-        text::shell::quote_if_needed,
-        translate::{
-            after_migration::{build_inputs, source_name},
-            migrated::Fingerprint,
-            migration_record::file_path,
-            paths::{fingerprint, relative},
-        },
-    },
     json::text,
     migrate::{
         compose::SERVICE_LABEL,

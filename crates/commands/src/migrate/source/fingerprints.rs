@@ -3,19 +3,17 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use shoal_project::{
+    model::spec,
+    translate::{
+        migrated::labels::{CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL},
+        paths::{fingerprint, holds_files},
+    },
+};
 use shoal_types::project_files::{MIGRATED_LABEL, PATH_LABEL};
 
 use super::originals;
-use crate::{
-    engine::{
-        model::spec,
-        translate::{
-            migrated::labels::{CONTENT_LABEL, EDITED_LABEL, FROM_LABEL, OWN_LABEL},
-            paths::{fingerprint, holds_files},
-        },
-    },
-    migrate::protocol::Entry,
-};
+use crate::migrate::protocol::Entry;
 
 /// Returns `entries` with labels on the mounts of the Compose `projects`.
 pub(super) fn add(entries: &[Entry], projects: &[String]) -> Vec<Entry> {

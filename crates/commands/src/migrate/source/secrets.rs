@@ -8,10 +8,10 @@ use std::{
 
 use serde_json::json;
 use shoal_api_types::client::{Client, Filters};
+use shoal_project::{model::event::Silent, run::wait::Wait};
 
 use super::list;
 use crate::{
-    engine::{model::event::Silent, run::wait::Wait},
     error::{CliError, Result},
     json::text,
     migrate::protocol::SecretSource,

@@ -9,10 +9,10 @@ use std::{
 
 use serde_json::Value;
 use shoal_api_types::client::{Client, DataKind};
+use shoal_project::model::stack::NAMESPACE;
 
 use super::{find, list};
 use crate::{
-    engine::model::stack::NAMESPACE,
     error::{CliError, Result},
     json::text,
     migrate::protocol::{

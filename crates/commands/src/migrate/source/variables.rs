@@ -7,6 +7,7 @@ use std::{
 
 use serde_json::Value;
 use shoal_api_types::wire::{VariableChange, VariableSpec};
+use shoal_project::model::variables::{DEFAULT_FILE, Uses, uses::key_of};
 use shoal_types::{
     object::Sensitive,
     variable::{MAX_VALUE, is_name},
@@ -14,7 +15,6 @@ use shoal_types::{
 
 use super::originals::is_committed;
 use crate::{
-    engine::model::variables::{DEFAULT_FILE, Uses, uses::key_of},
     json::text,
     migrate::protocol::{below, fields, is_running, items},
     stack::compose::{

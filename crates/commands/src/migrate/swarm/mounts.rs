@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use shoal_api_types::wire::{Mount, ServiceSpec};
+use shoal_project::model::spec;
 
 use crate::{
-    engine::model::spec,
     json::text,
     migrate::{
         nodes::hostname,

@@ -8,16 +8,16 @@ use shoal_api_types::{
     convert::options,
     wire::{Mount, Node, ServiceSpec},
 };
+use shoal_project::{
+    model::spec,
+    translate::migrated::{
+        labels::{PLACEMENT_LABEL, WORKERS_LABEL},
+        selects_workers,
+    },
+};
 use shoal_types::spec::Constraint;
 
 use crate::{
-    engine::{
-        model::spec,
-        translate::migrated::{
-            labels::{PLACEMENT_LABEL, WORKERS_LABEL},
-            selects_workers,
-        },
-    },
     json::text,
     migrate::{
         nodes::hostname,

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 use shoal_api_types::wire::ServiceSpec;
+use shoal_project::model::spec;
 
 use super::{container, convert, survey};
 use crate::{
-    engine::model::spec,
     json::typed,
     migrate::{images::choice, losses, plan::Project, settings, storage::Storage, trial},
     stack::compose,

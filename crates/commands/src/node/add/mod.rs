@@ -23,6 +23,7 @@ use std::{net::IpAddr, path::PathBuf};
 
 use futures_util::{FutureExt, future::join_all};
 use shoal_api_types::wire::{Node, SwarmInfo};
+use shoal_project::run::retry::retry;
 
 use self::{
     context::Selection,
@@ -35,7 +36,6 @@ use self::{
     swarm::{LOCKED, Swarm},
 };
 use crate::{
-    engine::run::retry::retry,
     error::{CliError, Result},
     output::{self, Terminal},
     recover::Attempt,

@@ -6,12 +6,10 @@ use std::{
 };
 
 use shoal_image_name::digest::Digest;
+use shoal_project::platform;
 
 use super::release::Release;
-use crate::{
-    engine::platform,
-    error::{CliError, Result},
-};
+use crate::error::{CliError, Result};
 
 /// The address of this client's release, which `deploy/release.sh --url` sets.
 const OWN_RELEASE: Option<&str> = option_env!("SHOAL_RELEASE_URL");

@@ -5,13 +5,13 @@ use std::{cell::RefCell, collections::BTreeSet, process::Output, sync::Arc};
 use futures_util::future::{LocalBoxFuture, join_all};
 use shoal_api_types::client::Client;
 use shoal_image_name::digest::Digest;
+use shoal_project::text::printable::one_line;
 
 use super::{
     program::Program,
     survey::{INSTALLED, Survey},
 };
 use crate::{
-    engine::text::printable::one_line,
     error::{CliError, Result},
     output, probe,
     remote::{address::SshAddress, dialer::endpoint, ssh::Ssh},

@@ -7,6 +7,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use shoal_api_types::{client::Filters, wire::SwarmInfo};
+use shoal_project::run::wait::Wait;
 use shoal_types::wire::backup::FailureKind;
 use tokio::time::timeout;
 
@@ -16,7 +17,6 @@ use super::{
     swarm::Swarm,
 };
 use crate::{
-    engine::run::wait::Wait,
     error::Result,
     output::{self, Terminal},
     probe::{Path, Port, Request},

@@ -12,6 +12,7 @@ use shoal_api_types::{
         Reachability, SwarmInfo,
     },
 };
+use shoal_project::run::wait::Wait;
 use shoal_types::nat::is_private;
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
     plan::Role,
     server::Server,
 };
-use crate::{engine::run::wait::Wait, error::Result, node::health::is_healthy, output::Terminal};
+use crate::{error::Result, node::health::is_healthy, output::Terminal};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// A daemon repeats a pending join at least every ten seconds.

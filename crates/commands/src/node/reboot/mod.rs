@@ -15,6 +15,10 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{LocalNodeState, UnlockKey},
 };
+use shoal_project::{
+    run::{expiry, wait::Wait},
+    text::printable::one_line,
+};
 use tokio::time::{Instant, timeout};
 
 use self::{
@@ -22,10 +26,6 @@ use self::{
     server::Server,
 };
 use crate::{
-    engine::{
-        run::{expiry, wait::Wait},
-        text::printable::one_line,
-    },
     error::{CliError, Result},
     opts::{BadValue, Consent, GoDuration},
     output::{self, Terminal},

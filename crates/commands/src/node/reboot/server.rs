@@ -3,9 +3,9 @@
 use std::{fs, sync::Arc};
 
 use shoal_api_types::{client::Client, wire::Node};
+use shoal_project::text::printable::one_line;
 
 use crate::{
-    engine::text::printable::one_line,
     error::{CliError, Result},
     remote::{DEFAULT, Store, address::SshAddress, dialer::endpoint, ssh::Ssh},
     session::Session,

@@ -12,15 +12,15 @@ use shoal_api_types::{
     client::{Client, ClientError},
     wire::{LocalNodeState, RetirePlan, RetireRequest},
 };
+use shoal_project::{
+    error::{is_transient, unsupported},
+    run::{retry::retry, wait::Wait},
+    text::printable::one_line,
+};
 use tokio::time::Instant;
 
 use super::reboot::parse_timeout;
 use crate::{
-    engine::{
-        error::{is_transient, unsupported},
-        run::{retry::retry, wait::Wait},
-        text::printable::one_line,
-    },
     error::{CliError, Result},
     opts::Consent,
     output::{self, Terminal},

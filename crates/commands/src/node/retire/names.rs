@@ -6,13 +6,9 @@ use shoal_api_types::{
     client::Filters,
     wire::{LOGIN_LABEL, Node, NodeState, RetirePlan},
 };
+use shoal_project::run::{probe::resolve, retry::concurrently};
 
-use crate::{
-    engine::run::{probe::resolve, retry::concurrently},
-    error::Result,
-    remote::address::SshAddress,
-    session::Session,
-};
+use crate::{error::Result, remote::address::SshAddress, session::Session};
 
 /// Adds them to the losses and notes of `plan`.
 pub(super) async fn check(session: &Session, node: &Node, plan: &mut RetirePlan) -> Result {

@@ -6,14 +6,12 @@ use shoal_api_types::{
     client::Client,
     wire::{DeploymentCheck, Service, Variable, VariableChange, VariableSpec},
 };
-
-use crate::{
-    engine::model::{
-        stack::Stack,
-        variables::{Layout, Uses, find, uses::entry},
-    },
-    error::{CliError, Result},
+use shoal_project::model::{
+    stack::Stack,
+    variables::{Layout, Uses, find, uses::entry},
 };
+
+use crate::error::{CliError, Result};
 
 /// Returns 256 random bits as hexadecimal digits, which need no quoting in a URL or a shell.
 pub(super) fn value() -> String {

@@ -2,15 +2,15 @@
 
 use clap::Args;
 use shoal_api_types::wire::{ServiceSpec, Variable};
+use shoal_project::{
+    model::{
+        pre_start,
+        variables::{Layout, Uses, applies, find, values},
+    },
+    text::human,
+};
 
 use crate::{
-    engine::{
-        model::{
-            pre_start,
-            variables::{Layout, Uses, applies, find, values},
-        },
-        text::human,
-    },
     error::{CliError, Result},
     output::{
         self,

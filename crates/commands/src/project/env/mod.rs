@@ -6,15 +6,14 @@ pub(crate) mod set;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Variable, VariableChange, VariableUpdate};
+use shoal_project::{
+    model::{options::Options, survey::Survey, variables::values},
+    ops, plan, run,
+};
 use shoal_types::variable::{MAX_NAME, is_name};
 
 use super::Project;
 use crate::{
-    engine::{
-        model::{options::Options, survey::Survey, variables::values},
-        ops::{self},
-        plan, run,
-    },
     error::{CliError, Result},
     opts::{
         Confirmation,

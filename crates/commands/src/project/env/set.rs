@@ -7,11 +7,11 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::wire::{Variable, VariableChange, VariableSpec};
+use shoal_project::model::variables::{DEFAULT_FILE, Uses};
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
 
 use super::{ChangeFlags, check_name, generate};
 use crate::{
-    engine::model::variables::{DEFAULT_FILE, Uses},
     error::{CliError, Result},
     input_files, output,
     project::Project,

@@ -9,11 +9,11 @@ use clap::Args;
 use shoal_api_types::wire::{
     FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult,
 };
+use shoal_project::{error::unsupported, run::retry::retry, text::shell::quote_if_needed};
 
 use super::Project;
 use crate::{
     backup::ssh_keys,
-    engine::{error::unsupported, run::retry::retry, text::shell::quote_if_needed},
     error::{CliError, Result},
     input_files,
     opts::Consent,

@@ -3,15 +3,10 @@
 use shoal_api_types::wire::{
     FollowKeys, FollowPhase, FollowRequest, FollowStatus, Time, UpdateResult, json,
 };
+use shoal_project::text::{human, printable};
 
 use super::{flags, sync};
-use crate::{
-    engine::text::{human, printable},
-    error::Result,
-    inspect,
-    opts::GoDuration,
-    output,
-};
+use crate::{error::Result, inspect, opts::GoDuration, output};
 
 pub(super) fn keys(keys: &FollowKeys) -> Result {
     if !keys.deploy_key.is_empty() {

@@ -7,13 +7,13 @@ use std::{
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
 use shoal_api_types::wire::{FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult};
+use shoal_project::{
+    run::{retry::retry, wait::Wait},
+    text::printable,
+};
 
 use super::{flags, needs, show, status};
 use crate::{
-    engine::{
-        run::{retry::retry, wait::Wait},
-        text::printable,
-    },
     error::{CliError, Result},
     opts::hazards::hazard_id,
     output::{self, Terminal},

@@ -6,9 +6,9 @@ use shoal_api_types::{
     client::{Client, DataKind},
     wire::{ContainerSpec, Map, Mount, Ulimit},
 };
+use shoal_project::model;
 
 use crate::{
-    engine::model,
     error::{CliError, Result},
     opts::{
         assign,

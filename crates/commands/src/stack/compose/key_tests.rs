@@ -10,8 +10,7 @@ use shoal_compose::{
     node::{Data, Node},
     yaml::document,
 };
-
-use crate::engine::model::{desired::Desired, stack::Stack};
+use shoal_project::model::{desired::Desired, stack::Stack};
 
 const FILES: &str = include_str!("../testdata/every_key.yml");
 

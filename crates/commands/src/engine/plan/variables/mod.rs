@@ -1,6 +1,0 @@
-//! Plans the changes of stored variables.
-
-pub(crate) mod change;
-pub(crate) mod kept;
-pub(crate) mod recipients;
-pub(crate) mod set;

@@ -1,0 +1,356 @@
+//! The errors of commands, and their exit statuses.
+
+pub mod hints;
+
+use std::{io, path::Path, process::ExitCode};
+
+use http::StatusCode;
+use shoal_api_types::{
+    client::ClientError,
+    convert::SpecError,
+    wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
+};
+use shoal_compose::{error::LoadError, syntax::BadValue};
+use shoal_types::unattended::Outcome;
+
+pub use shoal_compose::error::lower_os;
+
+pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CliError {
+    /// An error response of the daemon.
+    #[error("Error response from daemon: {}", .body.message)]
+    Refused { status: u16, body: Box<ErrorBody> },
+    /// An object that the command looked up itself and did not find.
+    #[error("{}", .0.message)]
+    NotFound(Box<ErrorBody>),
+    /// Another error with text around it, and optionally another exit status.
+    #[error("{before}{error}{after}")]
+    Wrapped {
+        before: String,
+        error: Box<Self>,
+        after: String,
+        exit_status: Option<u8>,
+    },
+    /// Another error, with its meaning for an unattended deployment.
+    #[error("{error}")]
+    Stopped { outcome: Outcome, error: Box<Self> },
+    /// An API call failed without a response from the daemon, or the response is malformed.
+    #[error("{0}{hint}", hint = hints::for_transport(.0))]
+    Client(ClientError),
+
+    #[error(transparent)]
+    Value(#[from] BadValue),
+    /// Wrong use of the command line, with the usage text.
+    #[error("{0}")]
+    Usage(String),
+    #[error("{0}")]
+    Message(String),
+    #[error("{} failed: {}{}", .0.service, .0.cause, .0.details)]
+    Service(Box<ServiceFailure>),
+    /// Another deployment was faster, and this one has changed nothing.
+    #[error("{0}")]
+    Overtaken(String),
+    #[error(
+        "the stack has changed since the plan was made; nothing was deployed. Run the command again"
+    )]
+    Outdated,
+    /// Only a deployment from the project's files can resolve this.
+    #[error("{0}")]
+    NeedsFiles(String),
+    /// Exits with `code`: the exit code of a container, or one that tells a script why the container did not run. An empty
+    /// message is not printed.
+    #[error("{message}")]
+    Ended { code: u8, message: String },
+    /// The errors of a command that continued with its other arguments, one per line.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Several(Vec<Self>),
+    #[error("{path}: {}", lower_os(.source))]
+    File {
+        path: String,
+        #[source]
+        source: io::Error,
+    },
+    #[error("failed to write output: {}", lower_os(.0))]
+    Output(#[source] io::Error),
+}
+
+/// A service that has not become ready.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ServiceFailure {
+    pub service: String,
+    pub cause: String,
+    /// The ID of the task whose output explains the failure.
+    pub task: Option<String>,
+    /// The lines that follow the cause.
+    pub details: String,
+}
+
+/// The exit code after the output was closed. Shells show it for a program that SIGPIPE killed.
+const BROKEN_PIPE: u8 = 128 + 13;
+
+/// Wrong use of flags, as in Docker.
+pub const USAGE: u8 = 125;
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused { status, body } => Self::refused(status, *body),
+            error => Self::Client(error),
+        }
+    }
+}
+
+impl From<SpecError> for CliError {
+    fn from(error: SpecError) -> Self {
+        Self::Message(error.to_string())
+    }
+}
+
+impl From<LoadError> for CliError {
+    fn from(error: LoadError) -> Self {
+        Self::Message(error.to_string())
+    }
+}
+
+impl CliError {
+    /// Ctrl-C, with the status that a shell shows for it.
+    pub const INTERRUPTED: Self = Self::exit(128 + 2);
+
+    /// A failure that was already reported.
+    pub const SAID: Self = Self::exit(1);
+
+    /// Ends the process with `code`, without a message.
+    pub const fn exit(code: u8) -> Self {
+        Self::Ended {
+            code,
+            message: String::new(),
+        }
+    }
+
+    /// Passes a container's exit status on as the result of the command.
+    pub fn exit_with(code: u8) -> Result {
+        if code == 0 {
+            Ok(())
+        } else {
+            Err(Self::exit(code))
+        }
+    }
+
+    pub fn message(text: impl Into<String>) -> Self {
+        Self::Message(text.into())
+    }
+
+    /// Converts an error response, without the wrappers that the daemon adds for Docker's clients.
+    pub fn refused(status: StatusCode, mut body: ErrorBody) -> Self {
+        body.message = own_commands(&docker_phrases::reason(&body.message));
+        Self::Refused {
+            status: status.as_u16(),
+            body: Box::new(body),
+        }
+    }
+
+    pub fn not_found(kind: &str, name: &str, message: String) -> Self {
+        Self::NotFound(Box::new(ErrorBody {
+            code: Some(ErrorCode::NotFound),
+            object: Some(ObjectRef::new(kind, name)),
+            ..ErrorBody::new(message)
+        }))
+    }
+
+    /// Puts text around the error. Unlike formatting it into a new message, this keeps its code and its hints.
+    #[must_use]
+    pub fn wrap(self, before: impl Into<String>, after: impl Into<String>) -> Self {
+        Self::Wrapped {
+            before: before.into(),
+            error: Box::new(self),
+            after: after.into(),
+            exit_status: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_outcome(self, outcome: Outcome) -> Self {
+        let error = Box::new(self);
+        Self::Stopped { outcome, error }
+    }
+
+    /// The code of the daemon's response. dockerd and Shoal 0.2.0 send none.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Refused { body, .. } | Self::NotFound(body) => body.code,
+            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.code(),
+            _ => None,
+        }
+    }
+
+    /// Whether an update lost a race with another one.
+    pub fn is_out_of_sequence(&self) -> bool {
+        let Self::Refused { body, .. } = self else {
+            return false;
+        };
+        match body.code {
+            Some(code) => code == ErrorCode::OutOfSequence,
+            None => docker_phrases::is_out_of_sequence(&body.message),
+        }
+    }
+
+    /// Whether creating a container failed for lack of its image.
+    pub fn is_missing_image(&self) -> bool {
+        let Self::Refused { status: 404, body } = self else {
+            return false;
+        };
+        match &body.object {
+            Some(object) => object.kind == "image",
+            None => docker_phrases::is_missing_image(&body.message),
+        }
+    }
+
+    /// Returns the bodies of all errors that this one contains, so that hints can be added to their messages.
+    pub fn bodies(&mut self) -> Vec<&mut ErrorBody> {
+        match self {
+            Self::Refused { body, .. } | Self::NotFound(body) => vec![&mut **body],
+            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.bodies(),
+            Self::Several(errors) => errors.iter_mut().flat_map(Self::bodies).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    pub fn file(path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        let path = path.into();
+        move |source| Self::File { path, source }
+    }
+
+    pub fn path(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        Self::file(path.display().to_string())
+    }
+
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused { status: 404, .. })
+    }
+
+    /// Whether standard output was closed by its reader.
+    pub fn is_broken_pipe(&self) -> bool {
+        matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
+    }
+
+    /// Whether there is no message left to print.
+    pub fn is_silent(&self) -> bool {
+        self.is_broken_pipe() || matches!(self, Self::Ended { message, .. } if message.is_empty())
+    }
+
+    pub fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Ended { code, .. }
+            | Self::Wrapped {
+                exit_status: Some(code),
+                ..
+            } => ExitCode::from(*code),
+            Self::Usage(_) => ExitCode::from(USAGE),
+            error if error.is_broken_pipe() => ExitCode::from(BROKEN_PIPE),
+            _ => ExitCode::FAILURE,
+        }
+    }
+
+    /// Fails with the collected errors, if there are any.
+    pub fn all(errors: Vec<Self>) -> Result {
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Self::Several(errors))
+        }
+    }
+}
+
+/// Replaces quoted `docker` commands in a message with `shoal` commands.
+pub fn own_commands(message: &str) -> String {
+    let quotes = ["\"", "'", "`"].into_iter();
+    quotes.fold(message.to_owned(), |message, quote| {
+        message.replace(&format!("{quote}docker "), &format!("{quote}shoal "))
+    })
+}
+
+/// Prefixes an error with the operation and the object.
+pub fn failed<'a, E: Into<CliError>>(
+    verb: &'a str,
+    noun: &'a str,
+    name: &'a str,
+) -> impl FnOnce(E) -> CliError + 'a {
+    move |error| {
+        error
+            .into()
+            .wrap(format!("failed to {verb} {noun} {name}: "), "")
+    }
+}
+
+/// Explains the response of a daemon that lacks a route.
+pub fn unsupported(feature: &'static str) -> impl Fn(ClientError) -> CliError {
+    move |error| {
+        if error.is_not_found() {
+            return CliError::message(format!(
+                "the cluster does not support {feature}: upgrade its nodes to the release of this client"
+            ));
+        }
+        error.into()
+    }
+}
+
+/// Returns whether `error` says nothing about the request itself, which may have taken effect.
+pub fn is_transient(error: &CliError) -> bool {
+    match error {
+        CliError::Wrapped { error, .. } | CliError::Stopped { error, .. } => is_transient(error),
+        CliError::Client(error) => matches!(
+            error,
+            ClientError::Unreachable { .. }
+                | ClientError::Dial(_)
+                | ClientError::Transport { .. }
+                | ClientError::Lost(_)
+        ),
+        error => matches!(
+            error.code(),
+            Some(ErrorCode::Unavailable | ErrorCode::Internal)
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(status: u16, json: &str) -> CliError {
+        let status = StatusCode::from_u16(status).unwrap();
+        CliError::refused(status, ErrorBody::parse(status, json.as_bytes()))
+    }
+
+    #[test]
+    fn advice_from_the_daemon_names_this_program() {
+        assert_eq!(
+            own_commands("Use \"docker swarm init\" or 'docker login' for docker.io/a"),
+            "Use \"shoal swarm init\" or 'shoal login' for docker.io/a"
+        );
+    }
+
+    #[test]
+    fn dockers_phrase_decides_when_the_daemon_sends_no_code() {
+        let image = r#"{"message":"m","code":"not_found","object":{"kind":"image","name":"a"}}"#;
+        assert!(response(404, image).is_missing_image());
+        assert!(response(404, r#"{"message":"No such image: a:latest"}"#).is_missing_image());
+        assert!(!response(404, r#"{"message":"No such container: a"}"#).is_missing_image());
+        assert!(!response(404, r#"{"message":"m","code":"not_found"}"#).is_missing_image());
+
+        assert!(response(500, r#"{"message":"m","code":"out_of_sequence"}"#).is_out_of_sequence());
+        let stale = r#"{"message":"rpc error: code = Unknown desc = update out of sequence"}"#;
+        assert!(response(500, stale).is_out_of_sequence());
+        assert!(!response(500, r#"{"message":"m"}"#).is_out_of_sequence());
+        assert!(!response(500, r#"{"message":"m","code":"internal"}"#).is_out_of_sequence());
+        assert!(!response(400, r#"{"message":"m"}"#).is_out_of_sequence());
+    }
+
+    #[test]
+    fn errors_of_the_system_read_as_elsewhere() {
+        let missing = std::fs::read("/does/not/exist").map_err(CliError::file("open /a"));
+        let message = missing.unwrap_err().to_string();
+        assert_eq!(message, "open /a: no such file or directory");
+    }
+}

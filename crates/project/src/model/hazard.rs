@@ -1,0 +1,97 @@
+//! A change that may damage production, and that needs consent.
+
+use shoal_api_types::wire::DataEntry;
+
+use crate::text::printable;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A service would no longer see its data.
+    Detach,
+    /// Two servers would open data that had one.
+    Writers,
+    /// An older image would open the data.
+    Downgrade,
+    /// Another major version, or another program, would open a database.
+    Upgrade,
+    /// A secret returns to an earlier value.
+    Secret,
+    /// The checkout lacks the live commit.
+    Behind,
+    /// A login or an address restriction disappears.
+    Expose,
+    /// A migrated service still uses Docker's socket or files.
+    Docker,
+    /// A migrated service may get another image than the one that ran.
+    Image,
+    /// A migrated or followed service loses a setting or file that it may depend on.
+    Setting,
+}
+
+impl Kind {
+    /// In the order of the variants.
+    pub const NAMES: &[&str] = &[
+        "detach",
+        "writers",
+        "downgrade",
+        "upgrade",
+        "secret",
+        "behind",
+        "expose",
+        "docker",
+        "image",
+        "setting",
+    ];
+
+    pub fn id(self, subject: &str) -> String {
+        format!(
+            "{}:{}",
+            Self::NAMES[self as usize],
+            printable::one_line(subject)
+        )
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Hazard {
+    pub kind: Kind,
+    /// The argument of `--accept`. It names the change, so it accepts no other one in a later release.
+    pub id: String,
+    pub service: String,
+    pub text: String,
+    /// The damage does not depend on the application, so `--yes` does not accept it.
+    pub is_certain: bool,
+    /// What the cluster records if the plan goes ahead.
+    pub detached: Option<DataEntry>,
+    /// The alias that would avoid the hazard.
+    pub carry: Option<DataEntry>,
+}
+
+impl Hazard {
+    pub fn new(kind: Kind, subject: &str, service: &str, text: &str) -> Self {
+        Self {
+            kind,
+            id: kind.id(subject),
+            service: service.to_owned(),
+            text: printable::one_line(text).into_owned(),
+            is_certain: false,
+            detached: None,
+            carry: None,
+        }
+    }
+}
+
+/// A checkout that lacks the live commit.
+#[derive(Debug, Clone)]
+pub struct Behind {
+    pub checkout: String,
+    pub live: String,
+}
+
+/// Data that stays on a node while its service moves to another one.
+#[derive(Debug, Clone)]
+pub struct Stranded {
+    pub source: String,
+    pub from: String,
+    pub to: String,
+}

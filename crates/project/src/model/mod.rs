@@ -1,0 +1,31 @@
+//! The values that describe a project, its cluster and a change.
+
+pub mod build;
+pub mod changes;
+pub mod desired;
+pub mod event;
+pub mod existing;
+pub(crate) mod file_keys;
+pub mod file_reference;
+pub(crate) mod forecast;
+pub mod hazard;
+pub mod held;
+pub mod history;
+pub(crate) mod internals;
+pub mod journal;
+pub(crate) mod notes;
+pub mod options;
+pub(crate) mod order;
+pub(crate) mod places;
+pub mod pre_start;
+pub mod program;
+pub mod reference;
+pub mod route;
+pub(crate) mod service_list;
+pub mod settings;
+pub(crate) mod sources;
+pub mod spec;
+pub mod stack;
+pub mod step;
+pub mod survey;
+pub mod variables;

@@ -1,0 +1,48 @@
+//! What a caller asks of an operation.
+
+use shoal_api_types::wire::DataEntry;
+
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    pub images: ImageOptions,
+    pub prunes: bool,
+    pub with_registry_auth: bool,
+    /// The value of `--expires`.
+    pub lifetime: Option<i64>,
+    /// The keys of the services to deploy. Empty for all.
+    pub services: Vec<String>,
+    /// Gives each renamed volume the data of the volume that it replaces.
+    pub carries_data: bool,
+    /// The aliases that this deployment adds.
+    pub carried: Vec<DataEntry>,
+    /// The variables whose values the services may lose.
+    pub unset: Vec<String>,
+    pub rehearsal: Rehearsal,
+    /// The caller would apply a plan without looking at its hazards, as with `--yes`.
+    pub skips_review: bool,
+    /// The plan also lists defaults and internal labels.
+    pub is_verbose: bool,
+    /// No progress is reported.
+    pub quiet: bool,
+    /// The plan shows the addresses of the routed hosts.
+    pub resolves_hosts: bool,
+}
+
+/// The options that apply to all builds.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ImageOptions {
+    pub no_cache: bool,
+    pub pull: bool,
+    pub quiet: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Rehearsal {
+    /// As `x-rehearse` says.
+    #[default]
+    Configured,
+    Always,
+    Never,
+    /// Production stays as it is.
+    Only,
+}

@@ -1,0 +1,28 @@
+//! Restarts, scales, stops or starts a project.
+
+use crate::{
+    error::Result,
+    model::{options::Options, survey::Survey},
+    plan::{adjust::Adjustment, proposal::Proposal},
+    run::{context::Context, hazards},
+};
+
+pub async fn plan(
+    cx: &Context,
+    survey: Survey,
+    adjustment: &Adjustment,
+    options: Options,
+) -> Result<Proposal> {
+    let mut plan = adjustment.plan(&survey)?;
+    let mut proposal = Proposal {
+        action: adjustment.action(),
+        remarks: std::mem::take(&mut plan.notes),
+        survey,
+        plan,
+        options,
+        ..Proposal::default()
+    };
+
+    proposal.hazards = hazards::of(cx, &proposal.survey.stack(), proposal.view()).await?;
+    Ok(proposal)
+}

@@ -1,0 +1,122 @@
+//! The cluster's side of a migration. A rename ends in the same way.
+
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use serde_json::Value;
+use shoal_api_types::wire::{DeploymentDetails, LeaseRelease, LeaseSpec};
+use shoal_types::object::project::Action;
+
+use crate::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        held,
+        history::History,
+        options::Options,
+        spec,
+        stack::Stack,
+        step::{Plan, Step, Until},
+    },
+    plan::steps,
+    run::{
+        context::Context,
+        lease::Lease,
+        prepare,
+        rollout::Rollout,
+        submit::Submitter,
+        survey::{self, FullSurvey},
+    },
+};
+
+/// Converts a Compose file without builds, variables or relative paths. It changes nothing.
+pub async fn prepare(cx: &Context, name: &str, file: &Value) -> Result<Desired> {
+    let loaded = shoal_compose::generated(name, file);
+    let mut survey = FullSurvey::read(cx, name, false).boxed_local().await;
+    if let Ok(survey) = &mut survey {
+        survey.project.variables = None;
+    }
+    let prepared = prepare::run(cx, &Options::default(), loaded, survey, Stack(name))
+        .boxed_local()
+        .await?;
+
+    let mut desired = prepared.desired;
+    steps::initializers_first(&mut desired.services);
+    Ok(desired)
+}
+
+/// Returns the terms of a lease for `action`, whose success the history lists with `cause`.
+pub fn lease_spec(name: &str, action: Action, cause: &str) -> LeaseSpec {
+    LeaseSpec {
+        name: name.to_owned(),
+        action,
+        details: Some(DeploymentDetails {
+            cause: cause.to_owned(),
+            ..DeploymentDetails::default()
+        }),
+        ..LeaseSpec::default()
+    }
+}
+
+/// Performs `plan` in the stack of `lease`. A failure undoes nothing.
+pub fn execute<'a>(
+    lease: &'a Lease,
+    plan: &'a Plan,
+    with_registry_auth: bool,
+) -> LocalBoxFuture<'a, Result> {
+    Box::pin(async move {
+        let options = Options {
+            with_registry_auth,
+            ..Options::default()
+        };
+        let (submitter, stack) = (Submitter::new(&lease.cx, &options), Stack(&lease.spec.name));
+        plan.execute(&mut Rollout::watched(submitter, &stack, false))
+            .await
+    })
+}
+
+/// Waits for the stack's services, and records them as a deployment.
+pub async fn finish(lease: &Lease) -> Result {
+    let (cx, stack) = (&lease.cx, Stack(&lease.spec.name));
+    let services = survey::snapshot(cx, &stack).await?.services;
+    let mut plan = Plan::default();
+    for service in &services {
+        plan.steps.insert(0, Step::Keep(Box::new(service.clone())));
+        plan.steps
+            .push(Step::Await(service.spec.name.clone(), Until::Ready));
+    }
+    execute(lease, &plan, false).await?;
+
+    // The cluster may have rolled a failed service back to its held spec.
+    let now = survey::snapshot(cx, &stack).await?.services;
+    if let Some(service) = now.iter().find(|own| held::is_held(&own.spec)) {
+        return Err(CliError::message(format!(
+            "{0} has not started: see shoal service ps {0}",
+            service.spec.name
+        )));
+    }
+
+    let lasting = services
+        .iter()
+        .filter(|service| !spec::runs_once(&service.spec));
+    let names: Vec<String> = lasting.map(|service| service.spec.name.clone()).collect();
+    let fallback = deployment_lease(lease).await?;
+    fallback
+        .as_ref()
+        .unwrap_or(lease)
+        .commit(&names, LeaseRelease::default())
+        .await
+        .map(drop)
+}
+
+/// Acquires the lease of a deployment, if the leader is too old to have granted `lease`.
+pub(super) async fn deployment_lease(lease: &Lease) -> Result<Option<Lease>> {
+    if lease.is_held() {
+        return Ok(None);
+    }
+
+    let history = History::read(&lease.cx, &Stack(&lease.spec.name)).await?;
+    let spec = LeaseSpec {
+        action: Action::Deploy,
+        ..lease.spec.clone()
+    };
+    Lease::acquire(&lease.cx, &history, spec).await.map(Some)
+}

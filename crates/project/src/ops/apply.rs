@@ -1,0 +1,141 @@
+//! Applies a proposal, whichever operation has planned it.
+
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use shoal_api_types::wire::LeaseSpec;
+use shoal_types::{object::project::Action, unattended::Outcome};
+
+use crate::{
+    error::{CliError, Result},
+    model::{journal::Origin, options::Rehearsal, step::Step, survey::check_unchanged},
+    plan::{proposal::Proposal, safety::Safety},
+    run::{
+        context::Context, execute::Effects, lease::with_leases, rehearsal, rollout::Rollout,
+        submit::Submitter, survey::snapshot, transaction::Transaction,
+    },
+    translate::renames,
+};
+
+impl Proposal {
+    /// Fails without a change unless `consent` covers the hazards.
+    pub async fn apply(&self, cx: &Context, consent: &Safety) -> Result {
+        self.apply_with(cx, consent, async {}.boxed_local()).await
+    }
+
+    /// Like [`Self::apply`]. If a deployment succeeds, `next` runs while it is being recorded.
+    pub fn apply_with<'a>(
+        &'a self,
+        cx: &'a Context,
+        consent: &'a Safety,
+        next: LocalBoxFuture<'a, ()>,
+    ) -> LocalBoxFuture<'a, Result> {
+        Box::pin(async move {
+            self.survey.check(self.action)?;
+            consent.check(&self.hazards)?;
+
+            let cx = &cx.for_stack(&self.survey.name);
+            if self.action.is_deployment() {
+                self.deploy(cx, consent, next).await
+            } else {
+                self.adjust(cx).await
+            }
+        })
+    }
+
+    async fn deploy(&self, cx: &Context, consent: &Safety, next: LocalBoxFuture<'_, ()>) -> Result {
+        let (survey, storage) = (&self.survey, &self.survey.history.storage);
+        let data = [
+            consent.entries(&self.hazards, storage),
+            renames::handovers(&self.plan, storage),
+            self.options.carried.clone(),
+        ];
+        let transaction = Transaction {
+            submitter: Submitter::new(cx, &self.options),
+            stack: &survey.stack(),
+            plan: &self.plan,
+            planned: &survey.existing.services,
+            history: &survey.history,
+            restored: self.restored.as_ref(),
+            names: self.names.clone(),
+            origin: Origin {
+                data: data.concat(),
+                ..self.origin.clone()
+            },
+            quiet: self.options.quiet,
+        };
+
+        if let Some(settings) = &self.rehearsal {
+            // The leader lets only one of its deployments rehearse at a time.
+            if cx.caller.job().is_some_and(|job| !job.may_rehearse) {
+                return Err(CliError::message("the rehearsal must wait for its turn")
+                    .with_outcome(Outcome::MustRehearse));
+            }
+            rehearsal::run(&transaction, settings).boxed_local().await?;
+        }
+        if self.options.rehearsal == Rehearsal::Only {
+            return cx.line(format!(
+                "The rehearsal passed. {} was not changed.",
+                survey.name
+            ));
+        }
+        transaction.run(next).boxed_local().await
+    }
+
+    /// Nothing is recorded or undone.
+    async fn adjust(&self, cx: &Context) -> Result {
+        let (survey, stack) = (&self.survey, &self.survey.stack());
+        let spec = LeaseSpec {
+            name: survey.name.clone(),
+            action: self.action,
+            ..LeaseSpec::default()
+        };
+        let advice = "Updates that have started continue. Run the same command again to finish.";
+
+        with_leases(cx, vec![(&survey.history, spec)], advice, async |leases| {
+            let cx = &leases[0].cx;
+            check_unchanged(
+                &survey.existing.services,
+                &snapshot(cx, stack).await?.services,
+            )?;
+
+            let mut tracker = Tracker {
+                rollout: Rollout::watched(
+                    Submitter::new(cx, &self.options),
+                    stack,
+                    self.options.quiet,
+                ),
+                begun: 0,
+            };
+            let result = self.plan.execute(&mut tracker).await;
+            result.map_err(|error| error.wrap("", self.left_after(tracker.begun)))
+        })
+        .await
+    }
+
+    /// Names the services that a failure in step number `begun` has left unchanged.
+    fn left_after(&self, begun: usize) -> String {
+        let rest = self.plan.steps[begun..].iter().filter_map(Step::write);
+        let rest: Vec<_> = rest
+            .map(|new| self.survey.stack().short_name(&new.spec.name))
+            .collect();
+        let verb = if self.action == Action::Restart {
+            "restarted"
+        } else {
+            "changed"
+        };
+        let rest = (!rest.is_empty()).then(|| format!("\nNot {verb}: {}", rest.join(", ")));
+        rest.unwrap_or_default() + "\nSee what is running with: shoal project ps"
+    }
+}
+
+/// Counts the steps that have begun.
+struct Tracker<'a> {
+    rollout: Rollout<'a>,
+    begun: usize,
+}
+
+impl Effects for Tracker<'_> {
+    async fn perform(&mut self, step: &Step) -> Result<bool> {
+        self.begun += 1;
+        self.rollout.perform(step).await
+    }
+}

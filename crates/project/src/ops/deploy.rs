@@ -1,0 +1,258 @@
+//! Plans a deployment from the project's files.
+
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use shoal_api_types::wire::DataEntry;
+use shoal_compose::{Loaded, Sources, load_with_notices};
+use shoal_types::object::project::Action;
+
+use crate::{
+    error::{CliError, Result},
+    model::{
+        build::CONNECTIONS,
+        journal::Origin,
+        options::Options,
+        stack::{Stack, check_new_name},
+    },
+    plan::{
+        decide::{Decided, Decision, Prepared, Source, decide},
+        proposal::Proposal,
+        recipe,
+        safety::Safety,
+    },
+    run::{
+        completed, context::Context, expiry, git, hazards, pin, prepare, rehearsal,
+        submit::Submitter, survey::FullSurvey,
+    },
+    translate::{builds, variables},
+};
+
+/// The project and the state of its cluster. The errors of the cluster are reported later, so that
+/// errors in the files are found even without one.
+pub(super) struct Start {
+    pub(super) loaded: Loaded,
+    pub(super) survey: Result<FullSurvey>,
+    /// The plan's line about the stack's expiry.
+    expiry: Result<Option<String>>,
+}
+
+impl Start {
+    pub(super) async fn read(
+        cx: &Context,
+        sources: &Sources,
+        given: Option<&str>,
+        expires: Option<i64>,
+    ) -> Result<Self> {
+        let notify = &|text| cx.note(text);
+        let is_preview = expires > Some(0) || sources.is_preview();
+        let read = async |name: &str| {
+            let cx = &cx.for_stack(name);
+            tokio::join!(
+                FullSurvey::read(cx, name, is_preview).boxed_local(),
+                expiry::plan(cx, name, expires)
+            )
+        };
+
+        let (name, first) = if let Some(name) = given {
+            (name.to_owned(), None)
+        } else {
+            let first = load_with_notices(sources, None, notify)?;
+            (first.name.clone(), Some(first))
+        };
+        if first.as_ref().is_none_or(builds::has_builds) {
+            cx.open_connections(CONNECTIONS);
+        }
+        let (mut survey, mut expiry) = read(&name).await;
+
+        let project = survey.as_ref().map(|survey| &survey.project);
+        let (stored, deployed) = project
+            .map(|own| (own.stored().to_vec(), &own.existing.services[..]))
+            .unwrap_or_default();
+        let loaded = variables::load(sources, given, first, stored, deployed, notify)?;
+        // The name in the files may depend on a stored variable.
+        if loaded.name != name {
+            (survey, expiry) = read(&loaded.name).await;
+        }
+
+        Ok(Self {
+            loaded,
+            survey,
+            expiry,
+        })
+    }
+}
+
+/// Builds the images and plans the deployment. `name` overrides the name in the files. `consent`
+/// has the hazards that are accepted in advance, whose data is not carried over.
+pub fn plan<'a>(
+    cx: &'a Context,
+    sources: &'a Sources,
+    name: Option<&'a str>,
+    mut options: Options,
+    consent: &'a Safety,
+) -> LocalBoxFuture<'a, Result<Proposal>> {
+    Box::pin(async move {
+        loop {
+            if !options.carried.is_empty() {
+                if sources.has_pipe() {
+                    return Err(CliError::message(
+                        "carrying data over reads the files again, so it cannot use a pipe: save the input to a file",
+                    ));
+                }
+                options.images.no_cache = false;
+            }
+
+            let start = Start::read(cx, sources, name, options.lifetime)
+                .boxed_local()
+                .await?;
+            let cx = &cx.for_stack(&start.loaded.name);
+            let prepared = from_files(cx, &options, start).boxed_local().await?;
+            match propose(cx, prepared, &options, consent)
+                .boxed_local()
+                .await?
+            {
+                Ok(proposal) => return Ok(proposal),
+                Err(aliases) => options.carried.extend(aliases),
+            }
+        }
+    })
+}
+
+async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Prepared> {
+    let Start {
+        loaded,
+        survey,
+        expiry,
+    } = start;
+    let name = loaded.name.clone();
+    check_new_name(&name)?;
+    let expiry = expiry?;
+    // The decision checks this too, but only after the builds.
+    if let Ok(survey) = &survey {
+        survey.project.check(Action::Deploy)?;
+    }
+
+    let updates = loaded.project.updates.options().cloned();
+    let mut source = Source {
+        // The user may continue to work during the build.
+        commit: git::commit(&loaded.directory, cx.caller.job()).await,
+        directory: loaded.directory.clone(),
+        stored: loaded.stored().to_vec(),
+        ignored_override: loaded.report.ignored_override.clone(),
+        scope: loaded.project.restore_points,
+        expiry,
+        ..Source::default()
+    };
+    let prepared = prepare::run(cx, options, loaded, survey, Stack(&name))
+        .boxed_local()
+        .await;
+    let prepared = prepared.inspect_err(|_| cx.notes(&source.ignored_override))?;
+
+    let earlier = prepared.survey.history.recipe.as_ref();
+    source.recipe = recipe::of(
+        &prepared.desired,
+        updates,
+        source.scope,
+        earlier,
+        !options.services.is_empty(),
+    );
+    Ok(Prepared { source, ..prepared })
+}
+
+/// Pins the images, and reads the facts that [`decide`] asks for. The inner error has the aliases
+/// with which the files must be translated again.
+pub(super) async fn propose(
+    cx: &Context,
+    mut prepared: Prepared,
+    options: &Options,
+    consent: &Safety,
+) -> Result<Result<Proposal, Vec<DataEntry>>> {
+    let existing = &prepared.survey.existing;
+    let pins = async {
+        if prepared.source.is_live {
+            return Ok(Vec::new());
+        }
+        Submitter::new(cx, options)
+            .pin_all(&mut prepared.desired, existing)
+            .await
+    };
+    let (pins, completed) = tokio::try_join!(pins, completed::find(cx, existing))?;
+    prepared.survey.existing.completed = completed;
+    // The user knows that a built image is in no registry.
+    cx.notes(
+        pins.iter()
+            .filter(|(_, is_pinned)| !is_pinned)
+            .map(|(note, _)| note),
+    );
+
+    loop {
+        match decide(&prepared, options, consent)? {
+            Decision::Ready(decided) => {
+                return complete(cx, prepared, *decided, options)
+                    .boxed_local()
+                    .await
+                    .map(Ok);
+            }
+            Decision::Carry(aliases) => return Ok(Err(aliases)),
+            Decision::Unpinned(image) => return Err(pin::explain_unpinned(cx, &image).await),
+            Decision::LookUp(lookup) => {
+                hazards::answer(cx, &prepared.survey.stack(), lookup, &mut prepared.findings)
+                    .await?;
+            }
+            Decision::Compare(commits) => {
+                let ([checkout, live], source) = (&*commits, &prepared.source);
+                prepared.behind =
+                    git::behind(&source.directory, checkout, live, source.expiry.is_some()).await;
+                prepared.is_compared = true;
+            }
+        }
+    }
+}
+
+/// Adds the lines that need requests.
+async fn complete(
+    cx: &Context,
+    prepared: Prepared,
+    decided: Decided,
+    options: &Options,
+) -> Result<Proposal> {
+    let Prepared {
+        survey,
+        source,
+        mut notes,
+        ..
+    } = prepared;
+    let mut plan = decided.plan;
+    cx.notes(&decided.notes);
+
+    let rehearsal = rehearsal::prepare(
+        decided.rehearsal,
+        &mut plan,
+        Submitter::new(cx, options),
+        notes.cluster,
+    )
+    .await?;
+    if decided.has_changes {
+        notes.carried.retain(|line| !plan.data.contains(line));
+        let lines = notes
+            .lines(cx, options, &plan, &decided.desired, &survey.existing)
+            .await;
+        plan.notes.extend(lines);
+    }
+
+    Ok(Proposal {
+        survey,
+        plan,
+        hazards: decided.hazards,
+        names: decided.names,
+        rehearsal,
+        origin: Origin {
+            commit: source.commit,
+            cause: source.cause,
+            recipe: Some(source.recipe),
+            lifetime: options.lifetime.unwrap_or(0),
+            ..Origin::default()
+        },
+        options: options.clone(),
+        ..Proposal::default()
+    })
+}

@@ -1,0 +1,13 @@
+//! The operations that callers plan, show and apply.
+
+pub mod adjust;
+pub mod adopt;
+mod apply;
+pub mod deploy;
+pub mod images;
+pub mod preview;
+pub mod rename;
+pub mod restore;
+pub mod rollback;
+pub mod undeployed;
+pub mod variables;

@@ -1,0 +1,186 @@
+//! Returns a stack to a restore point, for `project restore` and `deploy --rollback --with-data`.
+//!
+//! The leader performs the restore, so it continues if the command is interrupted.
+
+use std::time::Duration;
+
+use shoal_api_types::wire::{
+    ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus, ServiceSpec,
+};
+use shoal_types::object::project::Action;
+
+use crate::{
+    error::{CliError, Result},
+    model::{
+        event::{Channel, Fraction, ProgressLines},
+        hazard::{Hazard, Kind},
+        step::{Plan, Step, Submission},
+        survey::Survey,
+    },
+    plan::{hazards::view::View, safety::Safety},
+    run::{context::Context, hazards, ready, wait::Wait},
+};
+
+/// The seconds that the restored services get to start.
+pub const DEFAULT_TIMEOUT: u32 = 300;
+
+pub struct Restore {
+    /// It has an ID if the restore is already running.
+    pub plan: ProjectRestorePlan,
+    pub hazards: Vec<Hazard>,
+    name: String,
+    request: ProjectRestoreRequest,
+}
+
+pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) -> Result<Restore> {
+    let survey = Box::pin(Survey::read(cx, name, false)).await?;
+    // A newer leader checks this itself, and lets a repeated request watch a running restore.
+    if survey.history.activity.is_none() {
+        survey.check(Action::Restore)?;
+    }
+
+    request.user = cx.caller.user();
+    let plan = cx
+        .restore_project(name, &request, true)
+        .await
+        .map_err(explained)?;
+    let change = equivalent_plan(&survey, &plan.specs);
+    let mut hazards = hazards::of(cx, &survey.stack(), View::of(&survey, &change)).await?;
+    // The data returns together with the mounts, images and secrets that belong to it.
+    hazards.retain(|hazard| match hazard.kind {
+        Kind::Writers | Kind::Expose => true,
+        Kind::Upgrade | Kind::Downgrade => !plan.point.is_complete,
+        _ => false,
+    });
+
+    Ok(Restore {
+        plan,
+        hazards,
+        name: name.to_owned(),
+        request,
+    })
+}
+
+/// Returns the steps that would install `specs`. An older leader reports none.
+fn equivalent_plan(survey: &Survey, specs: &[ServiceSpec]) -> Plan {
+    let mut plan = Plan::default();
+    let removed = survey
+        .existing
+        .services
+        .iter()
+        .filter(|old| !specs.is_empty() && specs.iter().all(|new| new.name != old.spec.name));
+    plan.remove(removed.collect(), false);
+
+    let submissions = specs
+        .iter()
+        .map(|new| Submission::new(survey.existing.service(&new.name), new.clone()));
+    plan.steps
+        .extend(submissions.map(Box::new).map(Step::Submit));
+    plan
+}
+
+/// Fails unless the data is in place, and the services run within `timeout`.
+pub async fn apply(
+    cx: &Context,
+    restore: Restore,
+    consent: &Safety,
+    timeout: Duration,
+    quiet: bool,
+) -> Result {
+    let (name, mut plan) = (&restore.name, restore.plan);
+    if plan.id.is_empty() {
+        consent.check(&restore.hazards)?;
+        // A newer point may have appeared while the user was reading.
+        let confirmed = ProjectRestoreRequest {
+            point: plan.point.id,
+            partial: restore.request.partial,
+            user: restore.request.user,
+            ..ProjectRestoreRequest::default()
+        };
+        plan = cx.restore_project(name, &confirmed, false).await?;
+    }
+
+    let mut board = cx.board(Channel::Notes, quiet);
+    let status = wait(cx, name, &plan.id, &mut *board).await?;
+    check(name, &status)?;
+    if !status.undo.is_empty() && status.undo != status.point {
+        cx.line(format!(
+            "The replaced state is kept for 30 days as point {}. To return to it: shoal project -p {name} restore --undo",
+            status.undo
+        ))?;
+    }
+
+    let problems = ready::until_running(cx, &plan.services, false, timeout, &mut *board).await?;
+    if !problems.is_empty() {
+        return Err(CliError::message(format!(
+            "{name} was restored, but it is not ready:\n  {}",
+            problems.join("\n  ")
+        )));
+    }
+    Ok(())
+}
+
+/// Explains the error of a manager that lacks the routes.
+pub fn explained(error: shoal_api_types::client::ClientError) -> CliError {
+    if error.is_not_found() {
+        return CliError::message(
+            "restore points need release 0.5.0 on every node: upgrade them, or use shoal volume restore",
+        );
+    }
+    error.into()
+}
+
+/// Returns the status of the restore `id` when it has ended.
+async fn wait(
+    cx: &Context,
+    name: &str,
+    id: &str,
+    board: &mut dyn ProgressLines,
+) -> Result<ProjectRestoreStatus> {
+    Wait::unlimited(cx).until(async |_| {
+        let status = cx.project_restore_status(name).await?;
+        if status.id != id {
+            return Err(CliError::message(format!(
+                "the result is unknown, because another restore of {name} has started"
+            )));
+        }
+        if status.phase.is_empty() {
+            board.remove(name);
+            board.clear();
+            return Ok(Some(status));
+        }
+
+        let fraction = (status.bytes < status.total_bytes).then_some(Fraction {
+            current: status.bytes,
+            total: status.total_bytes,
+            counts: true,
+        });
+        let text = match status.down_nodes.first() {
+            Some(node) => format!(
+                "waiting for {node}, which is down. If it is lost: shoal node rm --force {node}"
+            ),
+            None => status.phase,
+        };
+        board.show(name, &text, fraction)?;
+        Ok(None)
+    }).await.map_err(|error| error.wrap("", "\nThe cluster continues the restore. Check its result with: shoal project restore --list"))
+}
+
+/// Fails if the restore has failed, and says in which state it has left the project.
+pub fn check(name: &str, status: &ProjectRestoreStatus) -> Result {
+    let ProjectRestoreStatus { error, point, .. } = status;
+    if error.is_empty() {
+        return Ok(());
+    }
+
+    let result = if status.is_stopped {
+        format!(
+            "{name} is partly restored, so it stays stopped. Remove the cause, and run shoal project -p {name} restore with --point {point} to finish, or with --undo to go back"
+        )
+    } else {
+        format!("{name} keeps its data and services")
+    };
+    Err(CliError::message(format!(
+        "the restore of point {point} has failed: {error}\n{result}"
+    )))
+}

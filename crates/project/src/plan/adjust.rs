@@ -1,0 +1,269 @@
+//! Plans the operations that change what runs without a deployment.
+
+use shoal_api_types::wire::Service;
+use shoal_types::object::project::Action;
+
+use super::recipe;
+use crate::{
+    error::{CliError, Result},
+    model::{
+        held::{self, Cause},
+        pre_start,
+        spec::{has_stopped, holds_data, idle_reason, mounts},
+        step::{Plan, Step, Submission, Until},
+        survey::Survey,
+    },
+    translate::one_shot::{may_be_migration, serves},
+};
+
+/// Services have their full names.
+#[derive(Debug, Clone)]
+pub enum Adjustment {
+    /// Replaces the tasks of these services, or of all.
+    Restart(Vec<String>),
+    Scale(Vec<(String, u64)>),
+    Stop,
+    Start,
+}
+
+impl Adjustment {
+    pub fn action(&self) -> Action {
+        match self {
+            Self::Restart(_) => Action::Restart,
+            Self::Scale(_) => Action::Scale,
+            Self::Stop => Action::Stop,
+            Self::Start => Action::Start,
+        }
+    }
+
+    pub fn plan(&self, survey: &Survey) -> Result<Plan> {
+        survey.check(self.action())?;
+        match self {
+            Self::Restart(names) => restart(survey, names),
+            Self::Scale(counts) => scale(survey, counts),
+            Self::Stop => stop(survey),
+            Self::Start => Ok(start(survey)),
+        }
+    }
+}
+
+/// Returns the project's services, dependencies first.
+fn in_order(survey: &Survey) -> Vec<&Service> {
+    let mut services: Vec<_> = survey.existing.services.iter().collect();
+    services.sort_by_key(|own| (survey.history.position(&own.spec.name), &own.spec.name));
+    services
+}
+
+fn dependencies(survey: &Survey, service: &Service) -> Vec<String> {
+    let recipe = survey.history.recipe.as_ref();
+    let entry = recipe.and_then(|recipe| recipe.services.get(&service.spec.name));
+    let all = entry.into_iter().flat_map(recipe::dependencies);
+    all.map(|dependency| dependency.service).collect()
+}
+
+fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
+    let (mut plan, is_named) = (Plan::default(), !names.is_empty());
+    for old in in_order(survey) {
+        let (name, short) = (&old.spec.name, survey.stack().short_name(&old.spec.name));
+        match restart_obstacle(old, is_named) {
+            _ if is_named && !names.contains(name) => {}
+            Some(why) if is_named => {
+                return Err(CliError::message(format!(
+                    "cannot restart {short}, which is {why}"
+                )));
+            }
+            Some(why) => plan.notes.push(format!("Skipping {short}, which is {why}")),
+            None => {
+                let mut spec = old.spec.clone();
+                pre_start::restart(&mut spec);
+                let new = Box::new(Submission::new(Some(old), spec));
+                plan.steps.extend([
+                    Step::Edit(new, format!("Restarting {short}")),
+                    Step::Await(name.clone(), Until::Ready),
+                ]);
+            }
+        }
+    }
+
+    if plan.steps.is_empty() {
+        plan.notes
+            .push("the project has no service to restart".to_owned());
+        return Err(CliError::message(plan.notes.join("\n")));
+    }
+    Ok(plan)
+}
+
+/// Returns why a service is not restarted. A possible migration runs again only if it is named.
+fn restart_obstacle(service: &Service, is_named: bool) -> Option<&'static str> {
+    let spec = &service.spec;
+    let policy = spec.task_template.restart_policy.as_ref();
+    let may_end = has_stopped(service) || policy.is_some_and(|policy| policy.condition == "none");
+
+    if spec.mode.is_job() {
+        Some("a job")
+    } else if service.asleep || service.replicas() == Some(0) {
+        Some(idle_reason(service))
+    } else if may_end && !serves(spec) && !is_named {
+        Some("possibly a one-time command; name it to restart it")
+    } else {
+        None
+    }
+}
+
+fn scale(survey: &Survey, counts: &[(String, u64)]) -> Result<Plan> {
+    let (mut plan, mut waits) = (Plan::default(), Vec::new());
+    for (name, count) in counts {
+        let short = survey.stack().short_name(name);
+        let refusal = |why: &str| CliError::message(format!("cannot scale {short}: {why}"));
+        let old = survey
+            .existing
+            .service(name)
+            .ok_or_else(|| refusal("it is not deployed"))?;
+        let is_repeated = plan.steps.iter().any(|step| step.service() == Some(name));
+        if let Some(why) =
+            scale_obstacle(old, *count).or_else(|| is_repeated.then_some("it is named twice"))
+        {
+            return Err(refusal(why));
+        }
+
+        let (mut spec, before) = (old.spec.clone(), old.spec.mode.replicas().unwrap_or(1));
+        spec.mode.replicated.get_or_insert_default().replicas = Some(*count);
+        // An application may share its volume, so this is a hazard only for a database.
+        let shared = mounts(&spec).iter().find(|own| {
+            own.kind == "volume" && holds_data(own) && !own.read_only && !own.source.contains("{{")
+        });
+        if let Some(mount) = shared.filter(|_| before == 1 && *count > 1) {
+            plan.notes.push(format!(
+                "WARNING: all replicas of {short} write to {}, which most databases do not support",
+                mount.source
+            ));
+        }
+
+        let new = Box::new(Submission::new(Some(old), spec));
+        plan.steps.push(Step::Edit(
+            new,
+            format!("Scaling {short} from {before} to {count}"),
+        ));
+        // The user may work on the data of the removed replicas next.
+        waits.extend([
+            Step::Await(name.clone(), Until::Ready),
+            Step::AwaitSurplus {
+                id: old.id.clone(),
+                keeps_tasks: *count > 0,
+            },
+        ]);
+    }
+
+    plan.steps.extend(waits);
+    Ok(plan)
+}
+
+fn scale_obstacle(service: &Service, count: u64) -> Option<&'static str> {
+    let mode = &service.spec.mode;
+    if mode.is_job() {
+        Some("it is a job, and would run again")
+    } else if mode.global.is_some() {
+        Some("it is global, so it has one task on each node")
+    } else if service.autoscale.is_some() && count > 0 && mode.replicas() != Some(0) {
+        Some("autoscaling sets its replicas. Change its label shoal.autoscale, and deploy")
+    } else {
+        None
+    }
+}
+
+/// Stops each service after those that depend on it. Commands that have ended stay as they are,
+/// because the start would run them again.
+fn stop(survey: &Survey) -> Result<Plan> {
+    if survey.history.activity.is_none() {
+        return Err(CliError::message(
+            "project stop needs release 0.6.0 on the managers: upgrade them, or use shoal project scale SERVICE=0",
+        ));
+    }
+
+    let now = survey.snapshot();
+    let wait = |service: &Service| Step::AwaitSurplus {
+        id: service.id.clone(),
+        keeps_tasks: false,
+    };
+
+    let (mut plan, mut stopping) = (Plan::default(), Vec::<&Service>::new());
+    for old in in_order(survey).into_iter().rev() {
+        let name = &old.spec.name;
+        let is_running = now
+            .tasks
+            .iter()
+            .any(|task| task.service_id == old.id && !task.status.state.is_terminal());
+        if old.spec.runs_when_updated() && is_running {
+            return Err(CliError::message(format!(
+                "the job {name} is running: wait for it, or end it with shoal service rm {name}"
+            )));
+        }
+        let has_ended = !is_running
+            && has_stopped(old)
+            && (may_be_migration(&old.spec) || now.has_completed(&old.spec));
+        if old.spec.runs_when_updated() || has_ended {
+            continue;
+        }
+
+        let clients = stopping.extract_if(.., |other| dependencies(survey, other).contains(name));
+        plan.steps.extend(clients.map(wait));
+        // `service scale` may have started a service that still has the label.
+        let stored = survey.all_services.iter().find(|own| own.id == old.id);
+        if !survey.existing.stopped.contains(name)
+            || stored.is_some_and(|own| own.spec.mode.replicas() > Some(0))
+        {
+            plan.steps
+                .push(Step::hold(Some(old), held::hold(&old.spec, Cause::Stop)));
+        }
+        stopping.push(old);
+    }
+
+    if stopping.is_empty() {
+        return Err(CliError::message("the project has no service to stop"));
+    }
+    plan.steps.extend(stopping.into_iter().map(wait));
+    Ok(plan)
+}
+
+/// Also waits for the services that run already, so that a success means that the project runs.
+fn start(survey: &Survey) -> Plan {
+    let mut plan = Plan::default();
+    resume(&mut plan, survey);
+
+    let mut awaited = in_order(survey);
+    awaited.retain(|own| !(has_stopped(own) && may_be_migration(&own.spec)));
+    for own in awaited
+        .iter()
+        .filter(|own| own.spec.mode.replicas() == Some(0))
+    {
+        let short = survey.stack().short_name(&own.spec.name);
+        plan.notes.push(format!(
+            "{short} is scaled to 0. To run it: shoal project scale {short}=1"
+        ));
+    }
+    plan.steps.push(Step::AwaitRunning(
+        awaited.iter().map(|own| own.id.clone()).collect(),
+    ));
+    plan
+}
+
+/// Begins `plan` with the start of the stopped services that it neither updates nor removes.
+pub fn resume(plan: &mut Plan, survey: &Survey) {
+    let (mut steps, mut started) = (Vec::new(), Vec::new());
+    for old in in_order(survey) {
+        let name = &old.spec.name;
+        let is_planned = |step: &Step| {
+            matches!(step, Step::Submit(_) | Step::Remove(_)) && step.service() == Some(name)
+        };
+        if !survey.existing.stopped.contains(name) || plan.steps.iter().any(is_planned) {
+            continue;
+        }
+
+        let mut needed = dependencies(survey, old);
+        needed.retain(|other| started.contains(&other));
+        steps.extend((!needed.is_empty()).then_some(Step::AwaitDependencies(needed)));
+        steps.push(Step::release(old, old.spec.clone()));
+        started.extend((old.spec.mode.replicas() != Some(0)).then_some(name));
+    }
+    plan.steps.splice(..0, steps);
+}

@@ -1,0 +1,435 @@
+//! Finds the data that a service would no longer see, or that would get a second server.
+
+use std::path::Path;
+
+use shoal_api_types::{
+    client::DataKind,
+    convert::options,
+    wire::{DataEntry, ServiceSpec},
+};
+use shoal_compose::variables::uses::{entry, environment, key_of};
+use shoal_types::{
+    anonymous::prefix_in,
+    project_files::IMAGE_LABEL,
+    variable::{PLACEHOLDER, TARGET, placeholder},
+};
+
+use super::view::View;
+use crate::{
+    model::{
+        hazard::{Hazard, Kind},
+        places::{Place, is_anonymous, target_of},
+        program::{Image, command, has_same_image, image_of},
+        spec::{self, mounts},
+    },
+    translate::carry::is_plain_volume,
+};
+
+/// `new` has the job of `old` afterwards.
+pub(crate) fn detached(
+    view: &View<'_>,
+    old: &ServiceSpec,
+    new: Option<&ServiceSpec>,
+) -> Vec<Hazard> {
+    let mut places = view.storage.places(old);
+    places
+        .retain(|place| view.has_data(old, place) && (place.is_writable || !place.is_host_path()));
+
+    let hazards = places.iter().filter_map(|place| match new {
+        Some(new) if sees(view, old, new, place) => {
+            let cause = hidden(view, old, new, place);
+            // Nodes report the files that a project's service has left in a host path. Unlike an
+            // entry, that report ends when the service returns.
+            let is_reported =
+                cause.is_none() && old.labels.contains_key(options::COMPOSE) && !ignores_home(old);
+            let text = stranded(view, new, place)
+                .or(cause)
+                .filter(|_| place.is_writable)?;
+            Some(Hazard {
+                detached: (!is_reported).then(|| entry_of(view, old, place)),
+                ..Hazard::new(Kind::Detach, &place.source, &new.name, &text)
+            })
+        }
+        _ => lost(view, old, new, place),
+    });
+    hazards.collect()
+}
+
+/// Returns whether `new` has the data of `place` at the same path.
+fn sees(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) -> bool {
+    let places = view.storage.places(new);
+    if place.target.is_empty() {
+        // Any new mount may cover a volume that the image declares.
+        let mut named = mounts(new)
+            .iter()
+            .filter(|mount| !is_anonymous(mount) && !mount.read_only);
+        return places.contains(place)
+            && named.all(|mount| {
+                mounts(old)
+                    .iter()
+                    .any(|other| target_of(other) == target_of(mount))
+            });
+    }
+
+    let covering = places.iter().filter_map(|other| {
+        Some((
+            other,
+            Path::new(&place.target).strip_prefix(&other.target).ok()?,
+        ))
+    });
+    covering
+        .max_by_key(|(other, _)| other.target.len())
+        .is_some_and(|(other, rest)| other.path().join(rest) == place.path())
+}
+
+fn lost(
+    view: &View<'_>,
+    old: &ServiceSpec,
+    new: Option<&ServiceSpec>,
+    place: &Place,
+) -> Option<Hazard> {
+    let own = new.map(|new| view.storage.places(new)).unwrap_or_default();
+    let replacement = own.iter().find(|other| other.target == place.target);
+    let moved = own
+        .iter()
+        .find(|other| other.path() == place.path() && !place.target.is_empty());
+    let all = view.after.iter().flat_map(|spec| {
+        view.storage
+            .places(spec)
+            .into_iter()
+            .map(move |other| (spec, other))
+    });
+    let users: Vec<_> = all
+        .filter(|(_, other)| other.source == place.source)
+        .collect();
+
+    // A service may stop using data that it only reads, or that others go on writing.
+    let is_needed = new.is_some_and(|new| new.name != old.name || view.is_store(old))
+        || replacement.or(moved).is_some();
+    let has_writer = users.iter().any(|(_, other)| {
+        other.is_writable && !other.target.is_empty() && place.path().starts_with(other.path())
+    });
+    let has_foreign_writer = !place.is_host_path()
+        && view.foreign().any(|other| {
+            concurrent_tasks(other) > 0
+                && view
+                    .storage
+                    .written(other)
+                    .iter()
+                    .any(|own| own.path() == place.path())
+        });
+    if (new.is_none() && has_foreign_writer)
+        || (!place.is_writable && !users.is_empty())
+        || (has_writer && !is_needed)
+    {
+        return None;
+    }
+
+    let (name, target) = (&new.unwrap_or(old).name, &place.target);
+    let text = match (new, replacement, moved) {
+        (None, ..) => {
+            format!("{name} is removed, and no service would write to its data in {place}")
+        }
+        (_, _, None) if target.is_empty() => format!(
+            "{name} may no longer see the data in the anonymous volumes of {}",
+            old.name
+        ),
+        (_, Some(other), _) => {
+            let empty = if view.empty_volumes.contains(&other.source)
+                && !new.is_some_and(|new| is_seeded(new, other))
+            {
+                "the empty "
+            } else {
+                ""
+            };
+            format!("{name} would get {empty}{other} at {target}, instead of its data in {place}")
+        }
+        (_, _, Some(other)) => format!(
+            "{name} would find its data in {place} at {}, and no longer at {target}",
+            other.target
+        ),
+        _ => format!("{name} would no longer see its data in {place} at {target}"),
+    };
+    let entry = entry_of(view, old, place);
+
+    let is_left = users
+        .iter()
+        .all(|(spec, other)| view.obsolete.contains(&spec.name) || other.path() != place.path());
+    Some(Hazard {
+        carry: replacement
+            .filter(|other| is_left && can_carry(view, place, other))
+            .map(|other| DataEntry {
+                alias: other.source.clone(),
+                subpath: if other.subpath.is_empty() {
+                    place.subpath.clone()
+                } else {
+                    String::new()
+                },
+                ..entry.clone()
+            }),
+        detached: Some(entry),
+        ..Hazard::new(Kind::Detach, &place.source, name, &text)
+    })
+}
+
+/// Returns whether the volume of `place` is filled with files of the project.
+fn is_seeded(spec: &ServiceSpec, place: &Place) -> bool {
+    let own = mounts(spec)
+        .iter()
+        .filter(|mount| mount.source == place.source);
+    own.flat_map(|mount| &mount.volume_options)
+        .any(|options| options.labels.contains_key(IMAGE_LABEL))
+}
+
+fn entry_of(view: &View<'_>, old: &ServiceSpec, place: &Place) -> DataEntry {
+    let remaining = view.after.iter().flat_map(|spec| {
+        let same = view
+            .storage
+            .places(spec)
+            .into_iter()
+            .filter(|other| other.source == place.source);
+        same.map(|other| format!("{}:{}:{}", spec.name, other.target, other.subpath))
+    });
+    DataEntry {
+        source: place.source.clone(),
+        subpath: place.subpath.clone(),
+        service: old.name.clone(),
+        target: place.target.clone(),
+        image: image_of(old).to_owned(),
+        remaining: remaining.collect(),
+        ..DataEntry::default()
+    }
+}
+
+/// Returns whether the name of the volume `to` can stand for the data of `from`.
+fn can_carry(view: &View<'_>, from: &Place, to: &Place) -> bool {
+    let mut wanted = view
+        .after
+        .iter()
+        .flat_map(mounts)
+        .filter(|mount| mount.source == to.source);
+    let mut current = view.before.iter().flat_map(mounts);
+    let has_driver = current.clone().any(|mount| {
+        mount.source == from.source
+            && mount
+                .volume_options
+                .iter()
+                .any(|options| options.driver_config.is_some())
+    });
+    // Several replicas have several anonymous volumes, which cannot become one.
+    let slots = prefix_in(&from.source).map_or(1, |prefix| view.storage.slots(prefix).count());
+
+    view.empty_volumes.contains(&to.source)
+        && wanted.all(is_plain_volume)
+        && !current.any(|mount| mount.source == to.source)
+        && !from.is_host_path()
+        && !from.is_shipped
+        && !from.source.contains("{{")
+        && !has_driver
+        && slots == 1
+        && (to.subpath.is_empty() || to.subpath == from.subpath)
+}
+
+/// Describes the move of `new` away from the node that has the data of `place`.
+fn stranded(view: &View<'_>, new: &ServiceSpec, place: &Place) -> Option<String> {
+    let mut all = view.stranded.iter();
+    let left = all.find(|left| left.source.trim_end_matches('/') == place.source)?;
+    Some(format!(
+        "{} would move to {}, but its data in {place} stays on {}",
+        new.name, left.to, left.from
+    ))
+}
+
+pub(super) fn ignores_home(spec: &ServiceSpec) -> bool {
+    let policy = spec.labels.get(options::VOLUMES);
+    policy.is_some_and(|policy| policy == "any") || spec.mode.global.is_some()
+}
+
+/// Describes why the program would miss the data of `place`, although its mount stays.
+fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) -> Option<String> {
+    let name = &new.name;
+    if ignores_home(new) && !ignores_home(old) && place.device.is_none() {
+        return Some(format!(
+            "{name} may start on a node that lacks its data in {place}"
+        ));
+    }
+
+    let is_inside =
+        |path: &str| !place.target.is_empty() && Path::new(path).starts_with(&place.target);
+    let is_added = |other: &Place| {
+        mounts(old)
+            .iter()
+            .all(|mount| target_of(mount) != other.target)
+    };
+    let inner = view.storage.written(new).into_iter().find(|other| {
+        is_inside(&other.target)
+            && other.target != place.target
+            && is_added(other)
+            && view.empty_volumes.contains(&other.source)
+    });
+    if let Some(inner) = inner {
+        return Some(format!(
+            "{name} would get the empty {inner} at {}, which hides that part of its data in {place}",
+            inner.target
+        ));
+    }
+
+    if option(new, "--appendonly") == Some("yes") && option(old, "--appendonly") != Some("yes") {
+        return Some(format!(
+            "{name} would ignore and then overwrite its snapshot in {place}, because --appendonly is new. First run CONFIG SET appendonly yes in the running server"
+        ));
+    }
+
+    // Variables such as PGDATA, and options such as --datadir, select the directory that the program opens.
+    let is_only_place = Image::of(old).is_database() && view.storage.written(old).len() == 1;
+    let keys = environment(old)
+        .iter()
+        .chain(environment(new))
+        .map(|entry| key_of(entry));
+    let keys = keys.filter(|key| {
+        ["DATA", "DATADIR", "DATA_DIR", "DATA_PATH"]
+            .iter()
+            .any(|end| key.ends_with(end))
+    });
+    let changed = keys
+        .chain(["--dir", "--datadir", "--data-dir", "--dbpath", "-D"])
+        .find(|key| {
+            let values = [old, new].map(|spec| entry(spec, key).or_else(|| option(spec, key)));
+            if values
+                .iter()
+                .flatten()
+                .any(|value| value.contains(PLACEHOLDER))
+            {
+                // A stored value is unknown here, so any change of it may select another directory.
+                let is_elsewhere = values[0].is_some_and(|from| {
+                    from.starts_with('/') && !is_inside(from) && !from.contains(PLACEHOLDER)
+                });
+                return !is_elsewhere
+                    && identify(view, old, old, values[0]) != identify(view, old, new, values[1]);
+            }
+
+            let [from, to] = values.map(|value| value.unwrap_or(&place.target));
+            (is_only_place || values.iter().flatten().any(|value| is_inside(value)))
+                && is_inside(from)
+                && to.starts_with('/')
+                && Path::new(from) != Path::new(to)
+        })?;
+    Some(format!(
+        "{name} would look for its data in another directory of {place}, because {changed} changes"
+    ))
+}
+
+/// Replaces each placeholder in a setting of `spec` with the stored value if that is known, for
+/// example from the environment of `running`. Otherwise the ID of the value stands for it.
+fn identify(
+    view: &View<'_>,
+    running: &ServiceSpec,
+    spec: &ServiceSpec,
+    setting: Option<&str>,
+) -> Option<String> {
+    let mut text = setting?.to_owned();
+    for file in spec::files(spec, DataKind::Secret) {
+        let Some(name) = file.target().strip_prefix(TARGET) else {
+            continue;
+        };
+        let stored = view
+            .variables
+            .iter()
+            .find(|own| own.secret_name == file.source() && own.id == file.id());
+        let known = stored.and_then(|variable| {
+            let found = variable
+                .occurrences
+                .iter()
+                .find(|own| own.service == running.name)?;
+            entry(running, &found.key)?
+                .get(usize::try_from(found.start).ok()?..usize::try_from(found.end).ok()?)
+        });
+        text = text.replace(&placeholder(name), known.unwrap_or_else(|| file.id()));
+    }
+    Some(text)
+}
+
+/// Returns the value of an option in the service's command, which may be a script.
+fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+    let words = command(spec)
+        .into_iter()
+        .flat_map(|word| word.split([' ', '=']));
+    words.skip_while(|word| *word != name).nth(1)
+}
+
+/// Finds the data of the database `old` that a second copy of its program would open.
+pub(crate) fn writers(view: &View<'_>, old: &ServiceSpec) -> Option<Hazard> {
+    let count = |specs: &[ServiceSpec], place: &Place| -> u64 {
+        let servers = specs.iter().filter(|spec| {
+            let is_peer = |other: &Place| {
+                spec.name == old.name
+                    || other.target == place.target
+                    || (has_same_image(old, spec) && command(old) == command(spec))
+            };
+            let is_lasting = spec.name == old.name || !spec::runs_once(spec);
+            is_lasting
+                && !spec.mode.is_job()
+                && view
+                    .storage
+                    .written(spec)
+                    .iter()
+                    .any(|other| other.path() == place.path() && is_peer(other))
+        });
+        servers.map(concurrent_tasks).fold(0, u64::saturating_add)
+    };
+
+    let mut shared = view
+        .storage
+        .written(old)
+        .into_iter()
+        .filter(|place| !place.is_anonymous && !place.source.contains("{{"));
+    let place = shared.find(|place| {
+        concurrent_tasks(old) <= 1
+            && count(&view.after, place) > count(&view.before, place).max(1)
+            && view.has_data(old, place)
+            && view.is_versioned_store(old)
+    })?;
+    let text = format!(
+        "several servers would write to the data of {} in {place} at once, which corrupts a database",
+        old.name
+    );
+    Some(Hazard::new(Kind::Writers, &place.source, &old.name, &text))
+}
+
+/// Finds the database of another stack that `new` would open too, as after a change of the project's name.
+pub(crate) fn intruder(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
+    let writes = |spec: &ServiceSpec, place: &Place| {
+        view.storage
+            .written(spec)
+            .iter()
+            .any(|other| other.path() == place.path())
+    };
+    view.storage.written(new).iter().find_map(|place| {
+        let mut others = view.all_services.iter().map(|service| &service.spec);
+        let owner = others.find(|other| has_same_image(other, new) && concurrent_tasks(other) > 0 && writes(other, place))?;
+        if view.before.iter().any(|old| writes(old, place)) || !view.is_versioned_store(new) {
+            return None;
+        }
+
+        let text = format!("{} would write to {place} beside {} of another stack, which corrupts a database. Give it its own volume", new.name, owner.name);
+        Some(Hazard::new(Kind::Writers, &place.source, &new.name, &text))
+    })
+}
+
+fn concurrent_tasks(spec: &ServiceSpec) -> u64 {
+    let overlaps = spec
+        .update_config
+        .iter()
+        .any(|update| update.order == "start-first");
+    match spec.mode.replicas().unwrap_or(1) {
+        0 => 0,
+        _ if spec
+            .labels
+            .get(options::WRITERS)
+            .is_some_and(|writers| writers == "one") =>
+        {
+            1
+        }
+        replicas => replicas.saturating_add(overlaps.into()),
+    }
+}

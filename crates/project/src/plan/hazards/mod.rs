@@ -1,0 +1,116 @@
+//! Compares what runs with what would run, and finds the changes that may damage production.
+//!
+//! A hazard may be intended, so it is not an error. [`safety`](crate::plan::safety) decides whether
+//! the plan goes ahead.
+
+pub(crate) mod access;
+pub(crate) mod data;
+pub mod images;
+pub mod secrets;
+mod servers;
+#[cfg(test)]
+mod tests;
+pub mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_types::anonymous::inherited_prefix;
+
+use self::view::View;
+use crate::model::{
+    hazard::{Behind, Hazard, Kind},
+    places::Storage,
+};
+
+/// A fact that only a doubtful plan needs. A routine release makes no request for these.
+#[derive(Debug)]
+pub enum Lookup {
+    /// The volumes that the images of these services declare. The keys are the prefixes of their
+    /// anonymous volumes.
+    DeclaredVolumes(BTreeMap<String, String>),
+    /// A recent report of which volumes have files.
+    RecentVolumes,
+}
+
+/// The answers to the lookups so far.
+#[derive(Debug, Default)]
+pub struct Findings {
+    pub declared: Option<BTreeMap<String, BTreeSet<String>>>,
+    pub recent: Option<Storage>,
+}
+
+/// Returns the hazards of a change, or the fact that they depend on.
+pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Hazard>, Lookup> {
+    let at_worst = |view: &View<'_>| {
+        find(&View {
+            storage: view.storage.filled(),
+            ..view.clone()
+        })
+    };
+    if at_worst(&view).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let Some(declared) = &findings.declared else {
+        let services = view.before.iter().filter_map(|spec| {
+            let prefix = inherited_prefix(&spec.labels)?;
+            view.storage.slots(&prefix).next()?;
+            Some((prefix, spec.name.clone()))
+        });
+        return Err(Lookup::DeclaredVolumes(services.collect()));
+    };
+    view.storage.declared.extend(declared.clone());
+
+    // The plan is harmless only if a volume is empty, so that report must be recent.
+    if at_worst(&view) != find(&view) {
+        let recent = findings.recent.as_ref().ok_or(Lookup::RecentVolumes)?;
+        view.storage.volumes.clone_from(&recent.volumes);
+    }
+    Ok(find(&view))
+}
+
+/// Returns the hazards of a change, those about data first.
+pub fn find(view: &View<'_>) -> Vec<Hazard> {
+    // These come first, so that they replace a guess about the same data.
+    let mut hazards: Vec<_> = view
+        .after
+        .iter()
+        .filter_map(|new| servers::second(view, new))
+        .collect();
+    hazards.extend(access::routes_opened(view));
+    let lineage = view.lineage();
+    for &(old, new) in &lineage {
+        hazards.extend(data::detached(view, old, new));
+        hazards.extend(data::writers(view, old));
+        if let Some(new) = new.filter(|new| *new != old) {
+            hazards.extend(secrets::reverted(view, old, new));
+            hazards.extend(access::service_opened(old, new));
+            hazards.extend(access::labels_activated(old, new));
+        }
+    }
+
+    for new in &view.after {
+        let old = lineage
+            .iter()
+            .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
+        hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
+        hazards.extend(data::intruder(view, new));
+        hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
+    }
+    hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {
+        let text = format!("this checkout ({checkout}) lacks the live commit {live}, so it would revert that release. Pull or merge it first");
+        Hazard::new(Kind::Behind, live, "", &text)
+    }));
+
+    // Services that share a volume or a secret need only one answer.
+    let key = |hazard: &Hazard| {
+        (
+            hazard.kind,
+            hazard.id.clone(),
+            hazard.detached.as_ref().map(|entry| entry.subpath.clone()),
+        )
+    };
+    hazards.sort_by_cached_key(key);
+    hazards.dedup_by_key(|hazard| key(hazard));
+    hazards
+}

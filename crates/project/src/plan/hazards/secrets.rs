@@ -1,0 +1,130 @@
+//! Finds the secrets that would return to a value of an earlier deployment.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::{client::DataKind, wire::ServiceSpec};
+use shoal_compose::variables::{Uses, uses::environment};
+use shoal_types::variable::{PLACEHOLDER, TARGET};
+
+use super::view::View;
+use crate::model::{
+    hazard::{Hazard, Kind},
+    spec,
+};
+
+const SECRET_WORDS: [&str; 9] = [
+    "PASS", "PASSWORD", "PASSWD", "PWD", "PW", "SECRET", "TOKEN", "KEY", "SALT",
+];
+/// The last words of variables whose values look random, but are public.
+const PUBLIC_WORDS: [&str; 12] = [
+    "VERSION", "RELEASE", "COMMIT", "SHA", "TAG", "REVISION", "BUILD", "ID", "HOST", "NAME",
+    "USER", "ENV",
+];
+
+pub(crate) fn reverted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard> {
+    let (current, mut changed) = (values(old), values(new));
+    changed.retain(|name, value| {
+        let is_plain = view
+            .variables
+            .iter()
+            .any(|variable| variable.spec.name == *name && variable.spec.is_plain);
+        !is_plain && !value.is_empty() && current.get(name).is_some_and(|now| now != value)
+    });
+
+    let is_earlier = |name: &String, value: &&str| {
+        let is_own = |spec: &ServiceSpec| {
+            spec.name == old.name || view.before.iter().all(|other| other.name != spec.name)
+        };
+
+        let first_use = |value: &&str| {
+            view.records
+                .iter()
+                .position(|record| {
+                    record.services.iter().any(|spec| {
+                        is_own(spec) && values(spec).values().any(|other| other == value)
+                    })
+                })
+                .unwrap_or(usize::MAX)
+        };
+
+        // An earlier deployment may have had the new value as text, from an env file.
+        let given = view
+            .changes
+            .iter()
+            .find(|change| change.spec.name == *name)
+            .and_then(|change| change.value.as_ref());
+        let content = given
+            .map(|value| value.0.as_str())
+            .filter(|text| !text.is_empty())
+            .unwrap_or(value);
+
+        view.reverted.iter().any(|secret| secret == value)
+            || view.variables.iter().any(|variable| {
+                variable.is_reverted && (variable.id == *value || variable.secret_name == *value)
+            })
+            || first_use(&content) < first_use(&current[name])
+    };
+    let names = changed
+        .iter()
+        .filter(|(name, value)| is_earlier(name, value));
+    names
+        .map(|(name, _)| {
+            let text = format!(
+                "{name} of {} would return to an earlier value, which may have been revoked",
+                new.name
+            );
+            Hazard::new(Kind::Secret, name, &new.name, &text)
+        })
+        .collect()
+}
+
+/// Returns the service's secrets by name. The value of a stored one is its ID, or its name in the
+/// cluster if the plan has yet to store it.
+fn values(spec: &ServiceSpec) -> BTreeMap<String, &str> {
+    let (uses, mut values) = (Uses::of(spec), BTreeMap::new());
+    for (key, value) in environment(spec)
+        .iter()
+        .filter_map(|entry| entry.split_once('='))
+    {
+        let is_outside_file = uses.computed.contains_key(key)
+            || uses.listed.contains_key(key)
+            || uses.passed.contains(key);
+        let secret =
+            secret_in(key, value, is_outside_file).filter(|secret| !secret.contains(PLACEHOLDER));
+        values.insert(key.to_owned(), secret.unwrap_or_default());
+    }
+
+    for file in spec::files(spec, DataKind::Secret) {
+        let target = file.target();
+        let name = uses
+            .files
+            .get(target)
+            .map_or_else(|| target.trim_start_matches(TARGET), String::as_str);
+        values.insert(
+            name.to_owned(),
+            if file.id().is_empty() {
+                file.source()
+            } else {
+                file.id()
+            },
+        );
+    }
+    values
+}
+
+/// Returns the part of a variable's value that may be a secret.
+pub(crate) fn secret_in<'a>(key: &str, value: &'a str, is_outside_file: bool) -> Option<&'a str> {
+    if let Some((_, rest)) = value.split_once("://") {
+        return Some(rest.rsplit_once('@')?.0.split_once(':')?.1);
+    }
+
+    let key = key.to_uppercase();
+    let is_named = SECRET_WORDS.iter().any(|word| key.ends_with(word)) || key.contains("SECRET");
+    let is_opaque = value.len() >= 12
+        && !value.contains([' ', ',', '.'])
+        && !PUBLIC_WORDS.iter().any(|word| key.ends_with(word));
+    let is_setting =
+        key.ends_with("_FILE") || ["true", "false", "yes", "no", "0", "1"].contains(&value);
+    (!is_setting && (is_named || (is_outside_file && is_opaque && !value.starts_with('/'))))
+        .then_some(value)
+}

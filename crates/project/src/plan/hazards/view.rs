@@ -1,0 +1,215 @@
+//! The facts that hazards follow from.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_api_types::wire::{Service, ServiceSpec, Variable, VariableChange};
+use shoal_compose::Condition;
+
+use crate::{
+    model::{
+        desired::Desired,
+        hazard::{Behind, Stranded},
+        history::{History, Record},
+        places::{Place, Storage, with_volumes_of},
+        pre_start,
+        program::Image,
+        spec::{self, routes},
+        step::{Plan, Step},
+        survey::Survey,
+    },
+    translate::renames,
+};
+
+/// The facts that hazards follow from.
+#[derive(Debug, Clone, Default)]
+pub struct View<'a> {
+    /// All services now, and after the change. A label names their anonymous volumes.
+    pub before: Vec<ServiceSpec>,
+    pub after: Vec<ServiceSpec>,
+    /// The services that are removed, or that stay although the files no longer have them.
+    pub obsolete: BTreeSet<String>,
+    /// The services that the project builds, or that depend on a server.
+    pub applications: BTreeSet<String>,
+    pub records: &'a [Record],
+    pub storage: Storage,
+    pub variables: &'a [Variable],
+    /// The values that `project env set` stores.
+    pub changes: &'a [VariableChange],
+    /// The services of all stacks.
+    pub all_services: &'a [Service],
+    /// The names of the secrets whose new content an earlier deployment had.
+    pub reverted: &'a [String],
+    /// The new volumes that are known to have no files.
+    pub empty_volumes: &'a [String],
+    pub stranded: &'a [Stranded],
+    pub behind: Option<Behind>,
+    /// The change comes from Compose files, rather than from an earlier deployment.
+    pub is_release: bool,
+    /// Git has shown whether the release is behind.
+    pub has_commits: bool,
+}
+
+impl<'a> View<'a> {
+    /// Describes `plan` with all facts of the survey.
+    pub fn of(survey: &'a Survey, plan: &Plan) -> Self {
+        Self {
+            all_services: &survey.all_services,
+            variables: survey.stored(),
+            reverted: &survey.existing.replaced.reverted,
+            ..Self::new(&survey.existing.services, plan, &survey.history)
+        }
+    }
+
+    /// Returns the services of other stacks.
+    pub fn foreign(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let all = self.all_services.iter().map(|service| &service.spec);
+        all.filter(|spec| self.before.iter().all(|own| own.name != spec.name))
+    }
+
+    pub fn new(services: &[Service], plan: &Plan, history: &'a History) -> Self {
+        let lasting = services
+            .iter()
+            .filter(|service| !pre_start::is_job(&service.spec));
+        let before: Vec<_> = lasting
+            .map(|old| with_volumes_of(old.spec.clone(), Some(old)))
+            .collect();
+
+        let mut after: BTreeMap<_, _> = before
+            .iter()
+            .map(|spec| (spec.name.clone(), spec.clone()))
+            .collect();
+        let mut obsolete = BTreeSet::new();
+        for step in &plan.steps {
+            match step {
+                Step::Remove(old) => {
+                    obsolete.extend(after.remove(&old.spec.name).map(|spec| spec.name));
+                }
+                Step::Submit(new) | Step::Edit(new, _) | Step::Release(new) => {
+                    after.insert(
+                        new.spec.name.clone(),
+                        with_volumes_of(new.spec.clone(), new.old.as_ref()),
+                    );
+                }
+                Step::Revert {
+                    service,
+                    has_started: false,
+                    ..
+                } => {
+                    let previous = service.previous_spec.clone();
+                    after.extend(
+                        previous
+                            .map(|spec| (spec.name.clone(), with_volumes_of(spec, Some(service)))),
+                    );
+                }
+                _ => {}
+            }
+        }
+
+        Self {
+            before,
+            after: after.into_values().collect(),
+            obsolete,
+            records: &history.records,
+            storage: history.storage.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Describes the update of one service, without any facts about the cluster.
+    pub fn of_update(old: &ServiceSpec, new: &ServiceSpec) -> Self {
+        Self {
+            before: vec![old.clone()],
+            after: vec![new.clone()],
+            ..Self::default()
+        }
+    }
+
+    /// Adds what only the Compose files know.
+    pub(crate) fn with_project(mut self, desired: &Desired) -> Self {
+        let names = self.before.iter().map(|old| old.name.clone());
+        self.obsolete
+            .extend(names.filter(|name| desired.is_obsolete(name)));
+
+        let clients = desired.services.iter().filter(|new| {
+            new.is_built
+                || new
+                    .depends_on
+                    .iter()
+                    .any(|on| on.condition != Condition::Completed)
+        });
+        self.is_release = true;
+        self.applications = clients.map(|new| new.spec.name.clone()).collect();
+        self
+    }
+
+    /// Returns each running service with the one that has its job afterwards.
+    pub(crate) fn lineage(&self) -> Vec<(&ServiceSpec, Option<&ServiceSpec>)> {
+        let obsolete: Vec<_> = self
+            .before
+            .iter()
+            .filter(|old| self.obsolete.contains(&old.name))
+            .collect();
+        let created: Vec<_> = self
+            .after
+            .iter()
+            .filter(|new| self.before.iter().all(|old| old.name != new.name))
+            .collect();
+        let pairs = renames::pairs(&obsolete, &created, &self.before, &self.storage);
+
+        let heirs = self.before.iter().map(|old| {
+            let renamed = pairs
+                .iter()
+                .find(|pair| pair.0.name == old.name)
+                .map(|pair| pair.1);
+            (
+                old,
+                renamed.or_else(|| self.after.iter().find(|new| new.name == old.name)),
+            )
+        });
+        heirs.collect()
+    }
+
+    /// Returns whether `spec` is treated as a database: nothing shows that it is an application.
+    pub(crate) fn is_store(&self, spec: &ServiceSpec) -> bool {
+        const HTTP_PORTS: [u32; 6] = [80, 443, 3000, 5000, 8000, 8080];
+
+        let mut peers = self
+            .before
+            .iter()
+            .chain(&self.after)
+            .filter(|other| other.image() == spec.image());
+        Image::of(spec).is_database()
+            || !peers.any(|peer| {
+                (self.applications.contains(&peer.name) && !self.storage.written(peer).is_empty())
+                    || !routes(peer).is_empty()
+                    || peer
+                        .ports()
+                        .iter()
+                        .any(|port| HTTP_PORTS.contains(&port.target_port))
+            })
+    }
+
+    /// Like [`Self::is_store`], without the services that may be unversioned builds of the project.
+    pub(crate) fn is_versioned_store(&self, spec: &ServiceSpec) -> bool {
+        let image = Image::of(spec);
+        image.is_database() || (image.version().is_some() && self.is_store(spec))
+    }
+
+    /// Redis writes its first file when it stops, so the empty volume of a database counts too.
+    pub fn has_data(&self, spec: &ServiceSpec, place: &Place) -> bool {
+        let is_plugin = spec::mounts(spec).iter().any(|mount| {
+            let mut drivers = mount
+                .volume_options
+                .iter()
+                .flat_map(|options| &options.driver_config);
+            mount.source == place.source
+                && drivers.any(|driver| !matches!(driver.name.as_str(), "" | "local"))
+        });
+        is_plugin
+            || self.storage.has_files(&place.source)
+            || (place.is_writable
+                && !place.is_shipped
+                && Image::of(spec).is_database()
+                && self.storage.exists(&place.source))
+    }
+}

@@ -1,0 +1,522 @@
+//! Decides what a rename carries, and what keeps it from starting.
+
+use std::collections::BTreeSet;
+
+use shoal_api_types::{
+    client::DataKind,
+    wire::{DataEntry, Map, Service, SwarmVolume, Variable, VolumeState},
+};
+use shoal_compose::{Project, variables::uses::environment};
+use shoal_types::{
+    anonymous::{inherited_prefix, service_prefix},
+    object::{is_deployment_config, project::RenamePhase as Phase},
+    spec::stack_of,
+};
+
+use super::names::{Names, SLOT};
+use crate::model::{
+    existing::Existing,
+    held::{self, Hold},
+    spec::{self, has_stopped, mounts},
+    stack::Stack,
+    survey::Survey,
+    variables::{bind::Layout, values},
+};
+
+/// The project under one of its names.
+#[derive(Default)]
+pub struct Side {
+    pub name: String,
+    /// The Compose files as they read with this name.
+    pub files: Project,
+    pub existing: Existing,
+    pub variables: Vec<Variable>,
+}
+
+#[derive(Default)]
+pub struct Facts {
+    pub old: Side,
+    pub new: Side,
+    pub volumes: Vec<SwarmVolume>,
+    /// The volume names in the old files that stand for data with another name.
+    pub aliases: Vec<DataEntry>,
+    /// The services of other stacks.
+    pub others: Vec<Service>,
+}
+
+impl Side {
+    /// Returns the services that have tasks or may get some. Updating the others would run them.
+    pub fn lasting(&self) -> impl Iterator<Item = &Service> {
+        self.existing.services.iter().filter(|service| {
+            Hold::of(&service.spec).is_some()
+                || !(service.spec.runs_when_updated() || has_stopped(service))
+        })
+    }
+
+    /// Returns how far each lasting service is in a rename between this name and `other`.
+    pub fn phases(&self, other: &str) -> Vec<Option<Phase>> {
+        let holds = self
+            .lasting()
+            .map(|service| Hold::of(&service.spec).filter(|hold| hold.other == other));
+        holds.map(|hold| Some(hold?.phase)).collect()
+    }
+
+    fn name_of(&self, key: &str, given: &str) -> String {
+        match given {
+            "" => Stack(&self.name).scope(key),
+            given => given.to_owned(),
+        }
+    }
+
+    /// Returns the names that the files give to volumes, and to networks, secrets and configs.
+    fn declared(&self) -> [Vec<String>; 2] {
+        let files = &self.files;
+        let volumes = files
+            .volumes
+            .iter()
+            .map(|(key, volume)| self.name_of(key, &volume.name));
+        let networks = files
+            .networks
+            .iter()
+            .map(|(key, network)| self.name_of(key, &network.name));
+        let data = files.secrets.iter().chain(&files.configs);
+        [
+            volumes.collect(),
+            networks
+                .chain(data.map(|(key, file)| self.name_of(key, &file.name)))
+                .collect(),
+        ]
+    }
+}
+
+/// Returns the start of the names of a service's anonymous volumes.
+fn anonymous_prefix(service: &Service) -> Option<String> {
+    inherited_prefix(&service.spec.labels)
+        .or_else(|| Some(service_prefix(&service.spec.name, service.id.parse().ok()?)))
+}
+
+impl Facts {
+    /// Takes the cluster's part of the facts from the surveys of the old and the new name.
+    pub fn refresh(&mut self, surveys: &[Survey; 2], volumes: Vec<SwarmVolume>) {
+        for (side, survey) in [&mut self.old, &mut self.new].into_iter().zip(surveys) {
+            (side.existing, side.variables) = (survey.existing.clone(), survey.stored().to_vec());
+            side.existing
+                .configs
+                .retain(|config| !is_deployment_config(&config.spec.labels));
+        }
+
+        let [old, new] = surveys;
+        self.volumes = volumes;
+        self.aliases.clone_from(&old.history.storage.entries);
+        self.aliases.retain(|entry| !entry.alias.is_empty());
+        let own = [Some(old.name.as_str()), Some(&new.name)];
+        self.others.clone_from(&old.all_services);
+        self.others
+            .retain(|service| !own.contains(&stack_of(&service.spec.labels)));
+    }
+
+    /// Returns whether all old services have been told to stop.
+    fn is_stopped(&self) -> bool {
+        let phases = self.old.phases(&self.new.name);
+        !phases.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Replaced))
+    }
+
+    /// Returns whether the new services may have run, so that nothing may be copied again.
+    pub fn is_copied(&self) -> bool {
+        let mut holds = self
+            .new
+            .existing
+            .services
+            .iter()
+            .map(|service| Hold::of(&service.spec));
+        self.is_stopped() && holds.any(|hold| hold.is_none_or(|hold| hold.phase == Phase::Copied))
+    }
+
+    pub fn names(&self) -> Names {
+        let (old, new) = (&self.old, &self.new);
+        let ([old_volumes, old_objects], [new_volumes, new_objects]) =
+            (old.declared(), new.declared());
+        let volumes: Map = old_volumes.into_iter().zip(new_volumes).collect();
+        let objects: Map = old_objects.into_iter().zip(new_objects).collect();
+        let pair = |declared: &Map, name: &String| {
+            let scoped = name
+                .strip_prefix(&Stack(&old.name).scope(""))
+                .map(|key| Stack(&new.name).scope(key));
+            let renamed = declared.get(name).cloned().or(scoped)?;
+            (renamed != *name).then(|| (name.clone(), renamed))
+        };
+
+        let mut names = Names {
+            stack: new.name.clone(),
+            volumes: volumes
+                .keys()
+                .filter_map(|name| pair(&volumes, name))
+                .collect(),
+            ..Names::default()
+        };
+        for spec in old
+            .existing
+            .services
+            .iter()
+            .map(|service| held::release(&service.spec))
+        {
+            let short = Layout::of(&Stack(&old.name), &[]).short_name(&spec);
+            names
+                .services
+                .insert(spec.name.clone(), Stack(&new.name).scope(short));
+            names.containers.insert(
+                format!("{}-{short}-1", old.name),
+                format!("{}-{short}-1", new.name),
+            );
+            let mounted = mounts(&spec).iter().filter(|mount| mount.kind == "volume");
+            names
+                .volumes
+                .extend(mounted.filter_map(|mount| pair(&volumes, &mount.source)));
+        }
+        let aliased = self
+            .aliases
+            .iter()
+            .flat_map(|entry| [&entry.alias, &entry.source]);
+        names
+            .volumes
+            .extend(aliased.filter_map(|name| pair(&volumes, name)));
+        for network in &old.existing.networks {
+            if network.labels.as_ref().and_then(stack_of) == Some(&old.name) {
+                let (_, name) = pair(&objects, &network.name).unzip();
+                names.networks.insert(
+                    network.id.clone(),
+                    name.unwrap_or_else(|| network.name.clone()),
+                );
+            }
+        }
+
+        let files = old.existing.secrets.iter().chain(&old.existing.configs);
+        names
+            .files
+            .extend(files.filter_map(|file| pair(&objects, &file.spec.name)));
+        for variable in &old.variables {
+            let copy = new.variables.iter().find(|copy| copy.spec == variable.spec);
+            names
+                .files
+                .extend(copy.map(|copy| (variable.secret_name.clone(), copy.secret_name.clone())));
+        }
+        names
+    }
+
+    /// Returns the volumes to copy, with their new names. An anonymous one has none until its new
+    /// service exists.
+    pub fn copies(&self, names: &Names) -> Vec<(&SwarmVolume, Option<String>)> {
+        // Both names of such a volume lead to the same storage.
+        let deployed = self
+            .old
+            .existing
+            .services
+            .iter()
+            .flat_map(|service| spec::mounts(&service.spec));
+        let mounted = deployed.filter(|mount| {
+            let mut drivers = mount
+                .volume_options
+                .iter()
+                .flat_map(|options| &options.driver_config);
+            drivers.any(|driver| driver.options.contains_key("device"))
+        });
+        let mounted: Vec<_> = mounted.map(|mount| mount.source.clone()).collect();
+
+        let stored = self.volumes.iter().filter(|volume| {
+            (volume.home.is_some() || !volume.copies.is_empty()) && !mounted.contains(&volume.name)
+        });
+        let copies = stored.flat_map(|volume| {
+            let named = names.volume(&volume.name).map(|name| (volume, Some(name)));
+            let anonymous = self.old.lasting().find_map(|service| {
+                let slot = volume.name.strip_prefix(&anonymous_prefix(service)?)?;
+                let successor = self
+                    .new
+                    .existing
+                    .service(names.services.get(&service.spec.name)?);
+                Some((
+                    volume,
+                    successor
+                        .and_then(anonymous_prefix)
+                        .map(|prefix| prefix + slot),
+                ))
+            });
+            named.into_iter().chain(anonymous)
+        });
+        copies.collect()
+    }
+
+    pub(crate) fn has_volume(&self, name: &str) -> bool {
+        self.volumes
+            .iter()
+            .any(|volume| volume.name == name && !volume.copies.is_empty())
+    }
+
+    pub fn lines(&self, names: &Names) -> Vec<String> {
+        let (old, new) = (&self.old.name, &self.new.name);
+        if self.is_copied() {
+            return vec![format!(
+                "Start the services of {new}, which already has the data"
+            )];
+        }
+
+        let mut lines = vec![format!(
+            "Stop all services of {old}. They are down until the data has been copied"
+        )];
+        let copies = self.copies(names);
+        for volume in &self.volumes {
+            let name = &volume.name;
+            match copies.iter().find(|(copied, _)| copied.name == *name) {
+                Some((_, Some(to))) => lines.push(format!("Copy volume {name} to {to}")),
+                Some((_, None)) => lines.push(format!("Copy volume {name}")),
+                None if name.starts_with(&Stack(old).scope("")) => {
+                    lines.push(format!("Leave volume {name} as it is"));
+                }
+                None => {}
+            }
+        }
+        lines.push("Copy the networks, secrets, configs and stored variables".to_owned());
+        for (name, renamed) in &names.services {
+            lines.push(
+                match self
+                    .old
+                    .lasting()
+                    .find(|service| service.spec.name == *name)
+                {
+                    Some(service) => format!(
+                        "Start {renamed} from {}, with the ports and routes of {name}",
+                        service.spec.image()
+                    ),
+                    None => format!(
+                        "WARNING: {name} has ended, and runs again with the next deployment"
+                    ),
+                },
+            );
+        }
+        lines.push(format!(
+            "The history, logs, snapshots, backups and deploy tokens stay with {old}"
+        ));
+        lines
+    }
+
+    /// Returns the reasons why the rename would lose something, each with its fix.
+    pub(crate) fn obstacles(&self, names: &Names) -> BTreeSet<String> {
+        let (old, new) = (&self.old, &self.new);
+        let phases = new.phases(&old.name);
+        if self.is_copied() && !phases.iter().flatten().any(|phase| phase.is_final()) {
+            return BTreeSet::new();
+        }
+
+        let is_begun =
+            !phases.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Copying));
+        let has_objects = !(new.existing.services.is_empty()
+            && new.existing.secrets.is_empty()
+            && new.existing.configs.is_empty()
+            && new.variables.is_empty());
+        let mut targets = self
+            .copies(names)
+            .into_iter()
+            .filter_map(|(_, to)| to)
+            .chain(names.volumes.values().cloned());
+        let has_volumes = targets.any(|name| self.has_volume(&name));
+
+        let mut found = BTreeSet::new();
+        if (has_objects && !is_begun) || (has_volumes && !(is_begun && self.is_stopped())) {
+            found.insert(format!(
+                "{0} already has services, volumes, secrets or variables: choose another name, or delete them with shoal project -p {0} rm --volumes",
+                new.name
+            ));
+        }
+        self.check_files(names, &mut found);
+        self.check_volumes(names, &mut found);
+        self.check_services(names, &mut found);
+        self.check_references(names, &mut found);
+        found
+    }
+
+    /// The next deployment must find everything under the names that the files give.
+    fn check_files(&self, names: &Names, found: &mut BTreeSet<String>) {
+        let (old, new) = (&self.old, &self.new);
+        for ((key, before), after) in old
+            .files
+            .services
+            .0
+            .iter()
+            .zip(new.files.services.0.values())
+        {
+            if before.environment != after.environment || before.volumes != after.volumes {
+                found.insert(format!("services.{key} uses COMPOSE_PROJECT_NAME in its environment or mounts, and may not find its data: write {} there", old.name));
+            }
+        }
+        for (key, network) in &old.files.networks {
+            if !network.ipam.config.is_empty() {
+                found.insert(format!("networks.{key} has a subnet, which only one network can have: deploy without it first"));
+            }
+        }
+
+        let networks = old
+            .existing
+            .networks
+            .iter()
+            .filter(|network| names.networks.get(&network.id) == Some(&network.name));
+        let files = old
+            .existing
+            .secrets
+            .iter()
+            .chain(&old.existing.configs)
+            .map(|file| &file.spec.name);
+        let files = files.filter(|name| !names.files.contains_key(*name));
+        let externals = old
+            .files
+            .networks
+            .values()
+            .filter(|network| network.external.external)
+            .map(|network| &network.name);
+        let data = old.files.secrets.values().chain(old.files.configs.values());
+        let externals: Vec<_> = externals
+            .chain(
+                data.filter(|file| file.external.external)
+                    .map(|file| &file.name),
+            )
+            .collect();
+        for name in networks
+            .map(|network| &network.name)
+            .chain(files)
+            .filter(|name| !externals.contains(name))
+        {
+            found.insert(format!(
+                "{name} has a fixed name, and belongs to {}: declare it with external: true",
+                old.name
+            ));
+        }
+    }
+
+    fn check_volumes(&self, names: &Names, found: &mut BTreeSet<String>) {
+        for (key, volume) in &self.old.files.volumes {
+            let name = self.old.name_of(key, &volume.name);
+            if !matches!(volume.driver.as_str(), "" | "local") && names.volumes.contains_key(&name)
+            {
+                found.insert(format!(
+                    "volumes.{key} belongs to a plugin, and cannot be copied: give it name: {name}"
+                ));
+            }
+        }
+
+        for (volume, _) in self.copies(names) {
+            let is_single = volume.home.is_none() && volume.copies.len() == 1;
+            if volume.status != VolumeState::Ready && !is_single {
+                found.insert(format!(
+                    "volume {} is not ready on one node: see shoal volume ls --cluster",
+                    volume.name
+                ));
+            }
+        }
+    }
+
+    fn check_services(&self, names: &Names, found: &mut BTreeSet<String>) {
+        let old = &self.old;
+        for service in &old.existing.services {
+            let (spec, name) = (held::release(&service.spec), &service.spec.name);
+            if let Some(hold) = Hold::of(&service.spec)
+                .filter(|hold| hold.other != self.new.name || hold.phase != Phase::Replaced)
+            {
+                found.insert(format!(
+                    "{} is part of a rename with {}: finish or undo that first",
+                    old.name, hold.other
+                ));
+            }
+            for source in mounts(&spec).iter().map(|mount| &mount.source) {
+                let is_renamed = names.volumes.contains_key(source) || source.contains(".Service.");
+                if is_renamed && source.replacen(SLOT, "", 1).contains("{{") {
+                    found.insert(format!("{name} mounts {source}, whose volumes cannot be listed: use no template except {SLOT}"));
+                }
+            }
+
+            if old.lasting().all(|other| other.id != service.id) {
+                let prefix = anonymous_prefix(service);
+                if prefix.is_some_and(|prefix| {
+                    self.volumes
+                        .iter()
+                        .any(|volume| volume.name.starts_with(&prefix))
+                }) {
+                    found.insert(format!("{name} has ended, and would lose its anonymous volumes: start it, or remove it with shoal service rm {name}"));
+                }
+                continue;
+            }
+
+            let is_stored = |id: &String| {
+                id.is_empty()
+                    || old
+                        .variables
+                        .iter()
+                        .any(|v| v.id == *id && v.pattern.is_empty())
+            };
+            let has_old_file = DataKind::ALL.into_iter().any(|kind| {
+                let mut files = spec::files(&spec, kind).iter();
+                files.any(|file| {
+                    old.existing
+                        .data(kind, file.source())
+                        .is_some_and(|current| current.id != file.id())
+                })
+            });
+            if has_old_file || !values(&spec).values().all(is_stored) {
+                found.insert(format!("{name} lacks the current value of a variable, secret or config: run shoal deploy first"));
+            }
+        }
+    }
+
+    /// Finds the services that would keep using an old name.
+    fn check_references(&self, names: &Names, found: &mut BTreeSet<String>) {
+        for spec in self.others.iter().map(|other| &other.spec) {
+            let uses_volume = mounts(spec)
+                .iter()
+                .any(|mount| names.volume(&mount.source).is_some());
+            let uses_network = self.old.existing.networks.iter().any(|network| {
+                names
+                    .networks
+                    .get(&network.id)
+                    .is_some_and(|new| *new != network.name)
+                    && spec
+                        .task_template
+                        .networks
+                        .iter()
+                        .any(|used| used.target == network.id)
+            });
+            if uses_volume || uses_network {
+                found.insert(format!("{} uses a volume or network of {}: declare that with its full name and external: true", spec.name, self.old.name));
+            }
+        }
+
+        for spec in self
+            .others
+            .iter()
+            .chain(&self.old.existing.services)
+            .map(|service| &service.spec)
+        {
+            for text in environment(spec).iter().chain(spec.labels.values()) {
+                for host in names
+                    .services
+                    .keys()
+                    .chain(names.containers.keys())
+                    .filter(|host| has_host(text, host))
+                {
+                    found.insert(format!(
+                        "{} connects to {host}: use the service's short name or an alias",
+                        spec.name
+                    ));
+                }
+            }
+        }
+    }
+}
+
+fn has_host(text: &str, host: &str) -> bool {
+    text.match_indices(host).any(|(at, _)| {
+        let (before, after) = (&text[..at], &text[at + host.len()..]);
+        let is_user = before.ends_with("//") && after.contains('@');
+        ["//", "@", "HOST=", "forward-auth="]
+            .iter()
+            .any(|start| before.ends_with(start))
+            && (after.is_empty() || after.starts_with([':', '/', ',']))
+            && !is_user
+    })
+}

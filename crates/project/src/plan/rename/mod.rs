@@ -1,0 +1,7 @@
+//! Plans the rename of a project.
+
+pub mod facts;
+pub mod names;
+pub(crate) mod stages;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! The stages of a rename. Each is planned from the objects that the earlier ones have created,
+//! and is safe to repeat.
+
+use shoal_api_types::{
+    client::DataKind,
+    wire::{Map, NetworkCreate, ServiceSpec},
+};
+use shoal_compose::variables::{Uses, find};
+use shoal_types::object::project::RenamePhase as Phase;
+
+use super::{
+    facts::{Facts, Side},
+    names::Names,
+};
+use crate::{
+    error::{CliError, Result},
+    model::{
+        desired::DesiredService,
+        held::{self, Cause, Hold},
+        pre_start,
+        stack::NAMESPACE,
+        step::{Plan, Step, Submission},
+    },
+    translate::route_order,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// Creates the new services, whose IDs are part of the names of anonymous volumes.
+    Claim,
+    StopOld,
+    Copy,
+    /// Gives the new services their specs. From here on, nothing is copied again.
+    Complete,
+    StartNew,
+    StopNew,
+    StartOld,
+}
+
+impl Stage {
+    pub(crate) fn remaining(facts: &Facts, is_undo: bool) -> &'static [Self] {
+        if is_undo {
+            &[Self::StopNew, Self::StartOld]
+        } else if facts.is_copied() {
+            &[Self::Complete, Self::StartNew]
+        } else {
+            &[
+                Self::Claim,
+                Self::StopOld,
+                Self::Copy,
+                Self::Complete,
+                Self::StartNew,
+            ]
+        }
+    }
+
+    /// Returns whether the stage writes to the old name.
+    pub(crate) fn changes_old(self) -> bool {
+        matches!(self, Self::StopOld | Self::StartOld)
+    }
+
+    /// `images` has the new ID of each image with project files.
+    pub(crate) fn plan(self, facts: &Facts, images: &Map) -> Result<Plan> {
+        let names = Names {
+            images: images.clone(),
+            ..facts.names()
+        };
+        Ok(Plan::from(match self {
+            Self::Claim => claim(facts, &names),
+            Self::StopOld => stop(&facts.old, &facts.new.name),
+            Self::Copy => copy(facts, &names)?,
+            Self::Complete => complete_all(facts, &names),
+            Self::StartNew => start(&facts.new),
+            Self::StopNew => stop(&facts.new, &facts.old.name),
+            Self::StartOld => start(&facts.old),
+        }))
+    }
+}
+
+fn claim(facts: &Facts, names: &Names) -> Vec<Step> {
+    let steps = facts.old.lasting().filter_map(|old| {
+        let mut spec = ServiceSpec {
+            name: names.service(&old.spec).name,
+            labels: [(NAMESPACE.to_owned(), names.stack.clone())].into(),
+            mode: old.spec.mode.clone(),
+            ..ServiceSpec::default()
+        };
+        old.spec.image().clone_into(&mut spec.container_mut().image);
+
+        let cause = Cause::Rename(&facts.old.name, Phase::Copying);
+        facts
+            .new
+            .existing
+            .service(&spec.name)
+            .is_none()
+            .then(|| Step::hold(None, held::hold(&spec, cause)))
+    });
+    steps.collect()
+}
+
+/// Holds the services in favour of the project `other`, and waits until no task can write.
+fn stop(side: &Side, other: &str) -> Vec<Step> {
+    let specs = in_order(side.lasting().map(|service| service.spec.clone()));
+    let holds = specs.rev().map(|spec| {
+        let phase = match Hold::of(&spec).map(|hold| hold.phase) {
+            Some(Phase::Copying | Phase::Cancelled) => Phase::Cancelled,
+            _ => Phase::Replaced,
+        };
+        Step::hold(
+            side.existing.service(&spec.name),
+            held::hold(&spec, Cause::Rename(other, phase)),
+        )
+    });
+    holds.chain([Step::AwaitNoTasks]).collect()
+}
+
+fn copy(facts: &Facts, names: &Names) -> Result<Vec<Step>> {
+    let networks = missing_networks(facts, names).into_iter().map(Box::new);
+    let mut steps: Vec<_> = networks.map(Step::CreateNetwork).collect();
+    steps.push(Step::CopyVariables(facts.old.name.clone()));
+
+    let existing = &facts.old.existing;
+    for (kind, files) in DataKind::ALL
+        .into_iter()
+        .zip([&existing.secrets, &existing.configs])
+    {
+        for file in files {
+            let name = names.files.get(&file.spec.name);
+            if let Some(name) = name.filter(|name| facts.new.existing.data(kind, name).is_none()) {
+                let mut spec = file.spec.clone();
+                spec.name.clone_from(name);
+                names.relabel(&mut spec.labels);
+                steps.push(Step::CopyData(kind, Box::new(spec), file.id.clone()));
+            }
+        }
+    }
+
+    for (volume, to) in facts.copies(names) {
+        let from = volume.name.clone();
+        let to = to.ok_or_else(|| {
+            CliError::message(format!("the new service of volume {from} was removed"))
+        })?;
+        steps.push(Step::CopyVolume { from, to });
+    }
+    Ok(steps)
+}
+
+fn complete_all(facts: &Facts, names: &Names) -> Vec<Step> {
+    let steps = facts.old.lasting().filter_map(|old| {
+        let spec = complete(&held::release(&old.spec), facts, names);
+        let new = facts.new.existing.service(&spec.name)?;
+        let cause = Cause::Rename(&facts.old.name, Phase::Copied);
+        (Hold::of(&new.spec)?.phase == Phase::Copying)
+            .then(|| Step::hold(Some(new), held::hold(&spec, cause)))
+    });
+    steps.collect()
+}
+
+fn start(side: &Side) -> Vec<Step> {
+    let specs = side
+        .existing
+        .services
+        .iter()
+        .map(|service| held::release(&service.spec));
+    let steps = in_order(specs).filter_map(|spec| {
+        let old = side.existing.service(&spec.name)?;
+        Hold::of(&old.spec).map(|_| Step::release(old, spec))
+    });
+    steps.collect()
+}
+
+/// Returns the new spec with the IDs of the copied objects.
+fn complete(old: &ServiceSpec, facts: &Facts, names: &Names) -> ServiceSpec {
+    let new = &facts.new;
+    let variable = |name: &str| {
+        new.variables
+            .iter()
+            .find(|v| v.secret_name == name)
+            .map(|v| v.id.clone())
+    };
+    let mut spec = Submission::new(None, names.service(old)).bind(|kind, name| {
+        variable(name).or_else(|| Some(new.existing.data(kind, name)?.id.clone()))
+    });
+
+    let mut uses = Uses::of(&spec);
+    for (name, id) in uses.applied.iter_mut().filter(|(_, id)| !id.is_empty()) {
+        let copy = find(&new.variables, "", name);
+        *id = copy.map(|copy| copy.id.clone()).unwrap_or_default();
+    }
+    uses.store(&mut spec);
+    pre_start::keep_success(old, &mut spec, &new.existing.networks);
+    spec
+}
+
+pub(crate) fn missing_networks(facts: &Facts, names: &Names) -> Vec<NetworkCreate> {
+    let all = &facts.new.existing.networks;
+    let wanted = all.iter().filter_map(|network| names.network(network));
+    wanted
+        .filter(|new| all.iter().all(|network| network.name != new.name))
+        .collect()
+}
+
+/// Puts each service behind those that its routes need.
+pub(crate) fn in_order(
+    specs: impl Iterator<Item = ServiceSpec>,
+) -> impl DoubleEndedIterator<Item = ServiceSpec> {
+    let desired = specs.map(|spec| DesiredService {
+        spec,
+        ..DesiredService::default()
+    });
+    let mut services = desired.collect();
+    route_order::apply(&mut services, &[]);
+    services.into_iter().map(|service| service.spec)
+}
+
+/// Describes an undo. Fails if there was no rename.
+pub(crate) fn plan_undo(facts: &Facts) -> Result<Vec<String>> {
+    let (old, new) = (&facts.old.name, &facts.new.name);
+    let is_begun = facts.old.phases(new).contains(&Some(Phase::Replaced))
+        || facts.new.phases(old).iter().any(Option::is_some);
+    let is_incomplete = |phase: &Phase| *phase != Phase::Replaced;
+    if !is_begun || facts.old.phases(new).iter().flatten().any(is_incomplete) {
+        return Err(CliError::message(format!(
+            "{old} was not renamed to {new}: pass the former name with --project-name"
+        )));
+    }
+
+    let mut lines = vec![
+        format!("Stop all services of {new}"),
+        format!("Start the services of {old}"),
+    ];
+    if facts.is_copied() {
+        lines.push(format!("WARNING: {old} lacks everything that {new} has written. That stays in the volumes of {new}"));
+    }
+    Ok(lines)
+}

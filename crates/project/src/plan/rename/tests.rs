@@ -1,0 +1,106 @@
+use serde_json::json;
+use shoal_api_types::wire::Service;
+use shoal_compose::{Sources, load_project};
+use shoal_types::object::project::RenamePhase as Phase;
+
+use super::facts::Facts;
+use crate::{model::held, tests::typed};
+
+fn facts(files: &str) -> Facts {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("compose.yaml");
+    std::fs::write(&file, format!("services: {{db: {{image: x}}}}\n{files}")).unwrap();
+    let sources = Sources::files(vec![file.to_string_lossy().into_owned()]);
+
+    let mut facts = Facts::default();
+    for (side, name) in [(&mut facts.old, "a"), (&mut facts.new, "b")] {
+        side.name = name.to_owned();
+        side.files = load_project(&sources, Some(name)).unwrap().project;
+    }
+    facts.old.existing.services = vec![service("a", None)];
+    facts.volumes = typed(json!([{"Name": "a_data", "Status": "ready", "Copies": [{}]}]));
+    facts
+}
+
+fn service(stack: &str, phase: Option<Phase>) -> Service {
+    let mut service: Service = typed(json!({"Spec": {
+        "Name": format!("{stack}_db"),
+        "Mode": {"Replicated": {"Replicas": 1}},
+        "TaskTemplate": {"ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "a_data"}]}},
+    }}));
+    if let Some(phase) = phase {
+        service.spec = held::hold(
+            &service.spec,
+            held::Cause::Rename(if stack == "a" { "b" } else { "a" }, phase),
+        );
+    }
+    service
+}
+
+#[test]
+fn a_volume_gets_the_name_that_the_next_deployment_uses() {
+    for (volume, expected) in [
+        ("{}", Some("b_data")),
+        ("{name: a_data}", None),
+        ("{name: '${COMPOSE_PROJECT_NAME}_data'}", Some("b_data")),
+    ] {
+        let names = facts(&format!("volumes: {{data: {volume}}}")).names();
+        assert_eq!(names.volume("a_data").as_deref(), expected);
+    }
+}
+
+#[test]
+fn what_cannot_be_carried_is_refused() {
+    for (files, expected) in [
+        ("volumes: {data: {driver: cloud}}", "name: a_data"),
+        (
+            "networks: {n: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}",
+            "subnet",
+        ),
+    ] {
+        let facts = facts(files);
+        assert!(
+            facts
+                .obstacles(&facts.names())
+                .pop_first()
+                .unwrap()
+                .contains(expected)
+        );
+    }
+
+    let mut facts = facts("");
+    facts.others.push(service("backup", None));
+    assert!(
+        facts
+            .obstacles(&facts.names())
+            .pop_first()
+            .unwrap()
+            .contains("backup_db uses")
+    );
+}
+
+#[test]
+fn a_copy_is_used_only_if_the_old_project_has_not_run_since() {
+    let stopped = Some(Phase::Replaced);
+    for (old, new, continues) in [
+        (stopped, Some(Phase::Copying), true),
+        (stopped, Some(Phase::Copied), true),
+        (stopped, None, true),
+        (stopped, Some(Phase::Cancelled), false),
+        (None, Some(Phase::Copying), false),
+        (None, stopped, false),
+        (None, None, false),
+    ] {
+        let mut facts = facts("");
+        facts.old.existing.services = vec![service("a", old)];
+        facts.new.existing.services = vec![service("b", new)];
+        facts
+            .volumes
+            .push(typed(json!({"Name": "b_data", "Copies": [{}]})));
+        assert_eq!(
+            facts.obstacles(&facts.names()).is_empty(),
+            continues,
+            "{old:?} {new:?}"
+        );
+    }
+}

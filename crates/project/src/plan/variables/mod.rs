@@ -1,0 +1,6 @@
+//! Plans the changes of stored variables.
+
+pub(crate) mod change;
+pub(crate) mod kept;
+pub(crate) mod recipients;
+pub mod set;

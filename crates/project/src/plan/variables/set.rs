@@ -1,0 +1,104 @@
+//! Decides what the values that a user gives change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
+use shoal_compose::{
+    stored::{INDIRECT, TESTED},
+    variables::Uses,
+};
+
+use super::recipients::{NO_FILE, Recipients};
+use crate::{
+    error::Result,
+    model::{stack::Stack, variables::leftover_note},
+};
+
+/// The keys whose values every plan shows, and that hold no passwords.
+const PUBLIC_KEYS: [&str; 6] = [
+    "container_name",
+    "hostname",
+    "image",
+    "networks",
+    "ports",
+    "x-routes",
+];
+
+/// Returns the changes that store `given`, and the notes for the user. `local` has the uses in the
+/// Compose files, which know the services that are not deployed yet.
+pub fn changes(
+    stack: &Stack<'_>,
+    scopes: &[String],
+    given: &[VariableChange],
+    stored: &[Variable],
+    services: &[Service],
+    local: BTreeMap<String, Uses>,
+) -> Result<(Vec<VariableChange>, Vec<String>)> {
+    let recipients = Recipients::of(stack, services, local, stored);
+    let (mut changes, mut notes) = (Vec::new(), Vec::new());
+    for scope in scopes {
+        recipients.check_service(stack, scope)?;
+        for mut change in given.iter().cloned() {
+            change.spec.service.clone_from(scope);
+            let old = recipients.stored(scope, &change.spec.name);
+            for mut change in recipients.assign(change)? {
+                notes.extend(choose_visibility(&mut change.spec, old, &recipients));
+                changes.push(change);
+            }
+        }
+    }
+
+    let is_given = |name: &String| given.iter().any(|change| change.spec.name == *name);
+    let is_imported = |file: &String| {
+        file != NO_FILE
+            && given
+                .iter()
+                .any(|change| !change.spec.overrides && change.spec.file == *file)
+    };
+    let others = stored.iter().filter(|other| other.pattern.is_empty());
+    for other in others
+        .map(|other| &other.spec)
+        .filter(|other| !is_given(&other.name))
+    {
+        if is_imported(&other.file) {
+            notes.push(format!("WARNING: {} {}", other.name, leftover_note(other)));
+        } else if let Some(input) = other.inputs.iter().find(|input| is_given(input)) {
+            notes.push(format!(
+                "WARNING: {} keeps the {input} that it had when it was imported. Set it too",
+                other.name
+            ));
+        }
+    }
+    Ok((changes, notes))
+}
+
+/// Makes a variable plain if plans show its value anyway. Returns a note for the user.
+fn choose_visibility(
+    new: &mut VariableSpec,
+    old: Option<&VariableSpec>,
+    recipients: &Recipients<'_>,
+) -> Option<String> {
+    let name = &new.name;
+    let keys = recipients
+        .uses()
+        .filter_map(|uses| uses.fixed.get(name))
+        .flatten();
+    let mut keys: BTreeSet<&str> = keys.map(String::as_str).collect();
+    keys.retain(|key| ![INDIRECT, TESTED].contains(key));
+    let first = keys
+        .first()
+        .filter(|_| !new.is_plain && new.service.is_empty())?;
+
+    let public = keys.iter().find(|key| PUBLIC_KEYS.contains(key));
+    new.is_plain = public.is_some() || old.is_some_and(|old| old.is_plain);
+    Some(if new.is_plain {
+        format!(
+            "{name} is not hidden, because deployments need its value for {}",
+            public.unwrap_or(first)
+        )
+    } else {
+        format!(
+            "WARNING: deployments need {name} for {first}, so they must still have its value. If it is no secret, set it with --plain"
+        )
+    })
+}

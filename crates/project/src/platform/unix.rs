@@ -1,0 +1,46 @@
+//! Linux and macOS.
+
+use std::{
+    fs::{File, Metadata},
+    io::{self, PipeReader},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use tokio::net::unix::pipe;
+
+use super::info::FileInfo;
+
+pub fn async_reader(reader: PipeReader) -> io::Result<pipe::Receiver> {
+    pipe::Receiver::from_owned_fd(reader.into())
+}
+
+pub fn file_info(metadata: &Metadata) -> FileInfo {
+    FileInfo {
+        mode: metadata.mode(),
+        id: metadata.ino(),
+        modified: (metadata.mtime(), metadata.mtime_nsec()),
+        changed: (metadata.ctime(), metadata.ctime_nsec()),
+    }
+}
+
+/// Returns the IDs of a file's user and group.
+pub fn file_owner(metadata: &Metadata) -> (u32, u32) {
+    (metadata.uid(), metadata.gid())
+}
+
+/// Opens a file for reading. It neither follows a symbolic link nor waits for the writer of a pipe.
+pub fn open_regular_file(path: &Path) -> io::Result<File> {
+    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+    File::options().read(true).custom_flags(flags).open(path)
+}
+
+/// Returns the default exec root of this user's rootless daemon, or `None` for root.
+pub fn rootless_exec_root() -> Option<PathBuf> {
+    let user = rustix::process::geteuid();
+    let directory = std::env::var_os("XDG_RUNTIME_DIR")
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
+        .unwrap_or_else(|| format!("/run/user/{}", user.as_raw()).into());
+    (!user.is_root()).then(|| directory.join("shoal"))
+}

@@ -1,0 +1,89 @@
+//! The plan's lines about anonymous volumes, including those that an image declares.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_api_types::{client::Client, convert::options, wire::ServiceSpec};
+
+use super::retry::concurrently;
+use crate::model::{
+    desired::Desired,
+    existing::{Cluster, Existing},
+    service_list,
+};
+
+/// Returns the lines. The volumes of an image are known only if the manager has that image.
+///
+/// `api` is `None` if the caller may not inspect images. `images` has the image of each service.
+pub async fn notes(
+    api: Option<&Client>,
+    desired: &Desired,
+    images: &BTreeMap<String, String>,
+    existing: &Existing,
+    cluster: Cluster,
+) -> Vec<String> {
+    let specs = || desired.services.iter().map(|service| &service.spec);
+    let lookups = specs().map(async |spec| api?.image(images.get(&spec.name)?).await.ok());
+
+    let (mut lines, mut unknown) = (Vec::new(), Vec::new());
+    for (spec, image) in specs().zip(concurrently(lookups).await) {
+        if image.is_none() && (existing.service(&spec.name).is_none() || !cluster.supports_projects)
+        {
+            unknown.push(spec.name.clone());
+        }
+        let declared = image
+            .and_then(|image| image.config.volumes)
+            .unwrap_or_default();
+        let targets = targets(spec, declared.keys());
+        if !targets.is_empty() {
+            let fate = fate(spec, cluster);
+            lines.push(format!(
+                "Anonymous volumes of {} ({targets}) {fate}",
+                spec.name
+            ));
+        }
+    }
+
+    if !unknown.is_empty() {
+        let fate = fate(&ServiceSpec::default(), cluster);
+        lines.push(format!(
+            "If an image declares other volumes, these {fate}: {}",
+            service_list::of(&unknown, desired)
+        ));
+    }
+    lines
+}
+
+/// Lists the paths of a service's anonymous volumes.
+fn targets<'a>(spec: &'a ServiceSpec, of_image: impl Iterator<Item = &'a String>) -> String {
+    let mut targets: BTreeSet<&str> = of_image.map(|path| path.trim_end_matches('/')).collect();
+    for mount in spec
+        .task_template
+        .container_spec
+        .iter()
+        .flat_map(|container| &container.mounts)
+    {
+        let target = mount.target.trim_end_matches('/');
+        if mount.kind == "volume" && mount.source.is_empty() && mount.volume_options.is_none() {
+            targets.insert(target);
+        } else {
+            targets.remove(target);
+        }
+    }
+    Vec::from_iter(targets).join(", ")
+}
+
+fn fate(spec: &ServiceSpec, cluster: Cluster) -> &'static str {
+    if !cluster.supports_projects {
+        "start empty in every task, because a node is older than 0.4.0"
+    } else if spec
+        .labels
+        .get(options::COMPOSE)
+        .is_some_and(|value| value == "false")
+    {
+        "may start empty in each new task, because the service has Swarm's rules"
+    } else if spec.mode.is_job() {
+        "start empty in every run"
+    } else {
+        "are kept unless their node is lost, and updates stop the old task first"
+    }
+}

@@ -1,0 +1,87 @@
+//! Watches the responses of a new version, and fails its deployment if too many are errors.
+
+pub(crate) mod observation;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use shoal_api_types::{
+    convert::{AutoRollback, options},
+    wire::Service,
+};
+
+use self::observation::Observation;
+use super::{context::Context, wait::Wait};
+use crate::{
+    error::{CliError, Result},
+    model::{
+        stack::Stack,
+        step::{Plan, Step},
+    },
+    text::printable,
+};
+
+const POLL: Duration = Duration::from_secs(1);
+/// How long replaced tasks may delay the start. They get no new requests.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// By service name.
+pub(crate) type Rules = BTreeMap<String, AutoRollback>;
+
+/// Returns the rules of the services `names` after `plan`.
+pub(crate) fn rules(before: &[Service], plan: &Plan, names: &[String]) -> Rules {
+    let submitted = plan.steps.iter().filter_map(|step| match step {
+        Step::Submit(submission) => Some(&submission.spec),
+        _other => None,
+    });
+
+    let mut rules = Rules::new();
+    for spec in before.iter().map(|service| &service.spec).chain(submitted) {
+        match options::auto_rollback(&spec.labels) {
+            Ok(Some(rule)) if names.contains(&spec.name) => rules.insert(spec.name.clone(), rule),
+            _ => rules.remove(&spec.name),
+        };
+    }
+    rules
+}
+
+/// Prints and returns the findings, unless they fail the deployment.
+pub(crate) async fn run(cx: &Context, stack: &Stack<'_>, rules: Rules) -> Result<Vec<String>> {
+    let monitor = rules
+        .values()
+        .map(|rule| rule.monitor)
+        .max()
+        .unwrap_or_default();
+
+    let first = Wait::within(cx, DRAIN_TIMEOUT)
+        .until(async |is_late| {
+            let responses = cx.stack_responses(stack.0).await?;
+            Ok((is_late || !responses.has_old_tasks).then_some(responses))
+        })
+        .await?;
+
+    cx.line(format!(
+        "Watching the error rate for {}s",
+        monitor.as_secs()
+    ))?;
+    let mut observation = Observation::new(rules, first);
+    Wait::within(cx, monitor)
+        .every(POLL)
+        .until(async |is_over| {
+            observation.add(cx.stack_responses(stack.0).await?);
+            match observation.failure(is_over) {
+                Some(reason) => Err(CliError::Message(reason)),
+                None => Ok(is_over.then_some(())),
+            }
+        })
+        .await?;
+
+    let (mut findings, doubts) = observation.findings();
+    for line in &findings {
+        cx.line(line)?;
+    }
+    for line in &doubts {
+        cx.note(format!("WARNING: {}", printable::one_line(line)));
+    }
+    findings.extend(doubts);
+    Ok(findings)
+}

@@ -1,0 +1,79 @@
+//! Looks up the facts that only a doubtful plan needs. A routine release makes no request here.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use shoal_api_types::client::{Client, Filters};
+
+use super::retry::concurrently;
+use crate::{
+    error::Result,
+    model::{hazard::Hazard, history::History, stack::Stack},
+    plan::hazards::{Findings, Lookup, assess, view::View},
+};
+
+/// A node reports the first file of a volume within about a second.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the hazards of `view`.
+pub async fn of(api: &Client, stack: &Stack<'_>, view: View<'_>) -> Result<Vec<Hazard>> {
+    let mut findings = Findings::default();
+    loop {
+        match assess(view.clone(), &findings) {
+            Ok(hazards) => return Ok(hazards),
+            Err(lookup) => Box::pin(answer(api, stack, lookup, &mut findings)).await?,
+        }
+    }
+}
+
+pub async fn answer(
+    api: &Client,
+    stack: &Stack<'_>,
+    lookup: Lookup,
+    findings: &mut Findings,
+) -> Result {
+    match lookup {
+        Lookup::DeclaredVolumes(services) => {
+            let lookups = services.into_iter().map(async |(prefix, name)| {
+                let declared =
+                    tokio::time::timeout(NODE_TIMEOUT, declared_volumes(api, &name)).await;
+                Some((prefix, declared.ok()??))
+            });
+            findings.declared = Some(concurrently(lookups).await.into_iter().flatten().collect());
+        }
+        Lookup::RecentVolumes => {
+            tokio::time::sleep(REPORT_DELAY).await;
+            findings.recent = Some(History::read(api, stack).await?.storage);
+        }
+    }
+    Ok(())
+}
+
+/// Asks the node of the service's newest container, because the manager may lack the image.
+async fn declared_volumes(api: &Client, service: &str) -> Option<BTreeSet<String>> {
+    let tasks = api
+        .tasks(&Filters::default().with("service", service))
+        .await
+        .ok()?;
+    let containers = tasks.iter().filter_map(|task| {
+        Some((
+            task.created_at,
+            &task.status.container_status.as_ref()?.container_id,
+        ))
+    });
+    let (_, id) = containers.filter(|(_, id)| !id.is_empty()).max()?;
+
+    let volumes = api
+        .container(id)
+        .await
+        .ok()?
+        .config
+        .volumes
+        .unwrap_or_default();
+    Some(
+        volumes
+            .keys()
+            .map(|path| path.trim_end_matches('/').to_owned())
+            .collect(),
+    )
+}

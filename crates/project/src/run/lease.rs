@@ -1,0 +1,217 @@
+//! Acquires, renews and releases the lease that lets one operation change a stack.
+
+use std::{cell::RefCell, future::pending, time::Duration};
+
+use futures_util::{
+    FutureExt as _,
+    future::{LocalBoxFuture, select_all},
+};
+use shoal_api_types::wire::{DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec};
+use shoal_types::{object::project::Action, unattended::Outcome};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    configs,
+    context::Context,
+    queue::{LeaseObserver, POLL},
+    retry::retry,
+    wait::Wait,
+};
+use crate::{
+    error::{CliError, Result},
+    model::{history::History, stack::Stack},
+};
+
+const RENEWAL: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an operation waits for a restart, a scaling, a stop or a start. Scripts run several of
+/// those side by side.
+const TURN_TIMEOUT: Duration = Duration::from_mins(5);
+
+pub struct Lease {
+    /// The leader refuses the writes of this context once the lease is lost.
+    pub cx: Context,
+    pub spec: LeaseSpec,
+    unfenced: Context,
+    /// The stack's history, if that and the lease are [`configs`].
+    configs: Option<History>,
+    /// `None` after the release, or if the leader has no lease for this action.
+    id: RefCell<Option<String>>,
+}
+
+impl Lease {
+    /// Fails if a deployment is running. Waits for the lease of a killed client to expire.
+    pub(crate) async fn acquire(
+        cx: &Context,
+        history: &History,
+        mut spec: LeaseSpec,
+    ) -> Result<Self> {
+        spec.user = cx.caller.user();
+        let id = if history.activity.is_none() && !spec.action.is_deployment() {
+            // An older leader would take the lease for a deployment, and pause automatic updates.
+            until_free(cx, &spec.name).await?;
+            None
+        } else if history.uses_configs {
+            Some(
+                retry(cx, async |_| {
+                    configs::acquire(cx, &Stack(&spec.name), &spec.user).await
+                })
+                .await?,
+            )
+        } else {
+            Some(create(cx, &spec).await?)
+        };
+
+        let mut fenced = cx.clone();
+        if let Some(id) = id.as_ref().filter(|_| !history.uses_configs) {
+            fenced.api = fenced.api.with_lease(id);
+        }
+        Ok(Self {
+            cx: fenced,
+            spec,
+            unfenced: cx.clone(),
+            configs: history.uses_configs.then(|| history.clone()),
+            id: id.into(),
+        })
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.id.borrow().is_some()
+    }
+
+    /// Renews the lease, and returns only if it was lost.
+    pub(super) async fn hold(&self) -> CliError {
+        loop {
+            sleep(RENEWAL).await;
+            // After any other error, the next renewal shows whether the lease has survived.
+            if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, self.renew()).await
+                && (error.is_not_found() || error.code() == Some(ErrorCode::LeaseLost))
+                && self.is_held()
+            {
+                let message = "the deployment has lost its lease: another deployment took over, or the stack was removed";
+                return CliError::message(message).with_outcome(Outcome::Transient);
+            }
+        }
+    }
+
+    async fn renew(&self) -> Result {
+        let id = self.id.borrow().clone();
+        match id {
+            None => Ok(()),
+            Some(id) if self.configs.is_some() => configs::renew(&self.unfenced, &id).await,
+            Some(id) => Ok(self.unfenced.renew_lease(&id).await?),
+        }
+    }
+
+    /// Records the services `names` and releases the lease. Returns the deployment's number, or
+    /// `None` if it could not be recorded.
+    pub async fn commit(&self, names: &[String], report: LeaseRelease) -> Result<Option<u64>> {
+        let cx = &self.unfenced;
+        if let Some(history) = &self.configs {
+            let number = configs::record(cx, &Stack(&self.spec.name), history, names).await;
+            self.release(LeaseRelease::default()).await;
+            return Ok(number.inspect_err(|error| cx.note(error.to_string())).ok());
+        }
+
+        let Some(id) = self.id.take() else {
+            return Ok(None);
+        };
+        let body = LeaseRelease {
+            outcome: DeploymentOutcome::Deployed,
+            services: names.to_vec(),
+            ..report
+        };
+        retry(cx, async |_| Ok(cx.release_lease(&id, &body).await?.number)).await
+    }
+
+    /// Releases the lease without a record. If that fails, the lease expires.
+    pub async fn release(&self, body: LeaseRelease) {
+        let Some(id) = self.id.take() else { return };
+        let request = async {
+            if self.configs.is_some() {
+                return configs::remove(&self.unfenced, &id).await;
+            }
+            self.unfenced.release_lease(&id, &body).await?;
+            Ok(())
+        };
+        let _ = timeout(REQUEST_TIMEOUT, request).await;
+    }
+}
+
+/// Runs `work` with a lease for each of the `specs`, for an operation that is not undone. `advice`
+/// follows an interruption.
+pub async fn with_leases(
+    cx: &Context,
+    specs: Vec<(&History, LeaseSpec)>,
+    advice: &str,
+    work: impl AsyncFnOnce(&[Lease]) -> Result,
+) -> Result {
+    let mut leases = Vec::new();
+    let run = async {
+        for (history, spec) in specs {
+            let cx = cx.for_stack(&spec.name);
+            let next =
+                while_held(&leases, Lease::acquire(&cx, history, spec).boxed_local()).await?;
+            leases.push(next);
+        }
+        while_held(&leases, work(&leases).boxed_local()).await
+    };
+
+    // Each request is atomic, so the work may be dropped at any await.
+    let result = tokio::select! {
+        result = run => result,
+        error = cx.caller.cancellation() => {
+            cx.note(format!("\nInterrupted. {advice}"));
+            Err(error)
+        }
+    };
+    for lease in &leases {
+        lease.release(LeaseRelease::default()).await;
+    }
+    result
+}
+
+async fn while_held<T>(leases: &[Lease], work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
+    let holds = leases.iter().map(|lease| lease.hold().boxed_local());
+    tokio::select! {
+        result = work => result,
+        (error, ..) = select_all(holds.chain([pending().boxed_local()])) => Err(error),
+    }
+}
+
+async fn create(cx: &Context, spec: &LeaseSpec) -> Result<String> {
+    let (name, mut observer) = (&spec.name, LeaseObserver::default());
+    let mut is_queued = false;
+    Wait::within(cx, TURN_TIMEOUT).every(POLL).until(async |is_late| {
+        match cx.create_lease(spec).await {
+            Err(error) if error.status() == Some(409) => {}
+            created => return Ok(Some(created?.id)),
+        }
+
+        let Some(lease) = cx.deployments(name).await?.lease else { return Ok(None); };
+        let (action, holder) = (&lease.action, &lease.holder);
+        if Action::parse(action).is_none_or(Action::is_recorded) {
+            observer.is_free(cx, &lease, name)?;
+        } else if is_late {
+            return Err(CliError::Overtaken(format!("the {action} of {name} by {holder} is still running; try again when it has ended")));
+        } else if !std::mem::replace(&mut is_queued, true) {
+            cx.note(format!("Waiting for the {action} of {name} by {holder} to end"));
+        }
+        Ok(None)
+    }).await
+}
+
+/// Fails if a deployment is running.
+async fn until_free(cx: &Context, name: &str) -> Result {
+    let mut observer = LeaseObserver::default();
+    Wait::unlimited(cx)
+        .every(POLL)
+        .until(async |_| {
+            // Docker and older releases store no deployments.
+            let Some(lease) = cx.deployments(name).await.unwrap_or_default().lease else {
+                return Ok(Some(()));
+            };
+            Ok(observer.is_free(cx, &lease, name)?.then_some(()))
+        })
+        .await
+}

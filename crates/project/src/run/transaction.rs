@@ -1,0 +1,355 @@
+//! Executes a plan under the stack's lease. A success is recorded, and a failure is undone.
+//!
+//! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
+//! has received, and lists the deployment as a problem until another one succeeds.
+
+use std::cell::RefCell;
+
+use futures_util::future::LocalBoxFuture;
+use shoal_api_types::{
+    client::DataKind,
+    wire::{
+        DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, MigrationOutput, Secret, Service,
+    },
+};
+
+use super::{
+    context::Context, error_rate, lease::Lease, migrations::Recorder, retry::retry,
+    rollout::Rollout, submit::Submitter, survey::snapshot,
+};
+use crate::{
+    error::{CliError, Result, is_transient},
+    model::{
+        event::{Event, Reporter as _},
+        existing::Snapshot,
+        history::{History, Record},
+        journal::{Mask, Origin},
+        stack::Stack,
+        step::{Content, Plan, Step},
+        survey::check_unchanged,
+        variables::Update,
+    },
+    plan::undo::{redo, undo},
+    translate::renames,
+};
+
+pub(crate) struct Transaction<'a> {
+    pub submitter: Submitter<'a>,
+    pub stack: &'a Stack<'a>,
+    pub plan: &'a Plan,
+    /// The stack's services when the plan was made.
+    pub planned: &'a [Service],
+    pub history: &'a History,
+    /// The record that a rollback restores.
+    pub restored: Option<&'a Record>,
+    /// The services to record and to undo, in the order of deployment. Services that run once are
+    /// not among them.
+    pub names: Vec<String>,
+    pub origin: Origin,
+    pub quiet: bool,
+}
+
+/// An error, and the state in which it has left the stack.
+struct Failure(CliError, DeploymentOutcome);
+
+impl From<CliError> for Failure {
+    fn from(error: CliError) -> Self {
+        Self(error, DeploymentOutcome::Unfinished)
+    }
+}
+
+/// What the history gets at the end. It outlives a plan that is dropped after a signal.
+#[derive(Default)]
+struct Report {
+    /// The error that has caused an undo.
+    cause: RefCell<Option<String>>,
+    verdict: RefCell<String>,
+    migrations: RefCell<Vec<MigrationOutput>>,
+}
+
+impl Transaction<'_> {
+    /// After a success, `beside_record` runs while the deployment is recorded, to save a round trip.
+    pub(crate) async fn run(&self, beside_record: LocalBoxFuture<'_, ()>) -> Result {
+        let cx = self.submitter.cx;
+        let (mask, report) = (Mask::of(self.plan, self.planned), Report::default());
+        let spec = LeaseSpec {
+            name: self.stack.0.to_owned(),
+            details: Some(self.origin.details(self.plan, &mask)),
+            lifetime: self.origin.lifetime,
+            restore: self
+                .restored
+                .map(|record| record.id.clone())
+                .unwrap_or_default(),
+            ..LeaseSpec::default()
+        };
+
+        let mut cancellation = cx.caller.cancellation();
+        let lease = tokio::select! {
+            lease = Box::pin(Lease::acquire(cx, self.history, spec)) => lease?,
+            error = &mut cancellation => return Err(error),
+        };
+        let replaces_commit = self.history.follows_git
+            && self.origin.cause.is_empty()
+            && self.submitter.cx.caller.job().is_none();
+        if replaces_commit || (self.history.has_updates && self.restored.is_some()) {
+            self.submitter.cx.note(format!(
+                "Automatic updates are paused until you run: shoal project -p {} sync --resume",
+                self.stack.0
+            ));
+        }
+
+        let _ = cx.report(Event::Started);
+
+        // Each request is atomic, so the plan may be dropped at any await.
+        let result = tokio::select! {
+            result = Box::pin(self.apply(&lease.cx, &report)) => result,
+            error = lease.hold() => Err(error.into()),
+            error = &mut cancellation => {
+                cx.note(format!("\nInterrupted. {}", self.next_steps()));
+                Err(error.into())
+            }
+        };
+        if let Err(Failure(error, outcome)) = result {
+            let cause = report.cause.take().unwrap_or_else(|| error.to_string());
+            let body = LeaseRelease {
+                outcome,
+                error: mask.text(&cause),
+                migrations: report.migrations.take(),
+                ..LeaseRelease::default()
+            };
+            lease.release(body).await;
+            return Err(error);
+        }
+
+        let finish = async { tokio::join!(self.commit(lease, &report), beside_record).0 };
+        tokio::select! {
+            result = Box::pin(finish) => result,
+            error = &mut cancellation => Err(error),
+        }
+    }
+
+    async fn apply(&self, cx: &Context, report: &Report) -> Result<(), Failure> {
+        let (before, stored) = tokio::try_join!(snapshot(cx, self.stack), self.stored(cx))?;
+        check_unchanged(self.planned, &before.services)?;
+
+        // An interrupted rename may have removed a service whose tasks still write.
+        if self.history.unfinished.is_some() {
+            let waits = renames::pending_stops(self.plan, &before);
+            self.execute(cx, &waits, &before, &[], &Report::default())
+                .await?;
+        }
+
+        let rollout = async {
+            self.execute(cx, self.plan, &before, &stored, report)
+                .await?;
+            Box::pin(self.watch(cx, report)).await
+        };
+        let Err(error) = rollout.await else {
+            return Ok(());
+        };
+        if error.is_silent() || error.code() == Some(ErrorCode::LeaseLost) {
+            return Err(error.into());
+        }
+        if is_transient(&error) {
+            let next = format!("\nThe deployment has not finished. {}", self.next_steps());
+            return Err(error.wrap("", next).into());
+        }
+
+        report.cause.replace(Some(error.to_string()));
+        // Report it now, because the undo may take minutes.
+        cx.note(format!("\n{error}\n"));
+        let way_back = match self.plan.steps.first() {
+            Some(Step::Point { .. }) => {
+                "\nIf it has changed the data, run shoal deploy --rollback --with-data."
+            }
+            _ => "",
+        };
+        let (outcome, result) = self.undo(cx, &before).await.map_err(|error| {
+            let next = format!(
+                "\nCheck the services with: shoal stack ps {}{way_back}",
+                self.stack.0
+            );
+            error.wrap("failed to roll back: ", next)
+        })?;
+        let message = format!(
+            "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
+        );
+        Err(Failure(CliError::Message(message), outcome))
+    }
+
+    /// Returns the stack's secrets and configs, if the plan keeps any of them.
+    async fn stored(&self, cx: &Context) -> Result<Vec<Secret>> {
+        let mut steps = self.plan.steps.iter();
+        if !steps.any(|step| matches!(step, Step::Store(.., Content::Same(_)))) {
+            return Ok(Vec::new());
+        }
+
+        let own = self.stack.filters();
+        retry(cx, async |_| {
+            let (secrets, configs) = tokio::try_join!(
+                cx.data_objects(DataKind::Secret, &own),
+                cx.data_objects(DataKind::Config, &own),
+            )?;
+            Ok([secrets, configs].concat())
+        })
+        .await
+    }
+
+    async fn execute(
+        &self,
+        cx: &Context,
+        plan: &Plan,
+        before: &Snapshot,
+        stored: &[Secret],
+        report: &Report,
+    ) -> Result {
+        let confined = self.restored.map_or("", |record| &record.confined);
+        let submitter = Submitter {
+            cx,
+            confined,
+            ..self.submitter
+        };
+
+        // This comes first, because a later step may wait for a service that cannot pull its image.
+        let unchanged = plan.steps.iter().filter_map(|step| match step {
+            Step::Keep(service) => Some(&**service),
+            _other => None,
+        });
+        let unchanged: Vec<&Service> = unchanged.collect();
+        retry(cx, async |_| submitter.renew_credentials(&unchanged).await).await?;
+
+        let recorder = Recorder {
+            rollout: Rollout::watched(submitter, self.stack, self.quiet).with_stored(stored),
+            cx,
+            earlier: &before.tasks,
+            mask: Mask::of(self.plan, self.planned),
+            outputs: &report.migrations,
+            quiet: self.quiet,
+        };
+        Box::pin(recorder.execute(plan)).await
+    }
+
+    /// Fails if the new version exceeds the error rate of `x-auto-rollback`.
+    async fn watch(&self, cx: &Context, report: &Report) -> Result {
+        let rules = error_rate::rules(self.planned, self.plan, &self.names);
+        let mut steps = self.plan.steps.iter();
+        let is_new = self.history.unfinished.is_some()
+            || steps.any(|step| matches!(step, Step::Submit(_) | Step::Remove(_)));
+        if rules.is_empty() || !is_new || self.restored.is_some() {
+            return Ok(());
+        }
+        if self.planned.is_empty() {
+            return cx.line("The error rate is not watched: there is no version to return to");
+        }
+
+        let findings = error_rate::run(cx, self.stack, rules).await?;
+        report.verdict.replace(findings.join("; "));
+        Ok(())
+    }
+
+    /// Restores `before`, and returns the outcome with a sentence about it.
+    async fn undo(&self, cx: &Context, before: &Snapshot) -> Result<(DeploymentOutcome, String)> {
+        let now = snapshot(cx, self.stack).await?;
+        let Some(mut plan) = undo(before, &now, &self.names, self.history) else {
+            return Ok((
+                DeploymentOutcome::Unfinished,
+                "The services that it created are still there.".to_owned(),
+            ));
+        };
+
+        if let Some(update) = self.variables() {
+            retry(cx, async |_| {
+                Ok(cx.update_variables(self.stack.0, &update.undo).await?)
+            })
+            .await?;
+        }
+        if let Err(error) = self.execute(cx, &plan, &now, &[], &Report::default()).await {
+            let after = snapshot(cx, self.stack).await?;
+            let mut second = redo(before, &now, &after, &self.history.storage);
+            if second.steps.is_empty() {
+                return Err(error);
+            }
+
+            cx.note(format!("\n{error}\n"));
+            self.execute(cx, &second, &after, &[], &Report::default())
+                .await?;
+            plan.notes.append(&mut second.notes);
+        }
+        if let (Some(_), Some(last)) = (&self.history.unfinished, self.history.records.last()) {
+            cx.note(format!(
+                "WARNING: the changes of an earlier, unfinished deployment are still live. To undo them, run: shoal deploy --rollback {}",
+                last.number
+            ));
+        }
+
+        let result = if self.variables().is_some() {
+            "The variables and services are as they were before."
+        } else if plan.steps.is_empty() {
+            "No service was changed."
+        } else {
+            "The services are back at their previous versions, but migrations are not undone."
+        };
+        if plan.notes.is_empty() {
+            return Ok((DeploymentOutcome::Undone, result.to_owned()));
+        }
+        let rest = "The other services are back at their previous versions, but migrations are not undone.";
+        Ok((
+            DeploymentOutcome::Undone,
+            format!("{} {rest}", plan.notes.join(" ")),
+        ))
+    }
+
+    async fn commit(&self, lease: Lease, report: &Report) -> Result {
+        let stack = self.stack.0;
+        let body = LeaseRelease {
+            verdict: report.verdict.take(),
+            recipe: self.origin.recipe.clone(),
+            migrations: report.migrations.take(),
+            ..LeaseRelease::default()
+        };
+        let number = lease.commit(&self.names, body).await.map_err(|error| {
+            error.wrap(
+                "failed to record the deployment: ",
+                "\nRun the same command again.",
+            )
+        })?;
+
+        if matches!(self.plan.steps[..], [Step::Variables(_)]) {
+            return self.submitter.cx.line(format!(
+                "Stored the variables of {stack}. No service was updated"
+            ));
+        }
+        let Some(number) = number else {
+            self.submitter.cx.note(
+                "WARNING: --rollback may not find this deployment, whose record may be too large",
+            );
+            return self.submitter.cx.line(format!("Deployed {stack}"));
+        };
+        self.submitter
+            .cx
+            .line(format!("Deployed {stack} (deployment {number})"))
+    }
+
+    /// Returns the change of `shoal project env` that the plan rolls out.
+    fn variables(&self) -> Option<&Update> {
+        match self.plan.steps.first()? {
+            Step::Variables(update) => Some(&**update),
+            _other => None,
+        }
+    }
+
+    fn next_steps(&self) -> String {
+        // If nothing has changed yet, `--rollback` without a number would go back too far.
+        let rollback = |record: &Record| format!("shoal deploy --rollback {}", record.number);
+        let again = self
+            .restored
+            .map_or_else(|| "the same command again".to_owned(), rollback);
+        let back = self
+            .history
+            .records
+            .last()
+            .map(|last| format!(", or {} to go back", rollback(last)));
+        let back = back.unwrap_or_default();
+        format!("Updates that have started continue. Run {again} to finish{back}.")
+    }
+}

@@ -1,0 +1,165 @@
+//! Reads how a project's paths were deployed, and uploads its files.
+
+use std::io::{self, BufWriter};
+
+use shoal_api_types::client::{Client, Endpoint, Filters};
+use shoal_compose::Loaded;
+use shoal_image_name::digest::Digest;
+
+use super::{retry::concurrently, survey::FullSurvey};
+use crate::{
+    error::{CliError, Result},
+    model::{desired::Desired, spec::mounts, stack::Stack},
+    plan::provenance::Provenance,
+    platform,
+    translate::{
+        forked,
+        migrated::edits,
+        paths::{Uploads, content::Content, earlier::Earlier, has_binds, pin},
+    },
+};
+
+impl Earlier {
+    pub fn of(api: &Client, survey: &FullSurvey) -> Self {
+        let (services, swarm) = (
+            &survey.project.existing.services,
+            &survey.manager.info.swarm,
+        );
+        // A fork cannot mount this machine's paths, unless it has copies of them. A preview must
+        // get the files of its own branch.
+        let has_paths = survey
+            .project
+            .history
+            .fork
+            .iter()
+            .all(|fork| !fork.paths.is_empty() && !fork.keeps_routes);
+        let is_checkout = survey.is_unattended;
+        let is_local = has_paths
+            && matches!(api.endpoint(), Endpoint::Unix(_))
+            && swarm.nodes <= 1
+            && !is_checkout;
+        // The cluster may have rolled an update back without a client.
+        let specs = services.iter().map(|old| {
+            let mut spec = old.spec.clone();
+            edits::mark(&mut spec, old.previous_spec.iter().flat_map(mounts));
+            if let Some(fork) = &survey.project.history.fork {
+                forked::restore_binds(&mut spec, fork);
+            }
+            spec
+        });
+
+        Self {
+            services: specs.collect(),
+            volumes: None,
+            is_checkout,
+            is_fork: survey.project.history.fork.is_some(),
+            local_node: is_local.then(|| swarm.node_id.clone()),
+            supports_updates: survey.manager.features.supports_changes,
+        }
+    }
+
+    /// Adds the volumes, which outlive their services.
+    pub(crate) async fn read_volumes(&mut self, api: &Client, survey: &FullSurvey) -> Result {
+        if !survey.sees_cluster {
+            return Ok(());
+        }
+
+        let volumes = match &survey.volumes {
+            Some(volumes) => volumes.clone(),
+            None => api.swarm_volumes(&Filters::default()).await?,
+        };
+        let stored = volumes
+            .into_iter()
+            .filter(|volume| !volume.copies.is_empty());
+        self.volumes = Some(stored.map(|volume| volume.name).collect());
+        Ok(())
+    }
+}
+
+/// Reads the facts that [`apply`] needs.
+pub(crate) async fn read_earlier(
+    api: &Client,
+    loaded: &Loaded,
+    survey: &FullSurvey,
+) -> Result<Earlier> {
+    let mut earlier = Earlier::of(api, survey);
+    if has_binds(loaded) && survey.manager.features.supports_projects {
+        earlier.read_volumes(api, survey).await?;
+    }
+    Ok(earlier)
+}
+
+impl Uploads {
+    /// Asks the manager which contents it has.
+    pub async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
+        let lookups = self.0.into_iter().map(async |(path, content)| {
+            let digest = content.digest().map_err(CliError::file("read"));
+            let digest = digest.map_err(failed_upload(&path))?;
+            let id = match api.project_files(stack.0, digest.as_str()).await {
+                Err(error) if error.is_not_found() => None,
+                found => Some(found.map_err(|e| failed_upload(&path)(e.into()))?.id),
+            };
+
+            Ok(Upload {
+                path,
+                content,
+                digest,
+                id,
+            })
+        });
+        concurrently(lookups).await.into_iter().collect()
+    }
+}
+
+/// The content of one path.
+pub struct Upload {
+    path: String,
+    content: Content,
+    digest: Digest,
+    /// The ID of its files image, if the manager has it.
+    id: Option<String>,
+}
+
+impl Upload {
+    /// Stores the content unless the manager has it, and makes the mounts refer to it.
+    pub async fn send(
+        self,
+        api: &Client,
+        stack: &Stack<'_>,
+        desired: &mut Desired,
+        provenance: &mut Provenance,
+    ) -> Result {
+        let content = std::sync::Arc::new(self.content);
+        let id = if let Some(id) = self.id {
+            id
+        } else {
+            let stored = content.clone().upload(api, stack.0, &self.digest).await;
+            stored.map_err(failed_upload(&self.path))?
+        };
+
+        pin(desired, &self.path, &id);
+        provenance.add(id, move || content.sources());
+        Ok(())
+    }
+}
+
+fn failed_upload(path: &str) -> impl Fn(CliError) -> CliError {
+    move |error| error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
+}
+
+impl Content {
+    /// Sends the archive, and returns the ID of its files image.
+    pub(crate) async fn upload(
+        self: std::sync::Arc<Self>,
+        api: &Client,
+        stack: &str,
+        digest: &Digest,
+    ) -> Result<String> {
+        let (reader, writer) = io::pipe().map_err(CliError::file("pipe"))?;
+        let reader = platform::async_reader(reader).map_err(CliError::file("pipe"))?;
+        // If this fails or a file has changed, the manager reports that the digest differs.
+        std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
+        let store = api.store_project_files(stack, digest.as_str());
+        Ok(store.tar(reader).await?.id)
+    }
+}

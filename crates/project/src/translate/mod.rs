@@ -1,0 +1,37 @@
+//! Turns Compose files and facts about the cluster into the desired objects.
+
+pub(crate) mod adapt;
+pub mod addresses;
+pub mod after_migration;
+pub(crate) mod builds;
+pub(crate) mod carry;
+pub(crate) mod checkout;
+pub mod convert;
+pub mod defaults;
+pub(crate) mod dependencies;
+pub(crate) mod dormant;
+pub(crate) mod file_modes;
+pub(crate) mod forked;
+pub mod groups;
+pub(crate) mod host_paths;
+pub(crate) mod ignored;
+pub mod isolation;
+pub mod labels;
+pub mod migrated;
+pub mod migrated_ports;
+pub mod migration_record;
+pub mod objects;
+pub(crate) mod one_shot;
+pub mod paths;
+pub(crate) mod platforms;
+pub mod project;
+pub(crate) mod proxies;
+pub(crate) mod pull_policy;
+pub(crate) mod rehearse;
+pub(crate) mod renames;
+pub(crate) mod route_keys;
+pub mod route_order;
+pub(crate) mod subset;
+pub mod traefik;
+pub(crate) mod upgraded;
+pub mod variables;

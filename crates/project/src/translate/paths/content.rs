@@ -1,0 +1,339 @@
+//! Reads a path of the project, and uploads it as an archive.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, Metadata},
+    io::{self, Read as _, Write},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use shoal_image_name::digest::{Digest, HashingWriter};
+use shoal_types::project_files::SINGLE_FILE;
+use tar::{EntryType, Header};
+
+use super::guess::Local;
+use crate::{
+    model::sources::{self, Sources},
+    platform,
+    text::human,
+    translate::{ignored, migrated::Fingerprint},
+};
+
+/// Files that exist only so that version control keeps their directory.
+const PLACEHOLDERS: [&str; 7] = [
+    ".DS_Store",
+    ".empty",
+    ".gitignore",
+    ".gitkeep",
+    ".keep",
+    ".placeholder",
+    "README.md",
+];
+/// The number of entries that a guess is based on.
+const SURVEYED_ENTRIES: usize = 1000;
+const SAMPLED_FILES: usize = 100;
+/// A fingerprint is stored in a label, so more names than this share one digest.
+const MAX_NAMES: usize = 200;
+const MAX_ENTRIES: usize = 200_000;
+
+/// Looks at the entries nearest to `path`. [`Content::read`] reports the errors.
+pub(crate) fn survey(path: &Path) -> Local {
+    match fs::metadata(path) {
+        Err(_) => return Local::Missing,
+        Ok(found) if !found.is_dir() => {
+            return Local::File {
+                is_empty: found.len() == 0,
+            };
+        }
+        Ok(_) => {}
+    }
+
+    let (mut files, mut remaining) = (Vec::new(), SURVEYED_ENTRIES);
+    let mut pending = VecDeque::from([String::new()]);
+    while let Some(prefix) = pending.pop_front() {
+        let entries = fs::read_dir(path.join(&prefix))
+            .into_iter()
+            .flatten()
+            .flatten();
+        for entry in entries.take(remaining) {
+            remaining -= 1;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.push_back(format!("{prefix}{name}/"));
+            } else if !PLACEHOLDERS.contains(&name.as_str()) {
+                files.push(format!("{prefix}{name}"));
+            }
+        }
+    }
+    Local::Directory(files)
+}
+
+/// Returns `None` if `path` is unreadable, or too large to ship without a setting.
+pub fn fingerprint(path: &Path) -> Option<Fingerprint> {
+    let options = Options {
+        is_data: false,
+        is_sent_once: false,
+        max_bytes: DEFAULT_MAX_BYTES,
+        excluded: &[],
+        owner: (0, 0),
+    };
+    fingerprint_of(&Content::read(path, &options).ok()?)
+}
+
+fn fingerprint_of(content: &Content) -> Option<Fingerprint> {
+    let (mut out, mut changed) = (HashingWriter::new(io::sink()), (0, 0));
+    for Entry { source, name, .. } in &content.entries {
+        let found = fs::symlink_metadata(source).ok()?;
+        let info = platform::file_info(&found);
+        changed = changed.max(info.changed);
+        if found.is_symlink() {
+            write!(
+                out,
+                "{}\0{}\0",
+                name.display(),
+                fs::read_link(source).ok()?.display()
+            )
+            .ok()?;
+        } else if found.is_file() {
+            write!(
+                out,
+                "{}\0{} {}\0",
+                name.display(),
+                info.mode & 0o100,
+                found.len()
+            )
+            .ok()?;
+            io::copy(&mut platform::open_regular_file(source).ok()?, &mut out).ok()?;
+        }
+    }
+
+    let short = |text: &str| Digest::of(text.as_bytes()).hex()[..8].to_owned();
+    let files = content
+        .entries
+        .iter()
+        .filter(|entry| !entry.header.entry_type().is_dir());
+    let mut names: Vec<_> = files
+        .map(|entry| short(&entry.name.to_string_lossy()))
+        .collect();
+    if names.len() > MAX_NAMES {
+        names = vec![short(&names.concat())];
+    }
+    let text = format!("{}:{}", names.join("."), out.finish().1.hex());
+    Some(Fingerprint { text, changed })
+}
+
+/// Returns whether Git ignores `path`, or a sample of the files in it.
+pub(crate) fn is_ignored(path: &Path, local: &Local) -> bool {
+    let is_in_checkout = path.ancestors().any(|parent| parent.join(".git").exists());
+    let Some(parent) = path
+        .parent()
+        .filter(|_| is_in_checkout && local.has_content())
+    else {
+        return false;
+    };
+    let sample: Vec<_> = match local {
+        Local::Directory(files) => files
+            .iter()
+            .take(SAMPLED_FILES)
+            .map(|file| path.join(file))
+            .collect(),
+        _ => vec![path.to_owned()],
+    };
+
+    let mut git = Command::new("git");
+    git.args(["-c", "core.fsmonitor=false", "check-ignore", "--"])
+        .args(&sample);
+    let output = git.current_dir(parent).stdin(Stdio::null()).output();
+    output
+        .is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().count() == sample.len())
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("is larger than {}", human::size(*.0, 3))]
+    TooLarge(u64),
+    #[error("has more than {MAX_ENTRIES} files")]
+    TooMany,
+    #[error("is neither a file nor a directory")]
+    Special,
+    #[error("cannot be read ({}: {})", .0.display(), .1)]
+    Io(PathBuf, io::Error),
+}
+
+/// How a path is read.
+pub(crate) struct Options<'a> {
+    pub is_data: bool,
+    /// The content is sent only once, so it need not be the same in each checkout.
+    pub is_sent_once: bool,
+    pub max_bytes: u64,
+    /// The paths below it that are mounted separately.
+    pub excluded: &'a [&'a Path],
+    /// The user and group that own the project's directory.
+    pub owner: (u32, u32),
+}
+
+#[derive(Debug)]
+struct Entry {
+    source: PathBuf,
+    name: PathBuf,
+    header: Header,
+}
+
+/// The entries of an archive. A missing path has none.
+#[derive(Debug, Default)]
+pub(crate) struct Content {
+    entries: Vec<Entry>,
+    files: usize,
+    bytes: u64,
+    listed_at: (i64, i64),
+}
+
+impl Content {
+    /// Lists the files. As in a bind mount, only `path` itself is followed if it is a link.
+    pub(crate) fn read(path: &Path, options: &Options<'_>) -> std::result::Result<Self, ReadError> {
+        let mut content = Self {
+            listed_at: sources::now(),
+            ..Self::default()
+        };
+        let top = match fs::canonicalize(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(content),
+            top => top.map_err(|error| ReadError::Io(path.to_owned(), error))?,
+        };
+        let name = if top.is_dir() { "." } else { SINGLE_FILE };
+
+        let mut pending = vec![(top, PathBuf::from(name))];
+        while let Some((source, name)) = pending.pop() {
+            let failed = |error| ReadError::Io(source.clone(), error);
+            let metadata = fs::symlink_metadata(&source).map_err(failed)?;
+            let Some(header) = header(&metadata, options) else {
+                continue;
+            };
+            if metadata.is_dir() {
+                for child in fs::read_dir(&source).map_err(failed)?.take(MAX_ENTRIES) {
+                    let child = child.map_err(failed)?.file_name();
+                    let is_excluded = options.excluded.contains(&&*path.join(&name).join(&child));
+                    if !is_excluded && (options.is_data || child != ".git") {
+                        pending.push((source.join(&child), name.join(&child)));
+                    }
+                }
+            } else if metadata.is_file() {
+                platform::open_regular_file(&source).map_err(failed)?;
+                content.files += 1;
+                content.bytes += metadata.len();
+            }
+            content.entries.push(Entry {
+                source,
+                name,
+                header,
+            });
+
+            if content.bytes > options.max_bytes {
+                return Err(ReadError::TooLarge(options.max_bytes));
+            }
+            if content.entries.len() + pending.len() > MAX_ENTRIES {
+                return Err(ReadError::TooMany);
+            }
+        }
+
+        if content.is_missing() {
+            return Err(ReadError::Special);
+        }
+        content.entries.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(content)
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns a text such as `2 files, 1.5kB`.
+    pub(crate) fn size(&self) -> String {
+        let noun = if self.files == 1 { "file" } else { "files" };
+        format!("{} {noun}, {}", self.files, human::size(self.bytes, 3))
+    }
+
+    pub(crate) fn digest(&self) -> io::Result<Digest> {
+        let mut writer = HashingWriter::new(io::sink());
+        self.write(&mut writer)?;
+        Ok(writer.finish().1)
+    }
+
+    pub(crate) fn sources(&self) -> Sources {
+        let path = self
+            .entries
+            .first()
+            .map(|top| top.source.clone())
+            .unwrap_or_default();
+        let found = fingerprint_of(self).filter(|found| found.changed <= self.listed_at);
+        Sources {
+            digest: found.map(|found| Digest::of(found.text.as_bytes()).hex().to_owned()),
+            ignored: ignored::list(&path, &[], |name| {
+                let name = Path::new(".").join(name);
+                self.entries
+                    .binary_search_by(|entry| entry.name.cmp(&name))
+                    .is_ok()
+            }),
+            path,
+        }
+    }
+
+    pub(crate) fn write(&self, out: impl Write) -> io::Result<()> {
+        let mut archive = tar::Builder::new(out);
+        for Entry {
+            source,
+            name,
+            header,
+        } in &self.entries
+        {
+            let mut header = header.clone();
+            match header.entry_type() {
+                EntryType::Directory => archive.append_data(&mut header, name, io::empty())?,
+                EntryType::Symlink => {
+                    archive.append_link(&mut header, name, fs::read_link(source)?)?;
+                }
+                _ => {
+                    let mut file = platform::open_regular_file(source)?.take(header.size()?);
+                    archive.append_data(&mut header, name, &mut file)?;
+                    if file.limit() > 0 || file.into_inner().read(&mut [0])? > 0 {
+                        let message = format!("{} has changed; deploy again", source.display());
+                        return Err(io::Error::other(message));
+                    }
+                }
+            }
+        }
+        archive.into_inner()?.flush()
+    }
+}
+
+/// Returns `None` for a socket, pipe or device.
+///
+/// Another checkout of the same shipped files should replace no task. So they have no times, and
+/// the project's owner becomes root unless access to the file depends on its owner.
+fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
+    let (kind, size) = match metadata.file_type() {
+        kind if kind.is_dir() => (EntryType::Directory, 0),
+        kind if kind.is_symlink() => (EntryType::Symlink, 0),
+        kind if kind.is_file() => (EntryType::Regular, metadata.len()),
+        _ => return None,
+    };
+    let info = platform::file_info(metadata);
+    let is_private = !options.is_data && info.mode & 0o004 == 0;
+    let owner = Some(platform::file_owner(metadata));
+    let owner = owner.filter(|owner| is_private || *owner != options.owner);
+    let (user, group) = owner.unwrap_or_default();
+
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(size);
+    header.set_mode(info.mode & 0o7777);
+    header.set_uid(user.into());
+    header.set_gid(group.into());
+    if options.is_sent_once {
+        header.set_mtime(info.modified.0.try_into().unwrap_or_default());
+    }
+    Some(header)
+}
+
+/// The size limits of a path without and with a setting.
+pub(crate) const DEFAULT_MAX_BYTES: u64 = 100_000_000;

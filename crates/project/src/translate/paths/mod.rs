@@ -1,0 +1,371 @@
+//! Replaces the bind mounts of the project's own paths, which the nodes do not have.
+//!
+//! [`sources`] collects the paths, [`decide`] chooses what each becomes, and [`rewrite`] changes
+//! the mounts. After the cluster has accepted the project, [`Upload::send`] stores the content.
+
+pub(crate) mod checkout;
+pub(crate) mod content;
+pub(crate) mod decide;
+pub(crate) mod earlier;
+pub(crate) mod guess;
+pub(crate) mod identity;
+pub(crate) mod rewrite;
+pub(crate) mod saved;
+pub mod source;
+pub(crate) mod sources;
+#[cfg(test)]
+mod tests;
+pub(crate) mod updates;
+
+use std::{collections::BTreeMap, path::Path};
+
+use shoal_compose::Loaded;
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
+
+use self::{
+    content::{Content, DEFAULT_MAX_BYTES, ReadError},
+    decide::{KEY, Kind},
+    earlier::Earlier,
+    source::{NodePath, Setting, Source},
+};
+use super::{adapt, migrated};
+use crate::{
+    model::{desired::Desired, stack::Stack},
+    platform,
+};
+
+#[cfg(target_os = "linux")]
+pub use self::sources::relative;
+pub use self::{
+    content::fingerprint,
+    decide::{data_volume, is_data_file},
+};
+
+const MAX_BYTES: u64 = 2_000_000_000;
+
+/// The content to store in the cluster, by [`Source::id`].
+#[derive(Debug, Default)]
+pub struct Uploads(pub(crate) Vec<(String, Content)>);
+
+/// Rewrites the project's mounts. Errors and plan lines go to its report.
+pub fn apply(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    earlier: &Earlier,
+    supports_projects: bool,
+) -> Uploads {
+    identity::keep_home(loaded, earlier);
+    identity::keep_devices(loaded, stack, earlier);
+
+    if !has_binds(loaded) {
+        return Uploads::default();
+    }
+    if !supports_projects {
+        adapt::mounts(loaded, earlier.local_node.as_deref());
+        return Uploads::default();
+    }
+    convert(loaded, stack, earlier)
+}
+
+pub(crate) fn has_binds(loaded: &Loaded) -> bool {
+    let services = loaded.project.services.0.values();
+    services
+        .flat_map(|service| &service.volumes.0)
+        .any(|mount| mount.kind == "bind")
+}
+
+/// Returns whether this machine has more than placeholders at `path`.
+fn has_content(path: &Path) -> bool {
+    content::survey(path).has_content()
+}
+
+/// Returns whether `absolute`, the project's writable `path`, holds code or configuration.
+#[cfg(target_os = "linux")]
+pub fn holds_files(absolute: &Path, path: &str, target: &str) -> bool {
+    let local = content::survey(absolute);
+    !guess::is_database(path, &local)
+        && guess::guess(path, &[target], &local) == Some(guess::Guess::Files)
+}
+
+fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
+    migrated::keep_in_project(loaded, stack.0, &earlier.services, has_content, fingerprint);
+    let (sources, host_paths) = sources::collect(loaded, stack, earlier);
+    rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
+    let kinds = decide::decide(stack, &sources, &host_paths, earlier);
+    let directory = loaded.directory.metadata();
+    let owner = directory.map_or((0, 0), |found| platform::file_owner(&found));
+
+    let (mut uploads, mut rules) = (Uploads::default(), BTreeMap::new());
+    for (source, kind) in sources.iter().zip(&kinds) {
+        if let Kind::Data { volume, .. } = kind {
+            let defined = loaded.project.volumes.entry(volume.clone()).or_default();
+            defined.name.clone_from(volume);
+        }
+        let Some(first) = source.uses.first() else {
+            let line = plan_line(source, kind, None, &Content::default(), earlier);
+            loaded.report.plan_notes.push(line);
+            continue;
+        };
+
+        saved::label(loaded, source, kind, earlier);
+        let inner = rewrite::inner(source, &sources, &kinds);
+        for used in &source.uses {
+            rewrite::replace(&mut loaded.project, used, (source, kind), &inner, earlier);
+        }
+
+        let excluded: Vec<_> = inner
+            .iter()
+            .map(|inner| Path::new(&inner.source.absolute))
+            .collect();
+        let rule = updates::rule(source, kind, earlier);
+        let options = content::Options {
+            is_data: *kind != Kind::Shipped && rule.is_none_or(Update::is_data),
+            is_sent_once: *kind != Kind::Shipped && rule.is_none(),
+            max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
+            excluded: &excluded,
+            owner,
+        };
+        let report = &mut loaded.report;
+        if matches!(kind, Kind::Bind(node) if node.path == source.absolute)
+            && source.is_writable()
+            && let Some(message) = report.production_paths.remove(&source.absolute)
+        {
+            report.mount_problem(&first.key, &first.target, message);
+        }
+        let exists = matches!(kind, Kind::Data { volume, .. } if earlier.has_volume(volume));
+        let (content, rule) = match read(source, kind, earlier, &options) {
+            Ok(content) => (content, rule),
+            // A developer's own data may be large or unreadable, and the service does not need it.
+            Err(_) if exists && rule.is_some_and(Update::is_data) => (Content::default(), None),
+            Err(problem) => {
+                report.mount_problem(
+                    &first.key,
+                    &first.target,
+                    format!("{} {problem}", source.path),
+                );
+                continue;
+            }
+        };
+
+        if let Kind::Data { volume, root, .. } = kind
+            && *root == source.id
+        {
+            let awaits_content = earlier.supports_updates && !exists && !source.local.has_content();
+            let value = rule
+                .map(Update::as_str)
+                .or_else(|| awaits_content.then_some(updates::LATER));
+            rules.extend(value.map(|value| (volume, value)));
+        }
+        report
+            .plan_notes
+            .push(plan_line(source, kind, rule, &content, earlier));
+        let is_updated = matches!(kind, Kind::Data { volume, .. } if rules.contains_key(volume));
+        if let Some(warning) = warning(source, kind, earlier).filter(|_| !is_updated) {
+            report.mount_warning(&first.key, &first.target, &warning);
+        }
+        if !content.is_missing() {
+            uploads.0.push((source.id.clone(), content));
+        }
+    }
+    rewrite::set_rules(&mut loaded.project, &rules, earlier);
+
+    if !uploads.0.is_empty() {
+        let line =
+            "A container's user becomes the owner of copied files that it could not use otherwise";
+        loaded.report.plan_notes.push(line.to_owned());
+    }
+
+    let loses_writes = |(source, kind): (&Source, &Kind)| {
+        *kind == Kind::Shipped && source.setting.is_none() && source.is_writable()
+    };
+    if !earlier.supports_updates && sources.iter().zip(&kinds).any(loses_writes) {
+        loaded.report.plan_notes.push(format!(
+            "If a service writes to a shipped path, upgrade all nodes, or set the top-level key {KEY}: {{PATH: data}} to keep its changes, or {{PATH: scratch}} to discard them"
+        ));
+    }
+    uploads
+}
+
+/// Lists the content to upload for `source`. The error continues a sentence about its path.
+fn read(
+    source: &Source,
+    kind: &Kind,
+    earlier: &Earlier,
+    options: &content::Options<'_>,
+) -> std::result::Result<Content, String> {
+    if earlier.is_checkout
+        && let Some(problem) = checkout::problem(source, kind, earlier)
+    {
+        return Err(problem);
+    }
+
+    let set = |value: &str| format!("set the top-level key {KEY}: {{{}: {value}}}", source.path);
+    match kind {
+        Kind::Ambiguous => {
+            return Err(format!(
+                "is mounted writable, and could be shipped files or data. To send it with each deployment, add :ro or {}. To copy it into a volume once, use the value data instead",
+                set("files")
+            ));
+        }
+        Kind::Bind(_) => return Ok(Content::default()),
+        Kind::Data { volume, root, .. }
+            if *root != source.id || (options.is_sent_once && earlier.has_volume(volume)) =>
+        {
+            return Ok(Content::default());
+        }
+        Kind::Data { .. } if source.setting == Some(Setting::Empty) => {
+            if source.is_file() {
+                return Err(format!(
+                    "is a file, and only a directory can start empty: {}",
+                    set("data")
+                ));
+            }
+            return Ok(Content::default());
+        }
+        Kind::Data { .. } | Kind::Shipped => {}
+    }
+
+    Content::read(Path::new(&source.absolute), options).map_err(|error| {
+        let can_raise = matches!(error, ReadError::TooLarge(DEFAULT_MAX_BYTES));
+        let fix = match (can_raise, options.is_data) {
+            (true, false) if earlier.supports_updates && source.is_writable() => {
+                format!("To ship up to 2GB, {}", set("keep"))
+            }
+            (true, false) => format!("To ship up to 2GB, {}", set("files")),
+            (true, true) => format!(
+                "To copy up to 2GB into its volume, {}. With the value empty, nothing is copied",
+                set("data")
+            ),
+            (false, true) if !source.is_file() => {
+                format!("To start with an empty volume, {}", set("empty"))
+            }
+            (false, _) => format!("To mount the node's own path instead, {}", set("node")),
+        };
+        format!("{error}. {fix}")
+    })
+}
+
+fn plan_line(
+    source: &Source,
+    kind: &Kind,
+    rule: Option<Update>,
+    content: &Content,
+    earlier: &Earlier,
+) -> String {
+    let (path, size) = (&source.path, content.size());
+    match kind {
+        Kind::Bind(node) if earlier.is_fork => format!(
+            "Mount {path} from the fork's own volume, in place of {}",
+            node.path
+        ),
+        Kind::Bind(NodePath {
+            path: on_node,
+            constraint,
+            ..
+        }) => {
+            let pin = constraint
+                .as_ref()
+                .map(|constraint| format!(" ({constraint})"));
+            let pin = pin.unwrap_or_default();
+            format!("Mount {path} from {on_node} on the node{pin}; it is not copied or rolled back")
+        }
+        Kind::Data { volume, root, .. } => {
+            let state = if *root != source.id {
+                format!("as a part of {root}")
+            } else if rule.is_some_and(|rule| !rule.accepts_conflicts()) {
+                format!("which gets this machine's changed files ({size})")
+            } else if rule.is_some() {
+                format!(
+                    "which gets this machine's files ({size}), except those that a service has changed"
+                )
+            } else if earlier.has_volume(volume) {
+                "which keeps its content".to_owned()
+            } else if content.is_missing() {
+                "which starts empty (0B)".to_owned()
+            } else if !source.local.has_content() {
+                format!("which starts with placeholders ({size})")
+            } else {
+                format!("which is filled once from this machine ({size})")
+            };
+            let is_unknown = earlier.volumes.is_none() && !earlier.knows_volume(volume);
+            let unless = if is_unknown && *root == source.id && rule.is_none() {
+                " unless it exists"
+            } else {
+                ""
+            };
+            format!("Store the data of {path} in volume {volume}, {state}{unless}")
+        }
+        Kind::Shipped | Kind::Ambiguous => {
+            let access = match source.setting {
+                _ if rule.is_some() => {
+                    "each replica keeps its own writes, as in an anonymous volume".to_owned()
+                }
+                Some(Setting::Scratch) => {
+                    "each task's changes are discarded when it ends".to_owned()
+                }
+                None if source.is_writable() => "read-only, unlike in Compose".to_owned(),
+                _ => "read-only".to_owned(),
+            };
+            format!("Ship {path} with the deployment ({size}): {access}")
+        }
+    }
+}
+
+/// Returns the difference from Compose that the user must see even if the plan is empty.
+fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
+    let path = &source.path;
+    let place = match kind {
+        Kind::Shipped if source.local == guess::Local::Missing => {
+            if earlier.written_copy(&source.id).is_some() {
+                return Some(format!(
+                    "keeps its deployed files, because {path} does not exist"
+                ));
+            }
+            return Some(format!(
+                "mounts an empty directory, because {path} does not exist"
+            ));
+        }
+        Kind::Data { volume, .. } if earlier.has_volume(volume) => format!("volume {volume}"),
+        Kind::Bind(node) if earlier.local_node.is_none() || node.path != source.absolute => {
+            format!("{} on the node", node.path)
+        }
+        _ => return None,
+    };
+    let fix = match kind {
+        Kind::Data { .. } if earlier.supports_updates => format!(
+            "{KEY}: {{{path}: data}} to confirm that, or the value replace to overwrite the service's text files"
+        ),
+        _ => format!("{KEY} to confirm or change that"),
+    };
+    (source.setting.is_none() && source.local.has_content() && source.is_edited != Some(false))
+        .then(|| format!("keeps using {place}, so changes to {path} are not sent; set {fix}"))
+}
+
+impl Uploads {
+    /// Makes the mounts refer to the number and size of the files, without a cluster.
+    #[cfg(test)]
+    pub(crate) fn assume_stored(&self, desired: &mut Desired) {
+        for (path, content) in &self.0 {
+            pin(
+                desired,
+                path,
+                shoal_image_name::digest::Digest::of(content.size().as_bytes()).as_str(),
+            );
+        }
+    }
+}
+
+/// Sets the files image of all mounts of `path`.
+pub fn pin(desired: &mut Desired, path: &str, id: &str) {
+    let services = desired.services.iter_mut();
+    let mounts = services.flat_map(|service| &mut service.spec.container_mut().mounts);
+    for options in mounts.filter_map(|mount| mount.volume_options.as_mut()) {
+        if options
+            .labels
+            .get(PATH_LABEL)
+            .is_some_and(|other| other == path)
+        {
+            options.labels.insert(IMAGE_LABEL.to_owned(), id.to_owned());
+        }
+    }
+}

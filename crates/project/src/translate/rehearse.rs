@@ -1,0 +1,131 @@
+//! Keeps `x-rehearse` in the services' labels.
+
+use std::{collections::BTreeMap, mem::take, path::PathBuf};
+
+use shoal_compose::Loaded;
+use shoal_types::{project_files::SINGLE_FILE, variable::PLACEHOLDER};
+
+use super::labels::has_routes;
+use crate::{
+    error::Result,
+    model::{internals::REHEARSE_LABEL, stack::Stack},
+};
+
+pub(crate) const KEY: &str = "x-rehearse";
+
+const MAX_LABEL: usize = 4 << 10;
+
+/// For each local path, the key of a service that mounts it, and the target.
+type MountedPaths = BTreeMap<PathBuf, (String, String)>;
+
+/// Must be called before the project's paths become volumes or paths of a node.
+pub(crate) fn mounted_paths(loaded: &Loaded) -> MountedPaths {
+    let (report, mut paths) = (&loaded.report, MountedPaths::new());
+    for (key, service) in &loaded.project.services.0 {
+        for mount in service.volumes.0.iter().filter(|own| own.kind == "bind") {
+            let own = report.relative_sources.get(&mount.source);
+            let own = own.or_else(|| report.pwd_sources.get(&mount.source));
+            paths.insert(
+                own.unwrap_or(&mount.source).into(),
+                (key.clone(), mount.target.clone()),
+            );
+        }
+    }
+    paths
+}
+
+/// Returns the volume or host path that an entry of `empty` stands for, if it has any data.
+fn empty_source(
+    entry: &str,
+    loaded: &Loaded,
+    stack: &Stack<'_>,
+    mounted: &MountedPaths,
+) -> Result<Option<String>, &'static str> {
+    let project = &loaded.project;
+    let named = |key: &str| Some(stack.name(&project.volumes.get(key)?.name, key));
+    if entry.starts_with('/') {
+        return Ok(Some(entry.to_owned()));
+    }
+    if !entry.starts_with("./") {
+        return named(entry)
+            .map(Some)
+            .ok_or("use a key of volumes, or a path that starts with ./ or /");
+    }
+
+    let place = mounted.get(&path_clean::clean(loaded.directory.join(entry)));
+    let found = place.and_then(|(key, target)| {
+        let mut mounts = project.services.0.get(key)?.volumes.0.iter();
+        mounts.find(|mount| mount.target == *target && !mount.source.is_empty())
+    });
+    let Some(mount) = found else { return Ok(None) };
+
+    if mount
+        .volume
+        .iter()
+        .any(|own| !matches!(own.subpath.as_str(), "" | SINGLE_FILE))
+    {
+        return Err("it shares a volume with a directory above it, so name that directory");
+    }
+    Ok(named(&mount.source).or_else(|| Some(mount.source.clone())))
+}
+
+/// Stores `x-rehearse` in a label, which replaces no task. An update without files finds it there.
+pub(crate) fn store(loaded: &mut Loaded, stack: &Stack<'_>, mounted: &MountedPaths) {
+    let Some(mut settings) = loaded.project.rehearse.settings.clone() else {
+        return;
+    };
+
+    let services = &loaded.project.services.0;
+    if settings.service.is_empty() {
+        let candidates = services
+            .iter()
+            .filter(|(_, service)| services.len() == 1 || has_routes(service));
+        if let [(key, _)] = candidates.collect::<Vec<_>>()[..]
+            && !settings.check.is_empty()
+        {
+            settings.service.clone_from(key);
+        }
+    } else if settings.check.is_empty() {
+        loaded
+            .report
+            .problem(&[KEY, "service"], "has no effect without check");
+    }
+    if !settings.check.is_empty() && !services.contains_key(&settings.service) {
+        loaded.report.problem(
+            &[KEY, "service"],
+            "must name the service of this project in whose image the check runs",
+        );
+    }
+
+    for entry in take(&mut settings.empty) {
+        match empty_source(&entry, loaded, stack, mounted) {
+            Ok(Some(source)) => settings.empty.push(source),
+            Ok(None) => loaded.report.warning_at(
+                &[KEY, "empty"],
+                &format!("has {entry:?}, which no service mounts as data"),
+            ),
+            Err(fix) => loaded
+                .report
+                .problem(&[KEY, "empty"], format!("has {entry:?}: {fix}")),
+        }
+    }
+
+    let label = serde_json::json!(settings).to_string();
+    if label.contains(PLACEHOLDER) {
+        loaded.report.problem(
+            &[KEY],
+            "cannot use a stored secret: write $$NAME to read the service's environment",
+        );
+    }
+    if label.len() > MAX_LABEL {
+        loaded
+            .report
+            .problem(&[KEY], "is larger than 4 KiB: move the check into a script");
+    }
+    for service in loaded.project.services.0.values_mut() {
+        service
+            .deploy
+            .labels
+            .insert(REHEARSE_LABEL.to_owned(), label.clone());
+    }
+}

@@ -72,7 +72,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal-api-types", &["shoal-types"]),
-    ("shoal-web", &["shoal-api-types", "shoal-types"]),
+    (
+        "shoal-web",
+        &["shoal-api-types", "shoal-project", "shoal-types"],
+    ),
     (
         "shoal-engine-api",
         &[

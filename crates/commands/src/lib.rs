@@ -93,7 +93,6 @@ pub use shoal_project::{error, model::spec::capability, text::tabs};
 ///
 /// The commands of `S` appear beside the client's commands in help, completion and the manual; `run_local` executes them.
 pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> Result) -> ExitCode {
-    deploy::page::register();
     let extension = S::augment_subcommands;
     if words.get(1).is_some_and(|word| word == complete::COMMAND) {
         return complete::answer(&words[2..], extension);

@@ -46,8 +46,10 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
         _ = interrupts.recv() => {}
     }
 
+    let explain =
+        || output::note("Waiting for a rollback to end. Press Ctrl-C again to interrupt it.");
     tokio::select! {
-        () = crate::deploy::page::finish() => Ok(()),
+        () = shoal_web::finish_rollbacks(explain) => Ok(()),
         _ = interrupts.recv() => Err(CliError::INTERRUPTED),
     }
 }

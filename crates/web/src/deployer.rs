@@ -1,27 +1,48 @@
-//! The parts of `shoal deploy` that the page uses.
+//! Runs rollbacks for the web page, in `shoal web` or in a daemon.
 //!
-//! They are in the crate of the commands, which depends on this one. The program registers them
-//! when it starts, so that the page and the command line share one rollback.
+//! Each has a thread of its own, because its futures are not `Send` and it must outlive the
+//! request. It checks no URLs, since a daemon would send those requests on a viewer's behalf.
 
-use std::sync::OnceLock;
-
-use futures_util::future::BoxFuture;
 use shoal_api_types::{client::Client, wire::ServiceSpec};
+use shoal_project::error::{CliError, Result};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
-static DEPLOYER: OnceLock<Deployer> = OnceLock::new();
+use futures_util::{FutureExt as _, future::BoxFuture};
+use shoal_image_name::digest::Digest;
+use shoal_project::{
+    model::{
+        changes,
+        event::{Event, Reporter},
+        journal::Origin,
+        options::Options,
+    },
+    ops::rollback,
+    plan::{
+        hazards::{self, view::View},
+        proposal::Proposal,
+        safety::Safety,
+        summary::Summary,
+    },
+    platform::local_user,
+    run::context::{Caller, Context},
+};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, oneshot},
+    time::timeout,
+};
+
+const MAX_THREADS: u16 = 16;
+const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A viewer cannot interrupt a rollback, so it must not hold the lease forever.
+const TIMEOUT: Duration = Duration::from_hours(1);
+
+static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS as usize);
 
 /// A plan, or the reason why there is none.
-pub type PlanResult = Result<RollbackPlan, String>;
+pub(crate) type PlanResult = Result<RollbackPlan, String>;
 
-pub struct Deployer {
-    /// Plans a rollback. If the request is confirmed, it also starts the rollback, which continues
-    /// when the future has ended or is dropped.
-    pub roll_back: fn(RollbackRequest) -> BoxFuture<'static, PlanResult>,
-    /// Describes the changes from the first spec to the second.
-    pub describe: fn(&ServiceSpec, &ServiceSpec) -> Vec<String>,
-}
-
-pub struct RollbackRequest {
+pub(crate) struct RollbackRequest {
     /// The viewer's connection. The rollback has no other access.
     pub api: Client,
     pub stack: String,
@@ -36,7 +57,7 @@ pub struct RollbackRequest {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct RollbackPlan {
+pub(crate) struct RollbackPlan {
     pub number: u64,
     pub hazards: Vec<String>,
     pub lines: Vec<String>,
@@ -44,22 +65,169 @@ pub struct RollbackPlan {
     pub digest: String,
 }
 
-impl Deployer {
-    pub fn register(self) {
-        DEPLOYER.get_or_init(|| self);
+/// Describes the changes from `old` to `new`.
+pub(crate) fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let hazards = hazards::find(&View::of_update(old, new)).into_iter();
+    hazards
+        .map(|hazard| format!("WARNING: {}", hazard.text))
+        .chain(changes::describe(Some(old), new, &[]))
+        .collect()
+}
+
+/// Waits until no rollback is running. `on_wait` is called if one is.
+pub async fn finish_rollbacks(on_wait: impl FnOnce()) {
+    if THREADS.available_permits() < usize::from(MAX_THREADS) {
+        on_wait();
+        drop(THREADS.acquire_many(MAX_THREADS.into()).await);
     }
 }
 
-pub(crate) async fn roll_back(request: RollbackRequest) -> PlanResult {
-    let deployer = DEPLOYER
-        .get()
-        .ok_or("This program cannot roll back deployments.")?;
-    (deployer.roll_back)(request).await
+/// Plans a rollback. If the request is confirmed, it also starts the rollback, which continues
+/// when the future has ended or is dropped.
+pub(crate) fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResult> {
+    Box::pin(async move {
+        let permit = THREADS
+            .try_acquire()
+            .map_err(|_| "Too many rollbacks are running. Try again later.".to_owned())?;
+        let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
+        let work = move || {
+            let viewer = Rc::new(Viewer {
+                is_local: request.is_local,
+                sender: Cell::new(Some(sender)),
+                plan: Cell::default(),
+            });
+            // After the start, the history reports an error.
+            if let Err(error) = runtime.block_on(run(request, &viewer).boxed_local()) {
+                viewer.reply(Err(error.to_string()));
+            }
+            drop(permit);
+        };
+
+        let thread = std::thread::Builder::new()
+            .name("rollback".to_owned())
+            .stack_size(8 << 20);
+        thread
+            .spawn(work)
+            .map_err(|error| format!("failed to start the rollback: {error}"))?;
+        receiver
+            .await
+            .unwrap_or_else(|_| Err("The rollback has ended unexpectedly.".to_owned()))
+    })
 }
 
-pub(crate) fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    DEPLOYER
-        .get()
-        .map(|deployer| (deployer.describe)(old, new))
-        .unwrap_or_default()
+/// The person behind a request. The registry credentials of this process are not theirs.
+struct Viewer {
+    is_local: bool,
+    sender: Cell<Option<oneshot::Sender<PlanResult>>>,
+    /// The reply when the rollback starts.
+    plan: Cell<RollbackPlan>,
+}
+
+impl Viewer {
+    fn reply(&self, result: PlanResult) {
+        // The viewer may have closed the tab.
+        let _ = self.sender.take().map(|sender| sender.send(result));
+    }
+}
+
+impl Reporter for Viewer {
+    fn report(&self, event: Event<'_>) -> Result {
+        if matches!(event, Event::Started) {
+            self.reply(Ok(self.plan.take()));
+        }
+        Ok(())
+    }
+}
+
+impl Caller for Viewer {
+    fn user(&self) -> String {
+        if self.is_local {
+            local_user()
+        } else {
+            String::new()
+        }
+    }
+}
+
+async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
+    let too_slow = |_| CliError::message("The cluster did not respond in time.");
+    let cx = &Context {
+        api: request
+            .api
+            .with_own_connections()
+            .with_stack(&request.stack),
+        reporter: viewer.clone(),
+        caller: viewer.clone(),
+    };
+
+    let planning = rollback::plan(
+        cx,
+        &request.stack,
+        request.number,
+        false,
+        Options::default(),
+    )
+    .boxed_local();
+    let mut proposal = timeout(PLAN_TIMEOUT, planning).await.map_err(too_slow)??;
+    let plan = shown(&proposal);
+    let Some(confirmed) = request.confirmed else {
+        viewer.reply(Ok(plan));
+        return Ok(());
+    };
+    if confirmed != plan.digest {
+        return Err(CliError::message(
+            "The stack has changed since this plan was shown, so nothing was rolled back. Reload the page.",
+        ));
+    }
+
+    if request.accepted < proposal.hazards.len() {
+        return Err(CliError::message(
+            "Nothing was rolled back. Accept each hazard first.",
+        ));
+    }
+    let safety = Safety {
+        accept: proposal
+            .hazards
+            .iter()
+            .map(|hazard| hazard.id.clone())
+            .collect(),
+        safe: true,
+    };
+
+    viewer.plan.set(plan);
+    proposal.origin = Origin::caused_by("web page");
+    timeout(TIMEOUT, proposal.apply(cx, &safety))
+        .await
+        .map_err(too_slow)?
+}
+
+fn shown(proposal: &Proposal) -> RollbackPlan {
+    let record = proposal.restored.clone().unwrap_or_default();
+    let lines = Summary {
+        hazards: &[],
+        ..proposal.summary()
+    }
+    .lines();
+    let hazards: Vec<_> = proposal
+        .hazards
+        .iter()
+        .map(|hazard| hazard.text.clone())
+        .collect();
+    let services = proposal.survey.existing.services.iter();
+    let mut versions: Vec<_> = services
+        .map(|service| (&service.id, service.version))
+        .collect();
+    versions.sort_unstable();
+
+    let text = format!(
+        "{} {versions:?} {hazards:?} {:?}",
+        record.id,
+        proposal.plan.lines()
+    );
+    RollbackPlan {
+        number: record.number,
+        digest: Digest::of(text.as_bytes()).hex().to_owned(),
+        lines,
+        hazards,
+    }
 }

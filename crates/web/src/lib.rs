@@ -12,5 +12,5 @@ mod server;
 mod terminal;
 mod views;
 
-pub use self::deployer::{Deployer, PlanResult, RollbackPlan, RollbackRequest};
+pub use self::deployer::finish_rollbacks;
 pub use self::server::{Body, LocalServer, Site, is_page_path};

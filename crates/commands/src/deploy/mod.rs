@@ -3,7 +3,6 @@
 //! "A deployment" in `ARCHITECTURE.md` describes each step and its failures.
 
 mod certificate_wait;
-pub(crate) mod page;
 mod silence;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -340,6 +339,12 @@ async fn offer(
         }
         confirmation.ask("Apply this plan?", "Nothing was deployed")?;
     }
+
+    // For this command, consent to a plan covers all hazards that the plan lists.
+    let certain = proposal.hazards.iter().filter(|hazard| hazard.is_certain);
+    consent
+        .accept
+        .extend(certain.map(|hazard| hazard.id.clone()));
 
     let cx = &cx.for_stack(&proposal.survey.name);
     let report = urls::Report {

@@ -59,7 +59,7 @@ pub struct Hazard {
     pub id: String,
     pub service: String,
     pub text: String,
-    /// The damage does not depend on the application, so `--yes` does not accept it.
+    /// The damage does not depend on the application, so it needs consent even without `--safe`.
     pub is_certain: bool,
     /// What the cluster records if the plan goes ahead.
     pub detached: Option<DataEntry>,

@@ -136,10 +136,10 @@ impl Cluster {
             match decide(&prepared, options, &Safety::default())? {
                 Decision::Ready(decided) => break decided,
                 Decision::LookUp(Lookup::DeclaredVolumes(_)) => {
-                    prepared.findings.declared = Some(BTreeMap::new())
+                    prepared.findings.declared = Some(BTreeMap::new());
                 }
                 Decision::LookUp(Lookup::RecentVolumes) => {
-                    prepared.findings.recent = Some(self.history.storage.clone())
+                    prepared.findings.recent = Some(self.history.storage.clone());
                 }
                 Decision::Carry(aliases) => {
                     let carried = [options.carried.clone(), aliases].concat();
@@ -293,7 +293,7 @@ impl Cluster {
                 ..NetworkInspect::default()
             }),
             Step::Store(kind, spec, _) | Step::CopyData(kind, spec, _) => {
-                drop(self.store(*kind, spec))
+                drop(self.store(*kind, spec));
             }
             Step::Submit(new) | Step::Edit(new, _) | Step::Hold(new) | Step::Release(new) => {
                 return Some(

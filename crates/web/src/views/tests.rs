@@ -170,7 +170,7 @@ fn sample(text: &str) -> Data {
                 ..Default::default()
             }),
         },
-        plan: Some(Ok(crate::RollbackPlan {
+        plan: Some(Ok(crate::deployer::RollbackPlan {
             hazards: vec![text()],
             number: 7,
             lines: vec![text()],

@@ -3,7 +3,7 @@ use std::fs;
 use shoal_api_types::wire::ServiceSpec;
 use shoal_compose as compose;
 
-use super::{identity, *};
+use super::{identity, updates::keep_read_only, *};
 use crate::{
     error::Result,
     model::{desired, existing, spec},

@@ -7,7 +7,7 @@ use anyhow::bail;
 use crate::sources::{Sources, read};
 
 /// The checked directories, below `crates`. Each is a crate's `src`, or a folder in it.
-const ACYCLIC: &[&str] = &["manager/src/projects", "manager/src/volumes"];
+const ACYCLIC: &[&str] = &["manager/src/projects", "manager/src/volumes", "project/src"];
 
 pub(crate) fn check() -> anyhow::Result<()> {
     for directory in ACYCLIC {
@@ -82,7 +82,7 @@ fn cyclic_imports(directory: &str, sources: &Sources) -> Vec<String> {
 }
 
 /// Returns the paths that start with `crate` or `super`, with the braces of `use` expanded.
-fn paths(code: &str) -> Vec<Vec<&str>> {
+pub(crate) fn paths(code: &str) -> Vec<Vec<&str>> {
     let mut paths = Vec::new();
     for (start, _) in code
         .match_indices("crate::")

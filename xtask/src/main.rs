@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a tool talks to its user")]
 
 mod arrows;
+mod client;
 mod cycles;
 mod phases;
 mod report;
@@ -58,6 +59,7 @@ fn check(lints: bool) -> anyhow::Result<()> {
     phases::coverage::check()?;
     arrows::check()?;
     cycles::check()?;
+    client::check()?;
     volumes::check()?;
     if lints {
         cargo(&[

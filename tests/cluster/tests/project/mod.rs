@@ -22,6 +22,7 @@ mod maintenance_slow;
 mod migrate_slow;
 mod one_off;
 mod one_off_slow;
+mod operations;
 mod preview_removal;
 mod previews;
 mod random;

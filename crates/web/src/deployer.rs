@@ -3,13 +3,13 @@
 //! Each has a thread of its own, because its futures are not `Send` and it must outlive the
 //! request. It checks no URLs, since a daemon would send those requests on a viewer's behalf.
 
-use shoal_api_types::{client::Client, wire::ServiceSpec};
-use shoal_project::error::{CliError, Result};
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
+use shoal_api_types::{client::Client, wire::ServiceSpec};
 use shoal_image_name::digest::Digest;
 use shoal_project::{
+    error::{CliError, Result},
     model::{
         changes,
         event::{Event, Reporter},

@@ -6,10 +6,9 @@ use shoal_api_types::wire::{DeploymentDetails, LeaseRelease, LeaseSpec};
 use shoal_types::object::project::Action;
 
 use crate::{
-    error::{CliError, Result},
+    error::Result,
     model::{
         desired::Desired,
-        held,
         history::History,
         options::Options,
         spec,
@@ -20,7 +19,7 @@ use crate::{
     run::{
         context::Context,
         lease::Lease,
-        prepare,
+        prepare, ready,
         rollout::Rollout,
         submit::Submitter,
         survey::{self, FullSurvey},
@@ -85,14 +84,7 @@ pub async fn finish(lease: &Lease) -> Result {
     }
     execute(lease, &plan, false).await?;
 
-    // The cluster may have rolled a failed service back to its held spec.
-    let now = survey::snapshot(cx, &stack).await?.services;
-    if let Some(service) = now.iter().find(|own| held::is_held(&own.spec)) {
-        return Err(CliError::message(format!(
-            "{0} has not started: see shoal service ps {0}",
-            service.spec.name
-        )));
-    }
+    ready::check_released(cx, &stack).await?;
 
     let lasting = services
         .iter()

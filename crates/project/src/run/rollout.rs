@@ -213,6 +213,7 @@ impl<'a> Rollout<'a> {
             DownNodes::Awaited => Wait::within(self.cx, STOP_TIMEOUT),
             DownNodes::Ignored => Wait::unlimited(self.cx),
         };
+        let wait = wait.explained("Waiting for tasks to end");
         for node in until_ended(self.cx, wait, self.stack.0, down_nodes, selected).await? {
             self.cx.note(format!(
                 "WARNING: {node} is down, so its tasks may run until it reaches a manager"
@@ -226,7 +227,7 @@ impl<'a> Rollout<'a> {
         let problems =
             ready::until_running(self.cx, ids, false, START_TIMEOUT, &mut *board).await?;
         if problems.is_empty() {
-            return Ok(());
+            return ready::check_released(self.cx, self.stack).await;
         }
         Err(CliError::message(format!(
             "{} is not ready:\n  {}",

@@ -55,7 +55,7 @@ fn a_killed_or_failed_operation_leaves_the_project_as_it_was() {
             world.wait(20);
         }
         world.apply(following::edit(&world.state, "shop", |own| {
-            own.pause = Some(Pause::Rollback)
+            own.pause = Some(Pause::Rollback);
         }));
         let before = facts(&world);
 

@@ -86,7 +86,8 @@ impl World {
             let mut task = Box::new(testing::task(1, rand::random()));
             (task.service, task.node) = (id, Some(testing::node_id(1)));
             task.slot = shoal_types::object::TaskSlot::Slot(shoal_types::Slot(slot));
-            task.spec = self.state.service(&id).unwrap().spec.task.clone();
+            let service = self.state.service(&id).unwrap();
+            (task.spec, task.spec_version) = (service.spec.task.clone(), service.spec_version);
             task.status.state = TaskState::Running;
             self.apply([Change::CreateTask(task)]);
         }
@@ -95,7 +96,7 @@ impl World {
 
     fn held(&mut self, name: &str, label: &str, value: &str) -> ServiceId {
         self.service(name, 0, |spec| {
-            spec.labels.extend([(label.into(), value.into())])
+            spec.labels.extend([(label.into(), value.into())]);
         })
     }
 

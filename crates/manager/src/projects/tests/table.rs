@@ -81,7 +81,7 @@ fn world_in(activity: &Activity) -> World {
             world.apply([Change::create_named(record)]);
         }
         Activity::Stopped | Activity::PartlyStopped => {
-            _ = world.held("shop_db", STOPPED_LABEL, "{}")
+            world.held("shop_db", STOPPED_LABEL, "{}");
         }
     }
     assert_eq!(activity::of(&world.state, "shop", world.now), *activity);

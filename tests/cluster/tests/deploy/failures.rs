@@ -81,7 +81,7 @@ fn a_cancelled_deployment_is_reported_as_unfinished() {
     shoal(host, "stack rm app");
     assert_eq!(
         host.api("GET", "/swarm/deployments?stack=app", None),
-        json!({"Records": [], "Volumes": {}})
+        json!({"Activity": {"Name": "idle"}, "Records": [], "Volumes": {}})
     );
 }
 

@@ -221,7 +221,7 @@ impl Activity {
 
     /// Decides whether `action` may start while the project `name` has this activity.
     pub fn verdict(&self, name: &str, action: Action) -> Verdict {
-        use Action::{Backup, Deploy, Fork, Migrate, Remove, Restore, Start, Stop};
+        use Action::{Backup, Deploy, Migrate, Remove, Restore, Start, Stop};
 
         Verdict::Refuse(match (self, action) {
             (Self::Renaming(rename), Remove) if rename.from == name => format!(
@@ -236,7 +236,7 @@ impl Activity {
             | (Self::Migrating, Migrate | Backup | Remove)
             | (
                 Self::Stopped | Self::PartlyStopped,
-                Deploy | Stop | Start | Migrate | Restore | Fork | Backup | Remove,
+                Deploy | Stop | Start | Migrate | Restore | Backup | Remove,
             ) => return Verdict::Allow,
 
             (Self::Deploying, _) | (Self::Restoring, Backup) => return Verdict::Wait,

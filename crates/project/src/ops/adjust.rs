@@ -23,6 +23,9 @@ pub async fn plan(
         ..Proposal::default()
     };
 
-    proposal.hazards = hazards::of(cx, &proposal.survey.stack(), proposal.view()).await?;
+    // The survey shows stopped services as they would run, but a stop starts none of them.
+    if !matches!(adjustment, Adjustment::Stop) {
+        proposal.hazards = hazards::of(cx, &proposal.survey.stack(), proposal.view()).await?;
+    }
     Ok(proposal)
 }

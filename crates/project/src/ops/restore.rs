@@ -175,7 +175,7 @@ pub fn check(name: &str, status: &ProjectRestoreStatus) -> Result {
 
     let result = if status.is_stopped {
         format!(
-            "{name} is partly restored, so it stays stopped. Remove the cause, and run shoal project -p {name} restore with --point {point} to finish, or with --undo to go back"
+            "{name} is partly restored, so it stays stopped. Remove the cause, and run shoal project -p {name} restore with --point {point} to finish (and --partial, if you passed it), or with --undo to go back"
         )
     } else {
         format!("{name} keeps its data and services")

@@ -9,7 +9,7 @@ use crate::{
     model::{
         held::{self, Cause},
         pre_start,
-        spec::{has_stopped, holds_data, idle_reason, mounts},
+        spec::{has_stopped, holds_data, idle_reason, mounts, runs_once},
         step::{Plan, Step, Submission, Until},
         survey::Survey,
     },
@@ -180,7 +180,6 @@ fn stop(survey: &Survey) -> Result<Plan> {
         ));
     }
 
-    let now = survey.snapshot();
     let wait = |service: &Service| Step::AwaitSurplus {
         id: service.id.clone(),
         keeps_tasks: false,
@@ -189,19 +188,14 @@ fn stop(survey: &Survey) -> Result<Plan> {
     let (mut plan, mut stopping) = (Plan::default(), Vec::<&Service>::new());
     for old in in_order(survey).into_iter().rev() {
         let name = &old.spec.name;
-        let is_running = now
-            .tasks
-            .iter()
-            .any(|task| task.service_id == old.id && !task.status.state.is_terminal());
-        if old.spec.runs_when_updated() && is_running {
+
+        if old.spec.runs_when_updated() && has_task(survey, old) {
             return Err(CliError::message(format!(
                 "the job {name} is running: wait for it, or end it with shoal service rm {name}"
             )));
         }
-        let has_ended = !is_running
-            && has_stopped(old)
-            && (may_be_migration(&old.spec) || now.has_completed(&old.spec));
-        if old.spec.runs_when_updated() || has_ended {
+
+        if old.spec.runs_when_updated() || has_ended(survey, old) {
             continue;
         }
 
@@ -225,13 +219,32 @@ fn stop(survey: &Survey) -> Result<Plan> {
     Ok(plan)
 }
 
+fn has_task(survey: &Survey, service: &Service) -> bool {
+    let mut own = survey
+        .tasks
+        .iter()
+        .filter(|task| task.service_id == service.id);
+    own.any(|task| !task.status.state.is_terminal())
+}
+
+/// Returns whether the service is a one-time command that has run.
+fn has_ended(survey: &Survey, service: &Service) -> bool {
+    let spec = &service.spec;
+    has_stopped(service)
+        && !has_task(survey, service)
+        && !serves(spec)
+        && (runs_once(spec) || may_be_migration(spec) || survey.snapshot().has_completed(spec))
+}
+
 /// Also waits for the services that run already, so that a success means that the project runs.
 fn start(survey: &Survey) -> Plan {
     let mut plan = Plan::default();
     resume(&mut plan, survey);
+    // Services that start together may fail until their dependencies run.
+    plan.steps.retain(|step| !matches!(step, Step::Await(..)));
 
     let mut awaited = in_order(survey);
-    awaited.retain(|own| !(has_stopped(own) && may_be_migration(&own.spec)));
+    awaited.retain(|own| !has_ended(survey, own));
     for own in awaited
         .iter()
         .filter(|own| own.spec.mode.replicas() == Some(0))
@@ -247,23 +260,53 @@ fn start(survey: &Survey) -> Plan {
     plan
 }
 
-/// Begins `plan` with the start of the stopped services that it neither updates nor removes.
-pub fn resume(plan: &mut Plan, survey: &Survey) {
-    let (mut steps, mut started) = (Vec::new(), Vec::new());
+/// Adds the start of the stopped services that `plan` neither updates nor removes. They come first,
+/// unless they depend on a service that it changes.
+pub(crate) fn resume(plan: &mut Plan, survey: &Survey) {
+    let changed = plan
+        .steps
+        .iter()
+        .filter(|step| matches!(step, Step::Submit(_) | Step::Remove(_)));
+    let mut pending: Vec<_> = changed
+        .filter_map(Step::service)
+        .map(str::to_owned)
+        .collect();
+
+    let (mut first, mut last, mut started) = (Vec::new(), Vec::new(), Vec::new());
     for old in in_order(survey) {
         let name = &old.spec.name;
-        let is_planned = |step: &Step| {
-            matches!(step, Step::Submit(_) | Step::Remove(_)) && step.service() == Some(name)
-        };
-        if !survey.existing.stopped.contains(name) || plan.steps.iter().any(is_planned) {
+        if !survey.existing.stopped.contains(name) || pending.contains(name) {
             continue;
         }
 
         let mut needed = dependencies(survey, old);
+        let is_late = needed.iter().any(|other| pending.contains(other));
         needed.retain(|other| started.contains(&other));
-        steps.extend((!needed.is_empty()).then_some(Step::AwaitDependencies(needed)));
-        steps.push(Step::release(old, old.spec.clone()));
-        started.extend((old.spec.mode.replicas() != Some(0)).then_some(name));
+        let wait = (!needed.is_empty()).then_some(Step::AwaitDependencies(needed));
+        let steps = wait
+            .into_iter()
+            .chain([Step::release(old, old.spec.clone())]);
+
+        // A kept service counts as settled, but this one must prove that it keeps running.
+        plan.steps
+            .retain(|step| !matches!(step, Step::Keep(kept) if kept.id == old.id));
+        if is_late {
+            let is_needed =
+                |step: &Step| matches!(step, Step::Await(awaited, _) if awaited == name);
+            let index = plan
+                .steps
+                .iter()
+                .position(is_needed)
+                .unwrap_or(plan.steps.len());
+            plan.steps.splice(index..index, steps);
+            pending.push(name.clone());
+        } else {
+            first.extend(steps);
+            started.extend((old.spec.mode.replicas() != Some(0)).then_some(name));
+        }
+        last.push(Step::Await(name.clone(), Until::Ready));
     }
-    plan.steps.splice(..0, steps);
+
+    plan.steps.splice(..0, first);
+    plan.steps.extend(last);
 }

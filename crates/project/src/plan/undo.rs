@@ -7,6 +7,7 @@ use crate::{
     model::{
         existing::Snapshot,
         hazard::Kind,
+        held::is_held,
         history::History,
         places::{Storage, prefix_of, with_volumes_of},
         program,
@@ -186,6 +187,19 @@ fn restore_all(
             _ => {}
         }
     }
+    // The deployment has also started the stopped services that it does not record.
+    let held = before
+        .services
+        .iter()
+        .filter(|old| is_held(&old.spec) && !names.contains(&old.spec.name));
+    updated.extend(held.filter_map(|old| {
+        Some((
+            old,
+            now.service(&old.spec.name)
+                .filter(|new| !is_held(&new.spec))?,
+        ))
+    }));
+
     let removed = before.services.iter();
     let removed: Vec<_> = removed
         .filter(|old| now.service(&old.spec.name).is_none())

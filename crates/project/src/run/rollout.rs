@@ -120,16 +120,16 @@ impl<'a> Rollout<'a> {
                 ready::until_started(self.cx, self.stack, names).await?;
             }
             Step::AwaitRunning(ids) => Box::pin(self.await_running(ids)).await?,
-            Step::Edit(new, line) => {
-                self.cx.line(line)?;
+            Step::Edit(new, _) | Step::Release(new) => {
+                if let Step::Edit(_, line) = step {
+                    self.cx.line(line)?;
+                }
                 Box::pin(self.rewrite(new, is_repeated)).await?;
                 if let Some(watch) = &mut self.watch {
                     watch.add(&new.spec.name, new.operation);
                 }
             }
-            Step::Hold(new) | Step::Release(new) => {
-                Box::pin(self.rewrite(new, is_repeated)).await?;
-            }
+            Step::Hold(new) => Box::pin(self.rewrite(new, is_repeated)).await?,
             Step::CopyVolume { from, to } => {
                 Box::pin(volumes::copy(self.cx, from, to, self.stack.0)).await?;
             }

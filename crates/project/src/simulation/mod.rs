@@ -9,6 +9,7 @@ pub(crate) mod edits;
 mod interruptions;
 #[cfg(unix)]
 pub(crate) mod projects;
+mod stopped;
 pub(crate) mod variables;
 
 use std::path::Path;

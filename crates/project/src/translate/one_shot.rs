@@ -47,7 +47,10 @@ pub(crate) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster
             }
         }
 
-        let is_worker = existing.service(&name).is_some_and(runs_with_health_check);
+        let is_worker = existing.service(&name).is_some_and(|old| {
+            runs_with_health_check(old)
+                || (existing.stopped.contains(&name) && !is_unchecked(&old.spec))
+        });
         let may_be_stopped = !is_server && (is_job || (may_be_migration(spec) && !is_worker));
         if may_be_stopped && !is_unchecked(spec) {
             spec.container_mut().healthcheck = Some(no_healthcheck());

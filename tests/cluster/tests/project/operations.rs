@@ -90,6 +90,8 @@ fn a_stopped_project_keeps_its_data_and_history_and_is_no_problem() {
         "shoal project -p shop start",
     );
 
+    refused(&try_shoal(host, "project -p shop fork copy"), "is stopped");
+
     run(host, "project start");
     run(host, &format!("project exec db cat {ROW}"));
     run(host, "project exec agent cat /state/row");
@@ -119,6 +121,7 @@ fn no_project_command_starts_a_second_database_server_unless_that_is_accepted() 
     .unwrap();
     shoal(host, &format!("deploy --safe -p infra -f {file}"));
     assert_refused("project -p shop start");
+    run(host, "project stop");
 
     write(host, &[WEB]);
     run(host, "deploy --safe --prune --no-check");

@@ -7,18 +7,21 @@ use std::time::Duration;
 use shoal_api_types::wire::{
     ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus, ServiceSpec,
 };
-use shoal_types::object::project::Action;
+use shoal_types::object::project::{Action, Activity, Remedy};
 
+use super::rename;
 use crate::{
     error::{CliError, Result},
     model::{
         event::{Channel, Fraction, ProgressLines},
         hazard::{Hazard, Kind},
+        held::is_held,
+        stack::NAMESPACE,
         step::{Plan, Step, Submission},
         survey::Survey,
     },
     plan::{hazards::view::View, safety::Safety},
-    run::{context::Context, hazards, ready, wait::Wait},
+    run::{context::Context, hazards, ready, retry::retry, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
@@ -110,6 +113,11 @@ pub async fn apply(
         ))?;
     }
 
+    Box::pin(end_rename(cx, name, consent))
+        .await
+        .map_err(|error| {
+            error.wrap(format!("{name} was restored, but it has not started: "), "")
+        })?;
     let problems = ready::until_running(cx, &plan.services, false, timeout, &mut *board).await?;
     if !problems.is_empty() {
         return Err(CliError::message(format!(
@@ -118,6 +126,44 @@ pub async fn apply(
         )));
     }
     Ok(())
+}
+
+/// A point from the time of a rename or migration has held services. Starts them if no other
+/// project has taken their place, and fails otherwise.
+async fn end_rename(cx: &Context, name: &str, consent: &Safety) -> Result {
+    let survey = retry(cx, async |_| Survey::read(cx, name, false).await).await?;
+    let other = match survey.activity() {
+        Activity::Renaming(own) if own.from == name && own.remedy == Remedy::Undo => own.to,
+        Activity::Renamed { to }
+            if !survey
+                .all_services
+                .iter()
+                .any(|own| own.spec.labels.get(NAMESPACE) == Some(&to)) =>
+        {
+            to
+        }
+        _ if survey
+            .existing
+            .services
+            .iter()
+            .any(|own| is_held(&own.spec)) =>
+        {
+            return survey.check(Action::Deploy);
+        }
+        _ => return Ok(()),
+    };
+
+    let request = rename::Request {
+        old: name,
+        new: &other,
+        is_undo: true,
+        with_registry_auth: false,
+        load: &|_, _| Err(CliError::message("an undo has no files")),
+    };
+    match Box::pin(rename::plan(cx, request)).await? {
+        Some(undo) => Box::pin(rename::apply(cx, undo, consent)).await,
+        None => Ok(()),
+    }
 }
 
 /// Explains the error of a manager that lacks the routes.

@@ -265,3 +265,23 @@ fn the_waits_of_each_operation_survive_lost_responses() {
         );
     }
 }
+
+mod backups_slow {
+    use super::*;
+
+    #[test]
+    fn a_point_from_the_time_of_a_rename_restores_a_running_project() {
+        let host = &shop(&[DATABASE]);
+        run(host, "project rename --yes store");
+        shoal(host, "project -p store rm --volumes --yes");
+        let outside = tempfile::tempdir().unwrap();
+        let [target, key] =
+            ["backups", "key"].map(|name| format!("{}/{name}", outside.path().display()));
+        shoal(host, &format!("backup init {target} --recovery-file {key}"));
+        shoal(host, "backup run");
+        run(host, "project rename --yes --undo store");
+
+        run(host, "project restore --yes");
+        run(host, &format!("project exec db cat {ROW}"));
+    }
+}

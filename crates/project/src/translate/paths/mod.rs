@@ -20,7 +20,6 @@ pub(crate) mod updates;
 use std::{collections::BTreeMap, path::Path};
 
 use shoal_compose::Loaded;
-use shoal_image_name::digest::Digest;
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
 
 use self::{

@@ -277,6 +277,7 @@ mod backups_slow {
         let outside = tempfile::tempdir().unwrap();
         let [target, key] =
             ["backups", "key"].map(|name| format!("{}/{name}", outside.path().display()));
+        fs::create_dir(&target).unwrap();
         shoal(host, &format!("backup init {target} --recovery-file {key}"));
         shoal(host, "backup run");
         run(host, "project rename --yes --undo store");

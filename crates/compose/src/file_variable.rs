@@ -90,7 +90,7 @@ mod tests {
         }
 
         let mut sources = Sources::of(&root.path().join("compose.yaml"));
-        apply(&mut sources, root.path(), default, drop)?;
+        apply(&mut sources, root.path(), default, &drop)?;
         let services = load_project(&sources, Some("s"))?.project.services.0;
         Ok(services
             .into_values()

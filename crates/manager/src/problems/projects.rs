@@ -161,7 +161,7 @@ fn rename(rename: &Rename) -> (ProblemKind, String, String) {
             "Continue from the project's directory, or add --undo to go back".to_owned()
         }
         Remedy::Undo => format!(
-            "Go back to {from}. If you no longer need it, run shoal project -p {from} rm instead"
+            "Go back to {from}, which lacks any writes of {to}. If you no longer need {from}, run shoal project -p {from} rm instead"
         ),
         Remedy::Remove => {
             format!("Its own services are gone: remove those of {to}, and deploy it again")

@@ -45,6 +45,14 @@ fn a_renamed_project_keeps_its_data_and_a_way_back() {
 
     run(host, "project rename --yes typo");
     run(host, "project rename --yes --undo typo");
+    contains_all(
+        &run(host, "project rename --plan --undo typo"),
+        &["lacks everything that typo has written"],
+    );
+    refused(
+        &try_shoal(host, &format!("project -f {file} rename --plan typo")),
+        "-p typo rename --undo shop",
+    );
     run(host, "project rename --yes store");
     refused(&deploy("shop"), "is now called store");
     run(host, "project rm --volumes --yes");

@@ -320,7 +320,12 @@ impl Facts {
         let has_volumes = targets.any(|name| self.has_volume(&name));
 
         let mut found = BTreeSet::new();
-        if (has_objects && !is_begun) || (has_volumes && !(is_begun && self.is_stopped())) {
+        if new.phases(&self.old.name).contains(&Some(Phase::Replaced)) {
+            found.insert(format!(
+                "{0} already has the data from before an undo, and may have the only copy of some writes: continue with it by shoal project -p {0} rename --undo {1}, or give those up with shoal project -p {0} rm --volumes",
+                new.name, self.old.name
+            ));
+        } else if (has_objects && !is_begun) || (has_volumes && !(is_begun && self.is_stopped())) {
             found.insert(format!(
                 "{0} already has services, volumes, secrets or variables: choose another name, or delete them with shoal project -p {0} rm --volumes",
                 new.name

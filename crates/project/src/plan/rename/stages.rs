@@ -229,8 +229,12 @@ pub(crate) fn plan_undo(facts: &Facts) -> Result<Vec<String>> {
         format!("Stop all services of {new}"),
         format!("Start the services of {old}"),
     ];
-    if facts.is_copied() {
+    // The services of an interrupted undo are already replaced.
+    if facts.is_copied() || facts.new.phases(old).contains(&Some(Phase::Replaced)) {
         lines.push(format!("WARNING: {old} lacks everything that {new} has written. That stays in the volumes of {new}"));
+        lines.push(format!(
+            "To continue with that data instead: shoal project -p {new} rename --undo {old}"
+        ));
     }
     Ok(lines)
 }

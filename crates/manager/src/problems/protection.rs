@@ -116,6 +116,7 @@ fn check_restore(findings: &mut Findings<'_>, volume: &Volume) {
 
     if let Some(outcome) = extensions.outcome.as_deref()
         && let Some(error) = &outcome.error
+        && (outcome.is_conversion || error != crate::volumes::CANCELLED)
         && (outcome.is_conversion || findings.is_before(outcome.at.after(FAILURE_PERIOD)))
     {
         let (kind, action) = if outcome.is_conversion {

@@ -90,3 +90,6 @@ pub enum VolumeError {
         node: String,
     },
 }
+
+/// The error of a restore that a user has cancelled.
+pub(crate) const CANCELLED: &str = "it was cancelled";

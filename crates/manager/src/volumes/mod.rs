@@ -75,3 +75,4 @@ pub(crate) use self::{
         sources,
     },
 };
+pub(crate) use error::CANCELLED;

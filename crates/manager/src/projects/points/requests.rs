@@ -29,6 +29,7 @@ use crate::{
     projects::{activity, deployments},
     propose,
     transfer::operations::call,
+    volumes::CANCELLED,
 };
 
 /// A capture fails if a writer starts or stops meanwhile, which is rare.
@@ -233,9 +234,8 @@ impl Control {
     pub async fn cancel_project_restore(&self, stack: &str) -> Result<(), ControlError> {
         let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
             let record = state.get_by_name::<kind::ProjectRestore>(stack);
-            let changes = record.map(|record| {
-                restore::abort(state, record, "it was cancelled".to_owned(), clock::now())
-            });
+            let changes = record
+                .map(|record| restore::abort(state, record, CANCELLED.to_owned(), clock::now()));
             changes
                 .filter(|changes| !changes.is_empty())
                 .ok_or_else(|| {

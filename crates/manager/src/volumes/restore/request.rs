@@ -18,7 +18,7 @@ use crate::{
     volumes::{
         copies::{archives::volume_owner, split},
         directories,
-        error::VolumeError,
+        error::{CANCELLED, VolumeError},
         lifecycle::{self, Action, claim_epoch, edited},
         mounts::{self, next_task},
         nodes::{copy_on, existing_node, is_lost, node_name},
@@ -96,7 +96,7 @@ pub(crate) fn cancel_restore(state: &State, name: &str, now: Timestamp) -> Optio
     let volume = state.volume(name)?;
     let operation = volume.extensions.operation.as_deref()?;
     (operation.phase < OperationPhase::Installing)
-        .then(|| failed(volume, "it was cancelled".to_owned(), now))
+        .then(|| failed(volume, CANCELLED.to_owned(), now))
 }
 
 /// Returns the node that a restore of the volume would use, or why there is none.

@@ -9,7 +9,7 @@ use std::{
 use super::{
     oracle::Page,
     site::Site,
-    user::{PATIENCE, User},
+    user::{TIMEOUT, User},
 };
 
 /// The time after which a user whose site is down runs `shoal status`, and runs it again.
@@ -54,7 +54,7 @@ impl User<'_> {
         let may_repair = !self.has_succeeded || self.step.disturbance.is_some();
         let (began, mut asked) = (Instant::now(), Instant::now());
         let mut has_advice = false;
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < TIMEOUT {
             if let Some(page) = self.site.visit() {
                 return page;
             }

@@ -14,7 +14,7 @@ use super::{
     oracle::{Numbers, Page, numbers, planned_image, planned_point},
     site::{NODES, Outcome, Site},
     steps::{Disturbance, Operation, Step},
-    user::{PATIENCE, User},
+    user::{TIMEOUT, User},
 };
 
 /// `--no-check` is needed because no DNS server knows the site's name.
@@ -318,7 +318,7 @@ impl User<'_> {
             thread::sleep(Duration::from_secs(1));
             self.site.read("project restore --list --quiet").text
         };
-        wait_up_to(PATIENCE, "the restore to end", list, |text| {
+        wait_up_to(TIMEOUT, "the restore to end", list, |text| {
             !text.contains("is being restored")
         });
     }
@@ -505,7 +505,7 @@ impl User<'_> {
             thread::sleep(Duration::from_secs(2));
         } else {
             let homes = || self.site.homes(&self.project);
-            wait_up_to(PATIENCE, "the drain", homes, |homes| {
+            wait_up_to(TIMEOUT, "the drain", homes, |homes| {
                 homes.iter().all(|[_, home]| *home != node)
             });
         }

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Covers a lease's expiry, an election and the delay of a problem, on a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(150);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(150);
 
 pub(super) struct User<'a> {
     pub(super) site: &'a Site,
@@ -100,7 +100,7 @@ impl<'a> User<'a> {
 
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
             assert!(
-                waited < PATIENCE,
+                waited < TIMEOUT,
                 "STUCK: shoal {line} keeps failing: {}",
                 outcome.text
             );
@@ -162,7 +162,7 @@ impl<'a> User<'a> {
             });
             let (_running, end) = mpsc::channel::<()>();
             scope.spawn(move || {
-                if end.recv_timeout(2 * PATIENCE) == Err(RecvTimeoutError::Timeout) {
+                if end.recv_timeout(2 * TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                     send(pid, Signal::SIGKILL);
                     panic!("STUCK: shoal {line} does not end");
                 }

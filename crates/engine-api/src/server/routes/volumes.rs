@@ -137,7 +137,10 @@ pub(crate) async fn remove(
     backend: Backend,
     Path(name): Path<String>,
     query: Query,
+    headers: HeaderMap,
 ) -> ApiResult<StatusCode> {
+    check_not_deployed(&backend, &name, &headers)?;
+
     let force = query.flag("force");
     let removed = async {
         // A volume with a damaged record is reported by the removal.
@@ -347,5 +350,40 @@ fn shown(volume: Volume) -> wire::Volume {
         scope: if volume.is_global { "global" } else { "local" }.to_owned(),
         status: None,
         usage: None,
+    }
+}
+
+/// `docker compose down --volumes` takes a deployed project's volumes for its own, because they have
+/// the same names. While the project is stopped, no container protects them.
+fn check_not_deployed(backend: &Backend, volume: &str, headers: &HeaderMap) -> ApiResult<()> {
+    let agent = headers
+        .get(header::USER_AGENT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let Some(control) = backend
+        .membership
+        .control()
+        .filter(|_| agent.contains("compose"))
+    else {
+        return Ok(());
+    };
+
+    let state = control.local_state();
+    let mut users = state
+        .volume(volume)
+        .into_iter()
+        .flat_map(|own| own.body.users.keys());
+    match users.find(|name| {
+        state
+            .service_named(name)
+            .is_some_and(|own| own.spec.extensions.compose)
+    }) {
+        Some(user) => Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!(
+                "remove {volume}: volume is in use by service {user}: use shoal project rm --volumes"
+            ),
+        )),
+        None => Ok(()),
     }
 }

@@ -15,6 +15,7 @@ mod gpus;
 mod images;
 mod lease;
 mod network;
+mod observe;
 mod outbox;
 mod pass;
 mod purge;

@@ -136,6 +136,10 @@ pub(crate) async fn answer(
             Ok(stream) => Box::pin(crate::purge::serve(&context, &request, stream)).await,
             Err(error) => debug!(%error, "failed to connect to the manager for a stack's removal"),
         },
+        Open::Observe(request) => match dial_back(&dialer, ticket).await {
+            Ok(stream) => Box::pin(crate::observe::serve(&context, &request, stream)).await,
+            Err(error) => debug!(%error, "failed to connect to the manager for a project's checks"),
+        },
         Open::Capture(request) => match dial_back(&dialer, ticket).await {
             Ok(stream) => Box::pin(crate::backups::capture::serve(&engine, &request, stream)).await,
             Err(error) => debug!(%error, "failed to connect to the manager for a capture"),

@@ -25,5 +25,5 @@ mod watchdog;
 
 pub use backend::connection::is_local_error;
 pub use limits::Limits;
-pub use probe::{ping, probe};
+pub use probe::{ping, probe, request_page};
 pub use router::{Config, Router};

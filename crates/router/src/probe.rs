@@ -49,7 +49,7 @@ async fn send(
     let uri = Uri::builder().scheme(scheme).authority(host);
     let uri = uri.path_and_query(path).build().map_err(io::Error::other)?;
 
-    let mut stream = if use_tls {
+    let stream = if use_tls {
         tls::handshake(socket, host, h2c).await?
     } else {
         Stream::Left(socket)
@@ -58,9 +58,53 @@ async fn send(
         return probe_http2(stream, method, uri, forwarded_host).await;
     }
 
+    Ok(
+        exchange(stream, &method, host, path, "x-forwarded-proto: https")
+            .await?
+            .status
+            .as_u16(),
+    )
+}
+
+/// Requests a page for a visitor who uses `https` or not. Returns its status, its `Location` and
+/// whether it sets a cookie. The caller applies a timeout.
+pub async fn request_page(
+    socket: TcpStream,
+    host: &str,
+    path: &str,
+    https: bool,
+    use_tls: bool,
+) -> io::Result<(u16, String, bool)> {
+    let stream = if use_tls {
+        tls::handshake(socket, host, false).await?
+    } else {
+        Stream::Left(socket)
+    };
+    let scheme = if https { "https" } else { "http" };
+    let headers = format!("x-forwarded-proto: {scheme}\r\nuser-agent: shoal-check\r\naccept: */*");
+    let head = exchange(stream, &Method::GET, host, path, &headers).await?;
+
+    let location = head
+        .headers
+        .get("location")
+        .and_then(|value| value.to_str().ok());
+    Ok((
+        head.status.as_u16(),
+        location.unwrap_or_default().to_owned(),
+        head.headers.contains_key("set-cookie"),
+    ))
+}
+
+async fn exchange(
+    mut stream: Stream,
+    method: &Method,
+    host: &str,
+    path: &str,
+    headers: &str,
+) -> io::Result<framing::ResponseHead> {
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-host: {host}\r\n\
-         x-forwarded-proto: https\r\nconnection: close\r\n\r\n"
+         {headers}\r\nconnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
@@ -69,7 +113,7 @@ async fn send(
     while stream.read_buf(&mut input).await? > 0 {
         while let Some(head) = framing::parse_head(&mut input, false).map_err(io::Error::other)? {
             if !head.status.is_informational() {
-                return Ok(head.status.as_u16());
+                return Ok(head);
             }
         }
     }

@@ -324,6 +324,10 @@ extensions! {
         260 => fork: Option<Box<crate::object::Fork>>, level CHANGES;
         /// What is needed to repeat a recorded deployment with other images.
         261 => recipe: Option<Box<crate::object::Recipe>>, level EXTENSIONS;
+        /// What a stack's services do, in its newest record.
+        270 => facts: Option<Box<crate::behavior::Facts>>, level EXTENSIONS;
+        /// The services of projects that last wrote to a volume.
+        271 => writers: Vec<crate::behavior::Writer>, level EXTENSIONS;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

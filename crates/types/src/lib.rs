@@ -10,6 +10,7 @@
 
 mod allow;
 pub mod anonymous;
+pub mod behavior;
 mod cause;
 pub mod check;
 pub mod coverage;

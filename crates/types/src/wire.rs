@@ -229,6 +229,9 @@ pub enum Open {
     CopySizes(Vec<String>),
     /// [`VolumeFrame`]s. Sent only to nodes that support feature level `LIFECYCLE`.
     SnapshotTransfer(SnapshotTransfer),
+    /// A JSON map from tasks to their [`Probe`](crate::behavior::Probe). The answer is such a map of
+    /// their [`Behavior`](crate::behavior::Behavior). Sent only to nodes that support `LIFECYCLE`.
+    Observe(String),
 }
 
 /// Selects the records of a task's output.

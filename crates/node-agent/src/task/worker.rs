@@ -37,7 +37,9 @@ use tracing::warn;
 
 use self::{alone::Restarts, owner::OwnerWatch};
 use super::{
-    blueprint, machine, one_off, one_shot, ports,
+    blueprint,
+    first_start::FirstStart,
+    machine, one_off, one_shot, ports,
     readiness::{Probe, Readiness},
     requests::Requests,
     shared_network,
@@ -161,6 +163,8 @@ pub(crate) struct Worker {
     changed: watch::Sender<u64>,
     requests: Arc<Requests>,
     probe: Option<Probe>,
+    /// `None` until the container is started or adopted.
+    first_start: Option<FirstStart>,
     owner: Option<OwnerWatch>,
     restarts: Restarts,
     /// Wakes a task that has links, because the addresses of their targets can change.
@@ -234,7 +238,15 @@ impl Workload for Worker {
             one_off::decide(task.desired, state, container, client)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
-            let health = self.readiness().combine(health);
+            let is_filling = state == TaskState::Starting
+                && self
+                    .first_start
+                    .as_ref()
+                    .is_some_and(FirstStart::is_writing);
+            let health = match self.readiness().combine(health) {
+                Some(HealthStatus::Unhealthy) if is_filling => Some(HealthStatus::Starting),
+                health => health,
+            };
             machine::decide(task.desired, state, container, health)
         };
         let exists = is_running || container == machine::Container::Created;
@@ -337,6 +349,7 @@ impl Workload for Worker {
     fn settled(&mut self, observed: &Observation) {
         if let Some(process) = observed.running() {
             self.update_probe(process.pid);
+            self.watch_first_start(process.pid);
             let (set, _) = self.context.newest();
             let unpublished = network::unpublished(&self.task(), &set, &self.taken.borrow());
             let unhealthy = match self.readiness() {
@@ -374,6 +387,7 @@ impl Workload for Worker {
         tokio::select! {
             () = self.requests.woken() => {}
             () = probed => {}
+            () = FirstStart::changed(self.first_start.as_mut()) => {}
             () = self.restarts.wait(|| self.context.absence(&self.id)) => {}
             () = OwnerWatch::changed(self.owner.as_mut()) => {}
             Ok(()) = self.assignments.changed(), if has_links => {}
@@ -418,6 +432,7 @@ impl Worker {
             changed,
             requests,
             probe: None,
+            first_start: None,
             owner: None,
             restarts: Restarts::default(),
             ran_before,
@@ -522,6 +537,7 @@ impl Worker {
             let cleared = saved.store_updated(&self.id, &serde_json::Map::new());
             cleared.map_err(StepError::transient)?;
         }
+        self.first_start = Some(self.find_first_start(true));
         match self.container.start().await {
             Ok(_started) => Ok(()),
             // The task fails if its program cannot be executed.

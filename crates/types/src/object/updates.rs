@@ -88,7 +88,7 @@ pub struct Recipe {
 pub struct RecipeService {
     /// The services that must complete before this one starts.
     pub migrations: Vec<String>,
-    /// Only clients read it.
+    /// The client's JSON. The leader reads only the names in its object `servers`.
     pub settings: Sensitive,
     /// The image of the last successful deployment.
     pub image: String,

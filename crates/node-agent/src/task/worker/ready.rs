@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::Worker;
 use crate::task::{
+    first_start::FirstStart,
     readiness::{Probe, Readiness},
     recheck,
 };
@@ -84,6 +85,28 @@ impl Worker {
                     .contains(&id),
             )
         })
+    }
+
+    pub(super) fn find_first_start(&self, is_starting: bool) -> FirstStart {
+        let mounted = self.container.events.subject.volumes.iter();
+        let names = mounted
+            .filter(|volume| !volume.read_only)
+            .map(|volume| &volume.name);
+        FirstStart::find(
+            self.context.engine.volumes(),
+            &self.task(),
+            names,
+            is_starting,
+        )
+    }
+
+    pub(super) fn watch_first_start(&mut self, pid: u32) {
+        let mut own = self
+            .first_start
+            .take()
+            .unwrap_or_else(|| self.find_first_start(false));
+        own.watch(pid, self.state() == TaskState::Running);
+        self.first_start = Some(own);
     }
 
     /// Records that the task may keep its traffic when the agent restarts.

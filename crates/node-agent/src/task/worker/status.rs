@@ -23,6 +23,9 @@ impl Worker {
         self.probe = None;
         let has_ended = transition.state.is_terminal();
         if has_ended {
+            if let Some(first_start) = self.first_start.take() {
+                first_start.end(transition.state == TaskState::Complete);
+            }
             self.detach().await;
         }
         self.report(transition, phase);

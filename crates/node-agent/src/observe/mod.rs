@@ -1,0 +1,118 @@
+//! Observes the [`Behavior`] of tasks for the leader. Nothing runs inside a container for this.
+
+mod files;
+mod pages;
+mod processes;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use shoal_engine::{runtime::Phase, sockets};
+use shoal_transport::{session, stream::Stream};
+use shoal_types::{
+    TaskId,
+    behavior::{Behavior, ImageTraits, Probe},
+    object::Task,
+};
+use tokio::{task::spawn_blocking, time::timeout};
+
+use crate::task::{blueprint::volumes_of, mounts::mounts, worker::WorkerContext};
+
+/// Linux chooses ports from here on for programs that ask for any.
+const FIRST_EPHEMERAL_PORT: u16 = 32768;
+const MAX_PORTS: usize = 32;
+const CONCURRENCY: usize = 16;
+
+/// A network file system may not answer.
+const FILES_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Answers [`Open::Observe`](shoal_types::wire::Open::Observe). Tasks that cannot be observed are left out.
+pub(crate) async fn serve(context: &WorkerContext, request: &str, stream: Stream) {
+    let probes: BTreeMap<TaskId, Probe> = serde_json::from_str(request).unwrap_or_default();
+    let (set, _) = context.newest();
+
+    let mut observations = Vec::new();
+    for task in &set.tasks {
+        if let Some(probe) = probes.get(&task.id) {
+            observations.push(async move { Some((task.id, observe(context, task, probe).await?)) });
+        }
+    }
+    let found: Vec<_> = stream::iter(observations)
+        .buffer_unordered(CONCURRENCY)
+        .collect()
+        .await;
+    let found: BTreeMap<_, _> = found.into_iter().flatten().collect();
+
+    let (mut to_manager, mut from_manager) = session::open::<String, String, _>(stream);
+    if to_manager
+        .send(&serde_json::json!(found).to_string())
+        .await
+        .is_ok()
+    {
+        // Closing first could discard the answer.
+        let _closed = timeout(CLOSE_TIMEOUT, from_manager.receive()).await;
+    }
+}
+
+async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<Behavior> {
+    let (engine, id) = (&context.engine, task.id.container());
+    if engine.runtime().is_fake() {
+        return Some(Behavior::default());
+    }
+
+    let image = engine.images().get(&task.spec.container.image).ok();
+    let mounts = mounts(
+        task,
+        &volumes_of(image.as_deref()),
+        &context.description.borrow(),
+    )
+    .ok()?;
+    let mut behavior = Behavior {
+        image: image
+            .map(|image| ImageTraits::of(&image.config.to_value()))
+            .unwrap_or_default(),
+        ..Behavior::default()
+    };
+
+    let state = engine.runtime().state(id.as_str()).await.ok()?;
+    let mut pids = None;
+    if let Some(Phase::Running(process)) = state.map(|state| state.phase) {
+        let mut listeners = sockets::listening(process.pid).await;
+        listeners.retain(|addr| !addr.ip().is_loopback());
+        if !task.spec.host_network && task.spec.extensions.options.network_mode.is_none() {
+            let ports = listeners.iter().map(std::net::SocketAddr::port);
+            behavior.ports = ports
+                .filter(|port| *port < FIRST_EPHEMERAL_PORT)
+                .take(MAX_PORTS)
+                .collect();
+        }
+
+        // The pages come first, because an application may open its database for its first request.
+        behavior.pages = pages::request(task, process.pid, &listeners, probe).await;
+        pids = Some((
+            process.pid,
+            engine
+                .runtime()
+                .processes(id.as_str())
+                .await
+                .unwrap_or_default(),
+        ));
+    }
+
+    let (volumes, task, probe) = (engine.volumes().clone(), task.clone(), probe.clone());
+    let scan = spawn_blocking(move || {
+        let program = pids.and_then(|(first, all)| processes::read(first, &all));
+        behavior.is_running = program.is_some();
+        files::describe(
+            &mut behavior,
+            &task,
+            &mounts,
+            &volumes,
+            program.as_ref(),
+            &probe,
+        );
+        behavior
+    });
+    timeout(FILES_TIMEOUT, scan).await.ok()?.ok()
+}

@@ -1,0 +1,172 @@
+//! What a service is seen to do: the ports that it serves, its pages, and where it keeps its data.
+//!
+//! Nodes observe it when the leader asks, and the leader compares it with what it remembers. These
+//! types are sent and stored as JSON, so they can gain fields.
+
+mod image;
+mod page;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    image::ImageTraits,
+    page::{Endpoint, Reply, Status, Visit},
+};
+use crate::TaskId;
+
+/// With `false`, the service is not observed.
+pub const LABEL: &str = "shoal.checks";
+
+/// Part of a rehearsal's verdict if the old version does not work after the update.
+pub const ROLLBACK_FAILURES: [&str; 2] = [
+    "the old version does not work on the new data",
+    "the old version fails its check on the new data",
+];
+
+/// The leader's question about one task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Probe {
+    /// By URL, or by a name such as `port 8080`.
+    pub endpoints: BTreeMap<String, Endpoint>,
+    /// The remembered [`MountUse::files`], by source.
+    pub files: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// What one task does.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Behavior {
+    /// Otherwise only [`MountUse::initializer`] has been observed.
+    pub is_running: bool,
+    /// The fixed TCP ports that other containers can reach.
+    pub ports: BTreeSet<u16>,
+    /// The container's port and its answer, for each of [`Probe::endpoints`].
+    pub pages: BTreeMap<String, (u16, Status)>,
+    /// The mounts whose files outlive the task, by target.
+    pub mounts: BTreeMap<String, MountUse>,
+    /// The files that are open for writing outside those mounts.
+    pub other_files: BTreeSet<String>,
+    pub image: ImageTraits,
+}
+
+/// How a task uses a mount. Paths are relative to the mount.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MountUse {
+    /// A volume with its subpath, or a path of the host. Empty for an anonymous volume.
+    pub source: String,
+    /// The mount and the permissions let the task create files in its data directory.
+    pub is_writable: bool,
+    /// The topmost directories that are a working directory, or have a file open for writing.
+    pub directories: BTreeSet<String>,
+    /// The open files directly in those directories.
+    pub files: BTreeSet<String>,
+    /// The task that has begun to fill the empty volume, and has not finished.
+    pub initializer: Option<TaskId>,
+    /// Never stored, because it changes while the service runs.
+    pub content: Option<Content>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Content {
+    /// The files of [`Probe::files`] that no longer exist.
+    pub removed: BTreeSet<String>,
+    /// A file near the top is named like an SQLite database.
+    pub has_database: bool,
+    /// The directories at the top of a volume. `None` if there are too many to list.
+    pub subdirectories: Option<BTreeSet<String>>,
+}
+
+/// What the leader remembers about a project.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    pub services: BTreeMap<String, Baseline>,
+    /// The facts that were missing at the last check, and that no user has given up.
+    pub losses: Vec<Loss>,
+}
+
+/// What a service did when it last worked.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    pub behavior: Behavior,
+    /// The image that [`Behavior::image`] describes.
+    pub image: String,
+    /// A hash of the container's spec.
+    pub fingerprint: String,
+    /// How long a running task has needed to open its ports and serve its pages.
+    pub startup: Duration,
+}
+
+/// Something that a service did, and no longer does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    pub service: String,
+    pub kind: LossKind,
+    /// The name of a page, the number of a port, or the target of a mount.
+    pub subject: String,
+    /// Continues a sentence that starts with the service's name.
+    pub message: String,
+}
+
+impl Loss {
+    /// Returns the argument of `--accept`.
+    pub fn id(&self) -> String {
+        format!(
+            "lost:{}:{}",
+            self.service,
+            self.subject.trim_start_matches("port ")
+        )
+    }
+}
+
+/// Causes come before their symptoms.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LossKind {
+    /// A database has not finished its first start.
+    FirstStart,
+    /// The service no longer opens its data.
+    Data,
+    /// It can no longer write there.
+    Write,
+    /// None of its tasks runs.
+    Task,
+    Port,
+    /// A route has disappeared from the spec.
+    Route,
+    #[default]
+    #[serde(other)]
+    Page,
+}
+
+/// A service that has written to a volume. The volume's record outlives the service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Writer {
+    pub stack: String,
+    pub service: String,
+    pub target: String,
+    pub subpath: String,
+    pub image: String,
+    pub traits: ImageTraits,
+    pub usage: MountUse,
+}
+
+/// Returns whether `path` is named like a log, a cache or another file that a program can lose.
+pub fn is_disposable(path: &str) -> bool {
+    const WORDS: [&str; 10] = [
+        "cache", "lock", "log", "logs", "out", "pid", "sock", "swp", "temp", "tmp",
+    ];
+
+    let mut words = path.split(|c: char| !c.is_ascii_alphabetic());
+    words.any(|word| WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+}

@@ -141,6 +141,46 @@ impl ImageStore {
         })
     }
 
+    /// Fetches the configuration of `image` from its registry. Of several platforms, it prefers this host's.
+    pub fn remote_config<'a>(
+        &'a self,
+        image: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<Option<ImageDocument>, ResolveError>> {
+        Box::pin(async move {
+            let reference = Reference::parse(image)?.with_default_tag();
+            if hello::serves(&reference) {
+                return Ok(None);
+            }
+
+            let request = RepositoryRequest::new(&reference, auth);
+            let resolved = self
+                .inner
+                .registry
+                .try_endpoints(request, |session| session.resolve(&reference))
+                .await?;
+            let mut manifest = resolved.manifest;
+            if let Manifest::Index(entries) = &manifest
+                && let Some(entry) = choose(entries, &Platform::host())
+                    .ok()
+                    .or_else(|| entries.first())
+            {
+                manifest = resolved
+                    .session
+                    .manifest_by_digest(&entry.descriptor.digest)
+                    .await?
+                    .1;
+            }
+
+            let Manifest::Image { config, .. } = &manifest else {
+                return Ok(None);
+            };
+            Ok(Some(ImageDocument::parse(
+                &resolved.session.small_blob(config).await?,
+            )?))
+        })
+    }
+
     /// Returns the digest that a tag has in its registry. The manifest is fetched only if a `HEAD`
     /// request, which rate limits do not count, gives no digest.
     pub fn tag_digest<'a>(

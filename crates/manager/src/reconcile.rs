@@ -59,6 +59,7 @@ async fn control(store: &Store, hub: &Arc<Hub>) {
         biased;
         () = Box::pin(crate::replicate::run(store, hub)) => {}
         () = autoscale::run(store, hub) => {}
+        () = Box::pin(crate::projects::checks::run(store, hub)) => {}
         () = crate::check_cleanup::run(store) => {}
         () = Box::pin(crate::projects::stacks::run(store, hub)) => {}
         () = Box::pin(crate::projects::points::run(store, hub)) => {}

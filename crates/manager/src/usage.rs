@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use shoal_raft_store::State;
 use shoal_types::{
-    NodeId, ServiceId, Timestamp,
+    NodeId, ServiceId, TaskId, TaskState, Timestamp,
     object::{Node, NodeFault, Task},
     wire::{History, NodeUsage, RequestRates, Responses, Sample, TaskUsage, VolumeUsage},
 };
@@ -26,6 +27,17 @@ pub struct ClusterUsage {
     pub(crate) traffic: RecentTraffic,
     /// The volumes whose current or last copy has paused their writers for long.
     pub(crate) long_pauses: BTreeMap<String, Duration>,
+    /// The nodes that have opened a session in this term.
+    pub(crate) greeted: Arc<std::collections::BTreeSet<NodeId>>,
+    pub(crate) reboots: Arc<BTreeMap<NodeId, Reboot>>,
+}
+
+/// The tasks that the state listed as running when the leader learned of a reboot.
+#[derive(Debug, Clone)]
+pub(crate) struct Reboot {
+    pub(crate) at: Timestamp,
+    /// Each with its service, and the time of its status.
+    pub(crate) tasks: BTreeMap<TaskId, (ServiceId, Timestamp)>,
 }
 
 /// A node's measurements, as the leader received them.
@@ -56,6 +68,35 @@ impl NodeReport {
 }
 
 impl ClusterUsage {
+    /// Records that `node` has or may have rebooted at `at`, or with `None` that it has not.
+    pub(crate) fn note_reboot(&mut self, state: &State, node: NodeId, at: Option<Timestamp>) {
+        let running = state.tasks_on(node).filter(|task| {
+            task.status.state == TaskState::Running && task.desired == shoal_types::Desired::Running
+        });
+        let reboots = Arc::make_mut(&mut self.reboots);
+        match at {
+            Some(at) => reboots.insert(
+                node,
+                Reboot {
+                    at,
+                    tasks: running
+                        .map(|task| (task.id, (task.service, task.status.at)))
+                        .collect(),
+                },
+            ),
+            None => reboots.remove(&node),
+        };
+    }
+
+    /// Returns whether the task's status is from before a reboot of its node.
+    pub fn is_unconfirmed(&self, task: &Task) -> bool {
+        let listed = task
+            .node
+            .and_then(|node| self.reboots.get(&node)?.tasks.get(&task.id));
+        task.status.state == TaskState::Running
+            && listed.is_some_and(|(_, at)| *at == task.status.at)
+    }
+
     /// Returns whether the faults of `node` have changed.
     pub(crate) fn note_faults(&mut self, node: NodeId, faults: &[NodeFault]) -> bool {
         let has_changed = self.faults.get(&node).map_or(&[][..], Vec::as_slice) != faults;

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use shoal_types::{
+    behavior,
     spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy, pages},
     units,
 };
@@ -58,6 +59,7 @@ pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 const KNOWN: &[&str] = &[
     AUTO_ROLLBACK,
     AUTOSCALE,
+    behavior::LABEL,
     COMPOSE,
     GROUP_NODE,
     GROUP_WITH,
@@ -98,6 +100,11 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.compose = compose.unwrap_or(false);
     if spec.extensions.compose {
         choice(&spec.labels, RESTART, &[("auto", ())])?;
+        choice(
+            &spec.labels,
+            behavior::LABEL,
+            &[("true", ()), ("false", ())],
+        )?;
         choice(
             &spec.labels,
             ServiceSpec::UPDATES_LABEL,

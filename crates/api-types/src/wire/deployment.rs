@@ -35,6 +35,12 @@ object! {
         /// Whether each existing volume of the stack and its records may have files.
         volumes: Option<std::collections::BTreeMap<String, bool>> = "Volumes";
         data: Vec<DataEntry> = "Data" omitempty;
+        /// The last writers of the stack's volumes that no service mounts.
+        writers: Vec<DataEntry> = "Writers" omitempty;
+        /// The images that have written the stack's data.
+        images: std::collections::BTreeMap<String, shoal_types::behavior::ImageTraits> = "Images" omitempty;
+        /// What the services did, and no longer did at the last check.
+        losses: Vec<super::LostFact> = "Losses" omitempty;
     }
 
     /// What a project is doing.

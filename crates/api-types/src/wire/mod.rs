@@ -10,6 +10,7 @@
 mod alert;
 mod audit;
 mod backup;
+mod checks;
 mod common;
 mod container;
 mod deployment;
@@ -54,6 +55,7 @@ pub use self::{
     alert::*,
     audit::*,
     backup::*,
+    checks::*,
     common::{Labelled, Map, Version},
     container::*,
     deployment::*,

@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
-use shoal_types::object::{
-    Sensitive,
-    project::{Action, Remedy},
+use shoal_types::{
+    behavior::{ImageTraits, LossKind},
+    object::{
+        Sensitive,
+        project::{Action, Remedy},
+    },
 };
 
 use super::{
@@ -102,7 +105,7 @@ described! {
     f32, f64 => Schema::Number;
     String, Sensitive, ErrorCode => Schema::String;
     Time => Schema::Time;
-    AccessRole, Action, CertificateState, Condition, DeploymentOutcome, Remedy, RouteState
+    AccessRole, Action, CertificateState, Condition, DeploymentOutcome, LossKind, Remedy, RouteState
         => Schema::Enum(variants::<Self>);
 
     ErrorBody => Schema::Object {
@@ -113,6 +116,16 @@ described! {
             Field::new::<ErrorCode>("code", "omitempty", "The error, for programs."),
             Field::new::<String>("field", "omitempty", "The request field at fault."),
             Field::new::<ObjectRef>("object", "omitempty", "The object that was not found."),
+        ],
+    };
+    ImageTraits => Schema::Object {
+        name: "ImageTraits",
+        doc: "What the configuration of an image says about its data.",
+        fields: &[
+            Field::new::<Vec<String>>("Volumes", "", ""),
+            Field::new::<String>("WorkingDir", "", ""),
+            Field::new::<super::Map>("Env", "", "The variables with a path or a version."),
+            Field::new::<String>("Base", "", "`alpine`, a Debian release, or empty."),
         ],
     };
     ObjectRef => Schema::Object {

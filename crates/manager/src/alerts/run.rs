@@ -135,6 +135,9 @@ impl Sender<'_> {
     async fn lead(&self, notifier: &mut Notifier, term: Leadership) {
         let current = self.port.hub.problems.borrow().clone();
         let list = current.iter().flat_map(|problems| &problems.list);
+        // A reboot needs attention only if a service stays down, which is another problem.
+        let list =
+            list.filter(|problem| problem.kind != crate::problems::ProblemKind::NodeStarting);
         let problems: Vec<Notice> = list.map(notice).collect();
         let due = notifier.step(View {
             problems: &problems,

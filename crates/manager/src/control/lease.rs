@@ -9,7 +9,7 @@ use super::{
     handle::Control,
 };
 use crate::projects::{
-    deployments,
+    checks, deployments,
     lease::{self, LeaseRequest},
 };
 
@@ -49,11 +49,26 @@ impl Control {
         Err(Unavailable::Contention.into())
     }
 
+    /// Observes a project. Works only on the leader.
+    pub async fn check_project(
+        &self,
+        stack: &str,
+        request: &checks::Request,
+    ) -> Result<checks::Verdict, ControlError> {
+        let verdict = checks::check(&self.store, &self.hub, stack, request).await;
+        verdict.map_err(|error| self.explained(error))
+    }
+
     /// After a failure, the stack's next deployment tries again.
     async fn maintain_records(&self, stack: &str) {
-        for changes in deployments::maintenance(&self.local_state(), stack) {
+        let state = self.local_state();
+        let writers = Some(checks::writers::update(&state, stack)).filter(|all| !all.is_empty());
+        for changes in writers
+            .into_iter()
+            .chain(deployments::maintenance(&state, stack))
+        {
             if let Err(error) = self.send(changes).await {
-                tracing::warn!(%error, stack, "failed to migrate or remove a recorded deployment");
+                tracing::warn!(%error, stack, "failed to update the records of a deployment");
             }
         }
     }

@@ -156,6 +156,12 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
     let level = description.extensions.feature_level;
+    hub.note_boot(
+        &state,
+        node,
+        description.extensions.has_rebooted,
+        hub.time.now(hub.clock, store),
+    );
     if std::mem::take(&mut description.extensions.has_rebooted) && was_down {
         end_kept_tasks(store, hub, node).await;
     }

@@ -55,6 +55,8 @@ pub(crate) struct Hub {
     pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
     /// The progress of the downloads for restores, by volume.
     pub(crate) restores: Mutex<BTreeMap<String, backup::Progress>>,
+    /// Wakes the list of problems at once, unlike other measurements.
+    pub(crate) rebooted: tokio::sync::Notify,
     shared: Mutex<SharedParts>,
 }
 
@@ -74,6 +76,7 @@ impl Hub {
             idle: Mutex::default(),
             problems: watch::Sender::default(),
             restores: Mutex::default(),
+            rebooted: tokio::sync::Notify::new(),
             shared: Mutex::default(),
             usage: watch::Sender::default(),
             viewed_volumes: watch::Sender::default(),
@@ -110,6 +113,29 @@ impl Hub {
     pub(crate) fn note_pause(&self, names: &[String], pause: std::time::Duration, is_over: bool) {
         self.usage
             .send_if_modified(|usage| usage.note_pause(names, pause, is_over));
+    }
+
+    /// Records whether `node`, which is opening a session, has rebooted. The nodes that this leader
+    /// has yet to hear from may have lost their power with it.
+    pub(crate) fn note_boot(
+        &self,
+        state: &State,
+        node: NodeId,
+        has_rebooted: bool,
+        now: shoal_types::Timestamp,
+    ) {
+        self.usage.send_if_modified(|usage| {
+            for other in state.nodes().map(|other| other.id).filter(|_| has_rebooted) {
+                if !usage.greeted.contains(&other) {
+                    usage.note_reboot(state, other, Some(now));
+                }
+            }
+            if Arc::make_mut(&mut usage.greeted).insert(node) || has_rebooted {
+                usage.note_reboot(state, node, has_rebooted.then_some(now));
+            }
+            false
+        });
+        self.rebooted.notify_one();
     }
 
     pub(crate) fn note_faults(&self, node: NodeId, faults: &[NodeFault]) {

@@ -5,6 +5,7 @@
 
 mod anonymous;
 mod backups;
+mod checks;
 mod cluster;
 mod databases;
 mod deployments;
@@ -19,6 +20,7 @@ mod memory;
 pub(crate) mod problem;
 mod projects;
 mod protection;
+mod reboots;
 mod responses;
 mod restore;
 mod routes;

@@ -57,11 +57,13 @@ kinds! {
     BackupMissing: "backup_missing", "backup", critical true;
     CrashLoop: "crash_loop", "service", critical true;
     ReplicasMissing: "replicas_missing", "service", critical true;
+    CheckFailed: "check_failed", "service", critical true;
     RunFailed: "run_failed", "service", critical true;
     ServiceUnready: "service_unready", "service", critical true;
     RouteUnavailable: "route_unavailable", "route", critical true;
     CertificateMissing: "certificate_missing", "certificate", critical true;
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
+    NodeStarting: "node_starting", "node", critical false;
     AddressLost: "address_lost", "node", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
@@ -96,6 +98,7 @@ kinds! {
     UpdateFailed: "update_failed", "stack", critical false;
     UpdateWaiting: "update_waiting", "stack", critical false;
     UpdatesPaused: "updates_paused", "stack", critical false;
+    RollbackUnsafe: "rollback_unsafe", "stack", critical false;
     RemovalStalled: "removal_stalled", "stack", critical false;
     UpdatePaused: "update_paused", "service", critical false;
     RolledBack: "rolled_back", "service", critical false;

@@ -77,15 +77,16 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
                 }
             },
             () = measured => {}
+            () = hub.rebooted.notified() => {}
             () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
         }
     }
 }
 
-/// A client that has waited for an automatic update may ask for the problems at once.
+/// A client that has waited for a deployment or an automatic update may ask for the problems at once.
 fn is_urgent(commit: &Commit) -> bool {
     commit.changes.iter().any(|change| {
-        matches!(change, ObjectChange::Named { after: Some(new), .. } if new.kind() == Kind::Follow)
+        matches!(change, ObjectChange::Named { after: Some(new), .. } if matches!(new.kind(), Kind::Follow | Kind::Deployment))
     })
 }
 

@@ -71,6 +71,7 @@ impl Tracker {
         };
         time::check(&mut findings, &self.time);
         cluster::check(&mut findings);
+        super::reboots::check(&mut findings);
         groups::check(&mut findings);
         super::spread::check(&mut findings);
         deployments::check(&mut findings);
@@ -85,6 +86,7 @@ impl Tracker {
             services::check(&mut findings, &mut self.failures, service);
         }
         super::follow::check(&mut findings);
+        super::checks::check(&mut findings);
 
         findings
             .found

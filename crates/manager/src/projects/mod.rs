@@ -1,6 +1,7 @@
 //! The leader's side of projects: their deployments, restore points, forks, updates and removal.
 
 pub mod activity;
+pub mod checks;
 pub mod deployments;
 pub mod follow;
 mod following;

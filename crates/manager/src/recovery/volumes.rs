@@ -102,6 +102,9 @@ pub(super) fn add_records(
         let mut volume = Volume::new(Id::from_random(rng.random()), name.as_str(), body);
         volume.extensions.protect = old.and_then(|old| old.extensions.protect.clone());
         volume.extensions.host_path = old.and_then(|old| old.extensions.host_path.clone());
+        volume.extensions.writers = old
+            .map(|old| old.extensions.writers.clone())
+            .unwrap_or_default();
         volume.extensions.awaits_restore = true;
         if let Some(copy) = survivor(name) {
             continue_on(draft, &mut volume, copy);

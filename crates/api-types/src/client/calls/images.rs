@@ -34,6 +34,18 @@ impl Client {
             .decode()
     }
 
+    /// Reads the configuration of an image, without pulling it.
+    pub fn image_traits(
+        &self,
+        image: &str,
+        auth: Option<&str>,
+    ) -> Call<shoal_types::behavior::ImageTraits> {
+        self.get(&["swarm", "image-traits"])
+            .query("image", image)
+            .registry_auth(auth)
+            .decode()
+    }
+
     pub fn pull_image(&self, image: &str, auth: Option<&str>) -> Call<JsonStream<wire::Progress>> {
         let call = self.post(&["images", "create"]).query("fromImage", image);
         call.registry_auth(auth).lines()

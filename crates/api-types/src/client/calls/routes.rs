@@ -42,6 +42,19 @@ impl Client {
         self.get(&["swarm", "stacks", stack, "responses"]).decode()
     }
 
+    /// Observes the services of a project, and compares them with what they did before.
+    pub fn check_stack(&self, stack: &str, request: &wire::ChecksRequest) -> Call<wire::Checks> {
+        // Only a request that gives up facts enters the audit log.
+        let route = if request.learn && !request.accept.is_empty() {
+            "acceptance"
+        } else {
+            "checks"
+        };
+        self.post(&["swarm", "stacks", stack, route])
+            .json(request)
+            .decode()
+    }
+
     pub fn router(&self) -> Call<wire::Router> {
         self.get(&["swarm", "router"]).decode()
     }

@@ -131,6 +131,7 @@ fn is_action(route: &Route) -> bool {
             | "/host-paths/check"
             | "/swarm/leases/{id}/renew"
             | "/swarm/stacks/{name}/fork/renewal"
+            | "/swarm/stacks/{name}/checks"
             | "/containers/{id}/wait"
             | "/containers/{id}/resize"
             | "/exec/{id}/resize"

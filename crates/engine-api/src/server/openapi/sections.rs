@@ -209,6 +209,18 @@ fn deployments() -> Vec<Operation> {
             .doc("Returns a stack's deployments, including those that failed.")
             .required::<String>("stack", "The name of the stack.")
             .returns(200, json::<wire::DeploymentHistory>()),
+        Operation::new("POST /swarm/stacks/{name}/checks", "checkStack")
+            .doc("Observes a project's services, and lists what they no longer do.")
+            .accepts(json::<wire::ChecksRequest>())
+            .returns(200, json::<wire::Checks>()),
+        Operation::new("POST /swarm/stacks/{name}/acceptance", "acceptLosses")
+            .doc("Does the same, and allows `Accept` together with `Learn`. It is audited.")
+            .accepts(json::<wire::ChecksRequest>())
+            .returns(200, json::<wire::Checks>()),
+        Operation::new("GET /swarm/image-traits", "getImageTraits")
+            .doc("Reads what an image says about its data, without pulling it.")
+            .required::<String>("image", "The reference of the image.")
+            .returns(200, json::<shoal_types::behavior::ImageTraits>()),
         Operation::new("POST /swarm/leases/create", "createLease")
             .doc(
                 "Acquires a stack's lease. The status is 409 while the lease is held, and 400 if \

@@ -71,9 +71,11 @@ pub(crate) async fn list(
     let records: Vec<_> = records.iter().filter_map(|record| show(record)).collect();
     let specs = records.iter().flat_map(|record| &record.services);
     let containers = specs.flat_map(|spec| &spec.task_template.container_spec);
+    let writers = super::checks::removed_writers(&state, stack);
     let recorded = containers
         .flat_map(|container| &container.mounts)
         .map(|mount| mount.source.clone())
+        .chain(writers.iter().map(|writer| writer.source.clone()))
         .collect();
 
     let follows_git =
@@ -90,6 +92,9 @@ pub(crate) async fn list(
             .into_iter()
             .map(|entry| convert_entry!(entry => wire::DataEntry))
             .collect(),
+        writers,
+        images: super::checks::images(&state, stack),
+        losses: super::checks::losses(&state, stack),
         lease: show_lease(&state, stack),
         recipe: super::updates::show_recipe(&state, &caller, stack),
         follows_restore: deployments::follows_restore(&state, stack),

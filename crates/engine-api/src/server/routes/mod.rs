@@ -5,6 +5,7 @@ mod api_access;
 mod audit;
 mod backups;
 mod build;
+mod checks;
 mod configs;
 mod containers;
 mod deployment_history;

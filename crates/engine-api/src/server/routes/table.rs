@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, api_access, audit, backups, build, configs,
+    alerts, api_access, audit, backups, build, checks, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, follow, forks, host_paths,
     images::{self, cluster, transfer},
@@ -176,6 +176,9 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/stacks/{name}/fork"    Cluster,                       Deploy(Filtered) => forks::status;
         POST   "/swarm/stacks/{name}/fork"    both(points::gate),            Deploy(Filtered) => forks::create;
         POST   "/swarm/stacks/{name}/fork/renewal" Cluster,                  Deploy(Filtered) => forks::renew;
+        POST   "/swarm/stacks/{name}/checks"       Cluster,                  Deploy(Filtered) => checks::check;
+        POST   "/swarm/stacks/{name}/acceptance"   Cluster,                  Deploy(Filtered) => checks::accept;
+        GET    "/swarm/image-traits"               Node,                     Deploy(Filtered) => transfer::traits;
         GET    "/swarm/stacks/{name}/points"  both(points::gate),            Admin            => points::list;
         POST   "/swarm/stacks/{name}/points"  both(points::gate),            Deploy(Filtered) => points::create;
         GET    "/swarm/stacks/{name}/restore" both(backups::gate),           Admin            => points::status;

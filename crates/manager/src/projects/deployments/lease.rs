@@ -155,7 +155,14 @@ fn end(
         ),
         _ => earlier_recipe.clone(),
     };
-    let has_news = !entries.is_empty() || recipe != earlier_recipe;
+    let earlier_facts = newest
+        .as_ref()
+        .and_then(|record| record.extensions.facts.clone());
+    let facts = match outcome {
+        Outcome::Deployed(_) => super::facts::after_deployment(state, &lease.name),
+        _ => earlier_facts.clone(),
+    };
+    let has_news = !entries.is_empty() || recipe != earlier_recipe || facts != earlier_facts;
 
     // A record that is still a config cannot take the entries.
     let updated = newest.filter(|record| has_news && state.get(record.id).is_some());
@@ -165,6 +172,7 @@ fn end(
             let all = [earlier, std::mem::take(&mut entries)].concat();
             record.extensions.history = history::trimmed(all, RECORD_BUDGET);
             record.extensions.recipe = recipe;
+            record.extensions.facts = facts;
             match number {
                 Some(_) => Change::create_named(record),
                 None => Change::update_named(record.meta.version, record.into()),
@@ -227,6 +235,7 @@ pub(crate) fn record_restore(
     entries.push(HistoryEntry { number, ..entry });
     created.extensions.history = history::trimmed(entries, RECORD_BUDGET);
     created.extensions.recipe = super::recipe::restored(state, stack, Some(record.number));
+    created.extensions.facts = super::facts::after_restore(state, stack);
 
     let mut changes = lease.map(|lease| remove(lease)).unwrap_or_default();
     changes.push(Change::create_named(created));

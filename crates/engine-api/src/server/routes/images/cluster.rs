@@ -66,7 +66,7 @@ pub(super) fn resolve(
 }
 
 /// Returns the name under which `caller` may look for the image `name` on this node. A caller that knows an ID may use its image.
-fn local_name(backend: &Backend, caller: &Caller, name: &str) -> Option<String> {
+pub(super) fn local_name(backend: &Backend, caller: &Caller, name: &str) -> Option<String> {
     match caller.image_scope().filter(|_| digest_of(name).is_none()) {
         Some(scope) => scope.local_name(backend.engine.images(), name),
         None => Some(name.to_owned()),

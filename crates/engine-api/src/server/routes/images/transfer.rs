@@ -3,7 +3,7 @@
 use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
-use shoal_types::text::error_chain;
+use shoal_types::{behavior::ImageTraits, text::error_chain};
 
 use super::{
     cluster,
@@ -234,14 +234,53 @@ pub(crate) async fn distribution(
     if let Some(found) = cluster::resolve(&backend, &caller, &name)? {
         return Ok(Json(found));
     }
-    let auth = credentials(&headers).or_else(|| {
-        let state = backend.membership.control()?.local_state();
-        let source = &caller.credential_source(&state, &name)?.spec.task.container;
-        RegistryAuth::from_header(source.registry_auth.as_ref()?).ok()?
-    });
+    let auth = lookup_credentials(&backend, &caller, &name, &headers);
     let found = backend.engine.images().resolve_digest(&name, auth).await;
     let found = found.map_err(|error| resolve_error(&name, error))?;
     Ok(Json(convert::distribution(found)))
+}
+
+fn lookup_credentials(
+    backend: &Backend,
+    caller: &Caller,
+    name: &str,
+    headers: &HeaderMap,
+) -> Option<RegistryAuth> {
+    credentials(headers).or_else(|| {
+        let state = backend.membership.control()?.local_state();
+        let source = &caller.credential_source(&state, name)?.spec.task.container;
+        RegistryAuth::from_header(source.registry_auth.as_ref()?).ok()?
+    })
+}
+
+pub(crate) async fn traits(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    headers: HeaderMap,
+) -> ApiResult<Json<ImageTraits>> {
+    let (name, store) = (query.text("image"), backend.engine.images());
+    check_reference(name)?;
+
+    let is_in_cluster = cluster::resolve(&backend, &caller, name)?.is_some();
+    // A token needs the registry's permission for an image that another stack has pulled.
+    let local =
+        cluster::local_name(&backend, &caller, name).filter(|_| is_in_cluster || caller.is_admin());
+    let mut config = local
+        .and_then(|local| store.get(&local).ok())
+        .map(|image| image.config.to_value());
+
+    if config.is_none() && !is_in_cluster {
+        let found = store
+            .remote_config(name, lookup_credentials(&backend, &caller, name, &headers))
+            .await;
+        config = found
+            .map_err(|error| resolve_error(name, error))?
+            .map(|document| document.to_value());
+    }
+    Ok(Json(ImageTraits::of(
+        &config.ok_or_else(|| ApiError::not_found("image", name))?,
+    )))
 }
 
 /// Returns the client's credentials. As in Docker, a malformed header is ignored.

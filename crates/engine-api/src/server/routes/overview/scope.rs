@@ -156,7 +156,18 @@ impl<'a> Summary<'a> {
         service: &'a Service,
         problems: &[Condition],
     ) -> Self {
-        let status = services::status(state, service);
+        let mut status = services::status(state, service);
+        let unconfirmed = state.tasks_of(service.id).filter(|task| {
+            task.desired.wants_run()
+                && usage.is_unconfirmed(task)
+                && task
+                    .node
+                    .is_some_and(|node| !shoal_manager::projects::stacks::is_down(state, node))
+        });
+        status.running_tasks = status
+            .running_tasks
+            .saturating_sub(unconfirmed.count() as u64);
+
         let (mut used, mut is_starting) = (None, false);
         for task in state.tasks_of(service.id) {
             add(&mut used, used_by(usage, task));

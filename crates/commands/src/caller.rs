@@ -77,6 +77,13 @@ impl Caller for CommandLine {
         async move { build::image(&session, spec).await }.boxed_local()
     }
 
+    fn confirm(&self, question: String) -> LocalBoxFuture<'static, bool> {
+        // This thread must keep renewing the lease.
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        std::thread::spawn(move || sender.send(crate::output::confirm(&question).unwrap_or(false)));
+        async { answer.await.unwrap_or(false) }.boxed_local()
+    }
+
     fn cancellation(&self) -> Cancellation {
         first_of(catch_signals())
     }

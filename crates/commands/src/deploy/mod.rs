@@ -160,6 +160,7 @@ impl DeployArgs {
                 Some(Request::Only) => Rehearsal::Only,
             },
             skips_review: !self.consent.confirmation.is_interactive() && !self.consent.preview.plan,
+            can_ask: self.consent.confirmation.is_interactive(),
             is_verbose: self.verbose,
             quiet: self.quiet,
             resolves_hosts: !self.no_check,

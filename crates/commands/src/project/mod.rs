@@ -1,6 +1,7 @@
 //! `shoal project …`: the daily jobs on a deployed project, with its short service names.
 
 mod adjust;
+mod check;
 mod cluster;
 mod dismiss;
 pub(crate) mod env;
@@ -49,6 +50,8 @@ pub(crate) struct ProjectArgs {
 
 #[derive(Debug, Subcommand)]
 enum ProjectCommand {
+    /// Show the ports, pages and data of each service, and what no longer works
+    Check(check::CheckArgs),
     /// Manage the variables that the cluster stores for the project
     Env(env::EnvArgs),
     /// Make an isolated, expiring copy of the project with its data
@@ -106,6 +109,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     };
     let result = match &args.command {
         ProjectCommand::Ls(args) => return Box::pin(list::run(session, args)).await,
+        ProjectCommand::Check(args) => Box::pin(check::run(project, args)).await,
         ProjectCommand::Env(args) => Box::pin(env::run(project, args)).await,
         ProjectCommand::Fork(args) => Box::pin(fork::run(project, args)).await,
         ProjectCommand::Follow(args) => Box::pin(follow::run(project, args)).await,

@@ -26,6 +26,8 @@ pub enum Kind {
     Image,
     /// A migrated or followed service loses a setting or file that it may depend on.
     Setting,
+    /// A service no longer does something. Most such losses are found after the change.
+    Lost,
 }
 
 impl Kind {
@@ -41,6 +43,7 @@ impl Kind {
         "docker",
         "image",
         "setting",
+        "lost",
     ];
 
     pub fn id(self, subject: &str) -> String {

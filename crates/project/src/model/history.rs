@@ -30,6 +30,8 @@ pub struct History {
     /// `None` if the leader is older than release 0.6.0.
     pub activity: Option<Activity>,
     pub storage: Storage,
+    /// What the services no longer did at the last check.
+    pub losses: Vec<shoal_api_types::wire::LostFact>,
     pub recipe: Option<shoal_api_types::wire::Recipe>,
     /// The commit of the last successful deployment.
     pub commit: Option<DeploymentCommit>,

@@ -20,6 +20,8 @@ pub struct Options {
     pub rehearsal: Rehearsal,
     /// The caller would apply a plan without looking at its hazards, as with `--yes`.
     pub skips_review: bool,
+    /// A person is there to decide about a change that has broken something.
+    pub can_ask: bool,
     /// The plan also lists defaults and internal labels.
     pub is_verbose: bool,
     /// No progress is reported.

@@ -10,6 +10,7 @@ use shoal_api_types::wire::{DataEntry, Mount, Service, ServiceSpec};
 use shoal_image_name::digest::Digest;
 use shoal_types::{
     anonymous::{self, INHERITED_LABEL, inherited_prefix},
+    behavior::ImageTraits,
     project_files::UPDATE_LABEL,
 };
 
@@ -35,6 +36,10 @@ pub struct Storage {
     /// Whether each existing volume may have files. `None` if the leader is older than 0.5.0.
     pub volumes: Option<BTreeMap<String, bool>>,
     pub entries: Vec<DataEntry>,
+    /// The removed services that last wrote to the volumes that remain.
+    pub writers: Vec<DataEntry>,
+    /// The configurations of the images that are known, by reference.
+    pub images: BTreeMap<String, ImageTraits>,
     /// The `VOLUME` paths of the images that were looked up, by the service's anonymous prefix.
     pub declared: BTreeMap<String, BTreeSet<String>>,
 }

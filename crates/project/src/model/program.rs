@@ -40,12 +40,19 @@ impl<'a> Image<'a> {
         Database::of_image(self.name).is_some()
     }
 
+    pub(crate) fn is_postgres(self) -> bool {
+        Database::of_image(self.name) == Database::of_image("postgres")
+    }
+
     /// Returns the numbers of a tag such as `v1.2-alpine`. PostgreSQL's version counts in `2.1-pg16`.
     pub fn version(self) -> Option<Vec<u64>> {
         let mut words = self.tag.split(['-', '_']);
         let word = words
             .clone()
-            .find_map(|word| word.strip_prefix("pg"))
+            .find_map(|word| {
+                word.strip_prefix("pg")
+                    .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+            })
             .or_else(|| words.next())?;
         let word = word.strip_prefix('v').unwrap_or(word);
 
@@ -71,7 +78,16 @@ impl<'a> Image<'a> {
             Some(_) if self.name == "postgres" && first < 10 => 2,
             Some(database) => database.major_length,
             // A date or the number of a build says nothing about compatibility.
-            None => usize::from(first < 100),
+            // A year alone names a release, as in `2022-latest`.
+            None => usize::from(
+                first < 100
+                    || (matches!(self.version().as_deref(), Some([2000..2100]))
+                        && self
+                            .tag
+                            .split('-')
+                            .nth(1)
+                            .is_some_and(|word| word.starts_with(char::is_alphabetic))),
+            ),
         }
     }
 

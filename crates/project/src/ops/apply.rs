@@ -7,10 +7,14 @@ use shoal_types::{object::project::Action, unattended::Outcome};
 use crate::{
     error::{CliError, Result},
     model::{journal::Origin, options::Rehearsal, step::Step, survey::check_unchanged},
-    plan::{proposal::Proposal, safety::Safety},
+    plan::{
+        evidence::{self, OnLoss},
+        proposal::Proposal,
+        safety::Safety,
+    },
     run::{
-        context::Context, execute::Effects, lease::with_leases, rehearsal, rollout::Rollout,
-        submit::Submitter, survey::snapshot, transaction::Transaction,
+        checks::Checker, context::Context, execute::Effects, lease::with_leases, rehearsal,
+        rollout::Rollout, submit::Submitter, survey::snapshot, transaction::Transaction,
     },
     translate::renames,
 };
@@ -36,7 +40,7 @@ impl Proposal {
             if self.action.is_deployment() {
                 self.deploy(cx, consent, next).await
             } else {
-                self.adjust(cx).await
+                self.adjust(cx, consent).await
             }
         })
     }
@@ -60,6 +64,12 @@ impl Proposal {
                 data: data.concat(),
                 ..self.origin.clone()
             },
+            intent: evidence::request(consent, &self.hazards, self.origin.recipe.as_ref()),
+            on_loss: match (consent.safe, self.options.can_ask) {
+                (true, _) => OnLoss::Undo,
+                (false, true) => OnLoss::Ask,
+                (false, false) => OnLoss::Report,
+            },
             quiet: self.options.quiet,
         };
 
@@ -81,7 +91,7 @@ impl Proposal {
     }
 
     /// Nothing is recorded or undone.
-    async fn adjust(&self, cx: &Context) -> Result {
+    async fn adjust(&self, cx: &Context, consent: &Safety) -> Result {
         let (survey, stack) = (&self.survey, &self.survey.stack());
         let spec = LeaseSpec {
             name: survey.name.clone(),
@@ -90,12 +100,24 @@ impl Proposal {
         };
         let advice = "Updates that have started continue. Run the same command again to finish.";
 
+        let checker = Checker::new(
+            cx,
+            &survey.name,
+            &survey.history,
+            evidence::request(consent, &self.hazards, None),
+            self.options.quiet,
+        );
+        let is_awaited = self.action != Action::Stop
+            && self.plan.steps.iter().any(|step| step.write().is_none());
+
         with_leases(cx, vec![(&survey.history, spec)], advice, async |leases| {
             let cx = &leases[0].cx;
             check_unchanged(
                 &survey.existing.services,
                 &snapshot(cx, stack).await?.services,
             )?;
+
+            Box::pin(checker.begin(is_awaited)).await?;
 
             let mut tracker = Tracker {
                 rollout: Rollout::watched(
@@ -106,7 +128,13 @@ impl Proposal {
                 begun: 0,
             };
             let result = self.plan.execute(&mut tracker).await;
-            result.map_err(|error| error.wrap("", self.left_after(tracker.begun)))
+            result.map_err(|error| error.wrap("", self.left_after(tracker.begun)))?;
+
+            if is_awaited {
+                let evidence = Box::pin(checker.settle()).await?;
+                Box::pin(checker.conclude(&evidence.lost, consent.safe)).await?;
+            }
+            Ok(())
         })
         .await
     }

@@ -187,6 +187,13 @@ pub(super) async fn propose(
     loop {
         match decide(&prepared, options, consent)? {
             Decision::Ready(decided) => {
+                // An undo must know whether the new images may have converted data.
+                prepared
+                    .survey
+                    .history
+                    .storage
+                    .images
+                    .extend(prepared.findings.images.take().unwrap_or_default());
                 return complete(cx, prepared, *decided, options)
                     .boxed_local()
                     .await
@@ -195,8 +202,14 @@ pub(super) async fn propose(
             Decision::Carry(aliases) => return Ok(Err(aliases)),
             Decision::Unpinned(image) => return Err(pin::explain_unpinned(cx, &image).await),
             Decision::LookUp(lookup) => {
-                hazards::answer(cx, &prepared.survey.stack(), lookup, &mut prepared.findings)
-                    .await?;
+                hazards::answer(
+                    cx,
+                    &prepared.survey.stack(),
+                    lookup,
+                    &mut prepared.findings,
+                    options.with_registry_auth,
+                )
+                .await?;
             }
             Decision::Compare(commits) => {
                 let ([checkout, live], source) = (&*commits, &prepared.source);

@@ -16,12 +16,13 @@ use crate::{
         event::{Channel, Fraction, ProgressLines},
         hazard::{Hazard, Kind},
         held::is_held,
-        stack::NAMESPACE,
+        history::History,
+        stack::{NAMESPACE, Stack},
         step::{Plan, Step, Submission},
         survey::Survey,
     },
-    plan::{hazards::view::View, safety::Safety},
-    run::{context::Context, hazards, ready, retry::retry, wait::Wait},
+    plan::{evidence, hazards::view::View, safety::Safety},
+    run::{checks::Checker, context::Context, hazards, ready, retry::retry, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
@@ -91,6 +92,7 @@ pub async fn apply(
     quiet: bool,
 ) -> Result {
     let (name, mut plan) = (&restore.name, restore.plan);
+    let mut interruption = cx.caller.interruption();
     if plan.id.is_empty() {
         consent.check(&restore.hazards)?;
         // A newer point may have appeared while the user was reading.
@@ -104,7 +106,15 @@ pub async fn apply(
     }
 
     let mut board = cx.board(Channel::Notes, quiet);
-    let status = wait(cx, name, &plan.id, &mut *board).await?;
+    let status = tokio::select! {
+        status = wait(cx, name, &plan.id, &mut *board) => status?,
+        error = &mut interruption => {
+            cx.note(format!(
+                "\nInterrupted. The cluster continues the restore, and replaces the data. To prevent that: shoal project -p {name} restore --cancel"
+            ));
+            return Err(error);
+        }
+    };
     check(name, &status)?;
     if !status.undo.is_empty() && status.undo != status.point {
         cx.line(format!(
@@ -113,19 +123,51 @@ pub async fn apply(
         ))?;
     }
 
+    tokio::select! {
+        result = Box::pin(until_working(cx, name, &plan.services, consent, timeout, quiet)) => result,
+        error = interruption => Err(error),
+    }
+}
+
+async fn until_working(
+    cx: &Context,
+    name: &str,
+    services: &[String],
+    consent: &Safety,
+    timeout: Duration,
+    quiet: bool,
+) -> Result {
     Box::pin(end_rename(cx, name, consent))
         .await
         .map_err(|error| {
             error.wrap(format!("{name} was restored, but it has not started: "), "")
         })?;
-    let problems = ready::until_running(cx, &plan.services, false, timeout, &mut *board).await?;
+    let problems = ready::until_running(
+        cx,
+        services,
+        false,
+        timeout,
+        &mut *cx.board(Channel::Notes, quiet),
+    )
+    .await?;
     if !problems.is_empty() {
         return Err(CliError::message(format!(
             "{name} was restored, but it is not ready:\n  {}",
             problems.join("\n  ")
         )));
     }
-    Ok(())
+
+    let history = retry(cx, async |_| History::read(cx, &Stack(name)).await).await?;
+    let checker = Checker::new(
+        cx,
+        name,
+        &history,
+        evidence::request(consent, &[], None),
+        quiet,
+    );
+    let evidence = Box::pin(checker.settle()).await?;
+    let concluded = Box::pin(checker.conclude(&evidence.lost, consent.safe)).await;
+    concluded.map_err(|error| error.wrap("The restore has finished, but ", ""))
 }
 
 /// A point from the time of a rename or migration has held services. Starts them if no other

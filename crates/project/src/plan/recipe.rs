@@ -32,7 +32,7 @@ pub(crate) const SCOPES: [(&str, PointScope); 3] = [
 #[serde(default)]
 pub(crate) struct Settings {
     /// The dependencies other than migrations, each with whether it must be healthy.
-    servers: BTreeMap<String, bool>,
+    pub servers: BTreeMap<String, bool>,
     pub steps: Vec<Step>,
 }
 

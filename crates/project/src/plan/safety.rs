@@ -83,10 +83,9 @@ impl Safety {
 
     /// Says what each `--accept` that names no hazard of the plan does.
     pub fn notes(&self, hazards: &[Hazard], storage: &Storage) -> Vec<String> {
-        let others = self
-            .accept
-            .iter()
-            .filter(|id| hazards.iter().all(|hazard| hazard.id != **id));
+        let others = self.accept.iter().filter(|id| {
+            !id.starts_with(&Kind::Lost.id("")) && hazards.iter().all(|hazard| hazard.id != **id)
+        });
         others
             .map(|id| {
                 match storage

@@ -1,6 +1,7 @@
 //! Computes the steps that take a stack back to its state before a failed deployment.
 
-use shoal_api_types::wire::{Service, ServiceSpec, Task, TaskState};
+use shoal_api_types::wire::{LostFact, Service, ServiceSpec, Task, TaskState};
+use shoal_types::behavior::LossKind;
 
 use super::hazards::{self, view::View};
 use crate::{
@@ -48,6 +49,35 @@ pub fn undo(
         }
     }
     restore_all(before, now, names, history, &kept)
+}
+
+/// Like [`undo`], for a deployment that has `lost` these facts. A service that has opened other data
+/// must not stay: it has converted no file, and its writes go to the wrong place.
+pub(crate) fn undo_losses(
+    before: &Snapshot,
+    now: &Snapshot,
+    names: &[String],
+    history: &History,
+    lost: &[LostFact],
+) -> Option<Plan> {
+    let (mut now, mut history) = (now.clone(), history.clone());
+    for loss in lost.iter().filter(|loss| loss.kind == LossKind::Data) {
+        // It may have opened the data of another mount.
+        let count = lost
+            .iter()
+            .filter(|other| other.kind == loss.kind && other.service == loss.service)
+            .count();
+        let id = now
+            .service(&loss.service)
+            .filter(|own| history.storage.written(&own.spec).len() <= count)
+            .map(|service| service.id.clone());
+        now.tasks
+            .retain(|task| Some(&task.service_id) != id.as_ref());
+        history
+            .records
+            .resize(history.records.len().max(1), Default::default());
+    }
+    undo(before, &now, names, &history)
 }
 
 /// Returns the service that has the job of `old` after the deployment.

@@ -43,6 +43,11 @@ pub trait Caller {
         async { Err(CliError::message("this program cannot build images")) }.boxed_local()
     }
 
+    /// Asks a question that arises during a change. Without an answer, the result is `false`.
+    fn confirm(&self, _question: String) -> LocalBoxFuture<'static, bool> {
+        async { false }.boxed_local()
+    }
+
     /// Starts to listen for a request to end work that must clean up first.
     fn cancellation(&self) -> Cancellation {
         pending().boxed_local()

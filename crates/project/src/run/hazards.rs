@@ -1,10 +1,10 @@
-//! Looks up the facts that only a doubtful plan needs. A routine release makes no request here.
+//! Looks up the facts that only some plans need.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::client::{Client, Filters};
 
-use super::retry::concurrently;
+use super::{context::Context, retry::concurrently};
 use crate::{
     error::Result,
     model::{hazard::Hazard, history::History, stack::Stack},
@@ -16,21 +16,22 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the hazards of `view`.
-pub async fn of(api: &Client, stack: &Stack<'_>, view: View<'_>) -> Result<Vec<Hazard>> {
+pub async fn of(api: &Context, stack: &Stack<'_>, view: View<'_>) -> Result<Vec<Hazard>> {
     let mut findings = Findings::default();
     loop {
         match assess(view.clone(), &findings) {
             Ok(hazards) => return Ok(hazards),
-            Err(lookup) => Box::pin(answer(api, stack, lookup, &mut findings)).await?,
+            Err(lookup) => Box::pin(answer(api, stack, lookup, &mut findings, false)).await?,
         }
     }
 }
 
 pub async fn answer(
-    api: &Client,
+    api: &Context,
     stack: &Stack<'_>,
     lookup: Lookup,
     findings: &mut Findings,
+    with_registry_auth: bool,
 ) -> Result {
     match lookup {
         Lookup::DeclaredVolumes(services) => {
@@ -40,6 +41,42 @@ pub async fn answer(
                 Some((prefix, declared.ok()??))
             });
             findings.declared = Some(concurrently(lookups).await.into_iter().flatten().collect());
+        }
+        Lookup::Images(specs) => {
+            // Without a configuration, the tags decide, and the checks after the rollout still apply.
+            let lookups = specs.iter().map(async |spec| {
+                let auth = api.credentials(spec, with_registry_auth)?;
+                match api
+                    .image_traits(spec.image(), auth.as_deref())
+                    .await
+                    .map_err(crate::error::CliError::from)
+                {
+                    Err(error)
+                        if api.caller.job().is_some()
+                            && (crate::error::is_transient(&error)
+                                || error.code()
+                                    == Some(shoal_api_types::wire::ErrorCode::RateLimited)) =>
+                    {
+                        Err(error)
+                    }
+                    traits => Ok(traits.ok().map(|traits| (spec.image().to_owned(), traits))),
+                }
+            });
+            findings.images = Some(
+                concurrently(lookups)
+                    .await
+                    .into_iter()
+                    .filter_map(Result::transpose)
+                    .collect::<Result<_>>()?,
+            );
+        }
+        Lookup::Usage => {
+            findings.usage = Some(
+                api.check_stack(stack.0, &Default::default())
+                    .await
+                    .unwrap_or_default()
+                    .services,
+            );
         }
         Lookup::RecentVolumes => {
             tokio::time::sleep(REPORT_DELAY).await;

@@ -3,6 +3,7 @@
 pub mod anonymous;
 pub(crate) mod build_recipe;
 pub(crate) mod builds;
+pub mod checks;
 pub mod completed;
 pub(crate) mod configs;
 pub mod context;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_types::spec::Route;
+use shoal_types::{behavior::Reply, spec::Route};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, lookup_host},
@@ -267,12 +267,12 @@ async fn limited<T>(limit: Duration, future: impl Future<Output = io::Result<T>>
     result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Requests `path` from a task of `route` as the router would, and returns the status.
-pub(crate) async fn backend_status(
+/// Requests `path` from a task of `route` as the router would.
+pub(crate) async fn backend_reply(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     route: &Route,
     path: &str,
-) -> io::Result<u16> {
+) -> io::Result<Reply> {
     let host = &route.host.replacen('*', "ready", 1);
     let scheme = if route.https { "https" } else { "http" };
     let headers = format!("X-Forwarded-Host: {host}\r\nX-Forwarded-Proto: {scheme}\r\n");
@@ -284,11 +284,17 @@ pub(crate) async fn backend_status(
         token: "",
         wants_page: true,
     };
-    Ok(
-        limited(RESPONSE_TIMEOUT, Box::pin(get(stream, request, &headers)))
-            .await?
-            .status,
-    )
+    let Response {
+        status,
+        location,
+        sets_cookie,
+        ..
+    } = limited(RESPONSE_TIMEOUT, Box::pin(get(stream, request, &headers))).await?;
+    Ok(Reply {
+        status,
+        location,
+        sets_cookie,
+    })
 }
 
 /// Each of the further `headers` ends with a line break.

@@ -188,7 +188,10 @@ impl History {
             follows_git: deployments.follows_git,
             has_updates: deployments.has_updates,
             commit,
+            losses: deployments.losses,
             storage: Storage {
+                writers: deployments.writers,
+                images: deployments.images,
                 volumes: deployments.volumes,
                 entries: deployments.data,
                 ..Storage::default()

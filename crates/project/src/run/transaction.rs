@@ -9,13 +9,15 @@ use futures_util::future::LocalBoxFuture;
 use shoal_api_types::{
     client::DataKind,
     wire::{
-        DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, MigrationOutput, Secret, Service,
+        ChecksRequest, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, LostFact,
+        MigrationOutput, Secret, Service,
     },
 };
+use shoal_types::behavior::LossKind;
 
 use super::{
-    context::Context, error_rate, lease::Lease, migrations::Recorder, retry::retry,
-    rollout::Rollout, submit::Submitter, survey::snapshot,
+    checks::Checker, context::Context, error_rate, lease::Lease, migrations::Recorder,
+    retry::retry, rollout::Rollout, submit::Submitter, survey::snapshot,
 };
 use crate::{
     error::{CliError, Result, is_transient},
@@ -29,7 +31,10 @@ use crate::{
         survey::check_unchanged,
         variables::Update,
     },
-    plan::undo::{redo, undo},
+    plan::{
+        evidence::{self, OnLoss},
+        undo::{redo, undo_losses},
+    },
     translate::renames,
 };
 
@@ -46,6 +51,9 @@ pub(crate) struct Transaction<'a> {
     /// not among them.
     pub names: Vec<String>,
     pub origin: Origin,
+    /// What the checks after the rollout allow for.
+    pub intent: ChecksRequest,
+    pub on_loss: OnLoss,
     pub quiet: bool,
 }
 
@@ -64,6 +72,8 @@ struct Report {
     /// The error that has caused an undo.
     cause: RefCell<Option<String>>,
     verdict: RefCell<String>,
+    /// What the project no longer does after the rollout.
+    lost: RefCell<Vec<LostFact>>,
     migrations: RefCell<Vec<MigrationOutput>>,
 }
 
@@ -99,10 +109,11 @@ impl Transaction<'_> {
         }
 
         let _ = cx.report(Event::Started);
+        let checker = self.checker(cx, self.stack.0);
 
         // Each request is atomic, so the plan may be dropped at any await.
         let result = tokio::select! {
-            result = Box::pin(self.apply(&lease.cx, &report)) => result,
+            result = Box::pin(self.apply(&lease.cx, &checker, &report)) => result,
             error = lease.hold() => Err(error.into()),
             error = &mut cancellation => {
                 cx.note(format!("\nInterrupted. {}", self.next_steps()));
@@ -121,15 +132,43 @@ impl Transaction<'_> {
             return Err(error);
         }
 
-        let finish = async { tokio::join!(self.commit(lease, &report), beside_record).0 };
+        let finish = async {
+            tokio::join!(self.commit(lease, &report), beside_record).0?;
+
+            // An automatic update has succeeded if it is live. An earlier loss stays a problem.
+            let is_strict = self.on_loss == OnLoss::Undo && cx.caller.job().is_none();
+            checker.conclude(&report.lost.take(), is_strict).await
+        };
         tokio::select! {
             result = Box::pin(finish) => result,
             error = &mut cancellation => Err(error),
         }
     }
 
-    async fn apply(&self, cx: &Context, report: &Report) -> Result<(), Failure> {
-        let (before, stored) = tokio::try_join!(snapshot(cx, self.stack), self.stored(cx))?;
+    pub(super) fn checker<'c>(&self, cx: &'c Context, stack: &'c str) -> Checker<'c> {
+        Checker::new(cx, stack, self.history, self.intent.clone(), self.quiet)
+    }
+
+    /// Returns whether the deployment changes a service, or completes an interrupted one.
+    fn is_new(&self) -> bool {
+        let mut steps = self.plan.steps.iter();
+        self.history.unfinished.is_some()
+            || steps.any(|step| {
+                step.write().is_some() || matches!(step, Step::Remove(_) | Step::PreStart(_))
+            })
+    }
+
+    async fn apply(
+        &self,
+        cx: &Context,
+        checker: &Checker<'_>,
+        report: &Report,
+    ) -> Result<(), Failure> {
+        let (before, stored, earlier) = tokio::try_join!(
+            snapshot(cx, self.stack),
+            self.stored(cx),
+            Box::pin(checker.begin(self.is_new()))
+        )?;
         check_unchanged(self.planned, &before.services)?;
 
         // An interrupted rename may have removed a service whose tasks still write.
@@ -140,8 +179,19 @@ impl Transaction<'_> {
         }
 
         let rollout = async {
-            self.execute(cx, self.plan, &before, &stored, report)
-                .await?;
+            let mut written = self.plan.steps.iter().filter_map(Step::write);
+            let has_mounts = written.any(|new| !crate::model::spec::mounts(&new.spec).is_empty());
+            tokio::select! {
+                result = Box::pin(self.execute(cx, self.plan, &before, &stored, report)) => result?,
+                lost = Box::pin(checker.guard(self.on_loss == OnLoss::Undo)), if has_mounts => {
+                    report.lost.replace(lost.clone());
+                    return Err(checker.failure(&lost).await);
+                }
+            }
+
+            if self.is_new() || !earlier.losses.is_empty() || !self.history.losses.is_empty() {
+                Box::pin(self.verify(checker, report)).await?;
+            }
             Box::pin(self.watch(cx, report)).await
         };
         let Err(error) = rollout.await else {
@@ -164,17 +214,71 @@ impl Transaction<'_> {
             }
             _ => "",
         };
-        let (outcome, result) = self.undo(cx, &before).await.map_err(|error| {
+        let lost = report.lost.take();
+        let (outcome, mut result) = self.undo(cx, &before, &lost).await.map_err(|error| {
             let next = format!(
                 "\nCheck the services with: shoal stack ps {}{way_back}",
                 self.stack.0
             );
             error.wrap("failed to roll back: ", next)
         })?;
+        if outcome == DeploymentOutcome::Undone {
+            // The old version may fail on what a migration has left.
+            let left = Box::pin(checker.settle())
+                .await
+                .map(|evidence| evidence.caused())
+                .unwrap_or_default();
+            if !left.is_empty() {
+                let _ = Checker::new(
+                    cx,
+                    self.stack.0,
+                    self.history,
+                    ChecksRequest::default(),
+                    true,
+                )
+                .store()
+                .await;
+            }
+            result.extend(
+                left.iter()
+                    .map(|loss| format!("\nWARNING: even so, {}.", evidence::line(loss))),
+            );
+        }
+
         let message = format!(
             "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
         );
         Err(Failure(CliError::Message(message), outcome))
+    }
+
+    /// Fails if the deployment must be undone, because the project no longer does what it did.
+    async fn verify(&self, checker: &Checker<'_>, report: &Report) -> Result {
+        let evidence = checker.settle().await?;
+        let caused = evidence.caused();
+        report.lost.replace(evidence.lost);
+
+        let is_kept = match self.on_loss {
+            _ if caused.is_empty() => true,
+            _ if caused.iter().any(|loss| loss.kind == LossKind::FirstStart) => false,
+            OnLoss::Undo => false,
+            OnLoss::Report => true,
+            OnLoss::Ask => {
+                let lines: Vec<_> = caused.iter().map(evidence::line).collect();
+                self.submitter
+                    .cx
+                    .caller
+                    .confirm(format!(
+                        "\n{}\nKeep this change instead of undoing it?",
+                        lines.join("\n")
+                    ))
+                    .await
+            }
+        };
+        if is_kept {
+            Ok(())
+        } else {
+            Err(checker.failure(&caused).await)
+        }
     }
 
     /// Returns the stack's secrets and configs, if the plan keeps any of them.
@@ -232,10 +336,7 @@ impl Transaction<'_> {
     /// Fails if the new version exceeds the error rate of `x-auto-rollback`.
     async fn watch(&self, cx: &Context, report: &Report) -> Result {
         let rules = error_rate::rules(self.planned, self.plan, &self.names);
-        let mut steps = self.plan.steps.iter();
-        let is_new = self.history.unfinished.is_some()
-            || steps.any(|step| matches!(step, Step::Submit(_) | Step::Remove(_)));
-        if rules.is_empty() || !is_new || self.restored.is_some() {
+        if rules.is_empty() || !self.is_new() || self.restored.is_some() {
             return Ok(());
         }
         if self.planned.is_empty() {
@@ -248,9 +349,14 @@ impl Transaction<'_> {
     }
 
     /// Restores `before`, and returns the outcome with a sentence about it.
-    async fn undo(&self, cx: &Context, before: &Snapshot) -> Result<(DeploymentOutcome, String)> {
+    async fn undo(
+        &self,
+        cx: &Context,
+        before: &Snapshot,
+        lost: &[LostFact],
+    ) -> Result<(DeploymentOutcome, String)> {
         let now = snapshot(cx, self.stack).await?;
-        let Some(mut plan) = undo(before, &now, &self.names, self.history) else {
+        let Some(mut plan) = undo_losses(before, &now, &self.names, self.history, lost) else {
             return Ok((
                 DeploymentOutcome::Unfinished,
                 "The services that it created are still there.".to_owned(),

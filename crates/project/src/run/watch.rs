@@ -342,7 +342,7 @@ pub(crate) fn task_cause(task: &Task) -> String {
 }
 
 /// Returns the end of a task's output, as lines to append to an error. A task that never started gets a hint instead.
-async fn last_lines(cx: &Context, task: &Task) -> String {
+pub(super) async fn last_lines(cx: &Context, task: &Task) -> String {
     // The error about a conflict among shipped files names its own fix.
     if task.status.message == shoal_types::project_files::CONFLICT_STATUS {
         return String::new();

@@ -141,6 +141,10 @@ impl Cluster {
                 Decision::LookUp(Lookup::RecentVolumes) => {
                     prepared.findings.recent = Some(self.history.storage.clone());
                 }
+                Decision::LookUp(Lookup::Images(_)) => {
+                    prepared.findings.images = Some(BTreeMap::new());
+                }
+                Decision::LookUp(Lookup::Usage) => prepared.findings.usage = Some(Vec::new()),
                 Decision::Carry(aliases) => {
                     let carried = [options.carried.clone(), aliases].concat();
                     return self.plan(

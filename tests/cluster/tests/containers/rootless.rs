@@ -319,3 +319,10 @@ fn a_rootless_daemon_restores_a_backup_with_its_owners() {
     );
     assert_eq!(restored, "row\n70:71\n");
 }
+
+#[test]
+fn a_rootless_node_sees_the_pages_and_data_of_a_project() {
+    let host = start();
+    shoal(&host, "swarm init");
+    crate::project::checks::assert_facts_are_seen(host);
+}

@@ -1,6 +1,7 @@
 //! `shoal project`, environments and previews.
 mod checkouts;
 mod checkouts_slow;
+pub(crate) mod checks;
 mod confinement;
 mod daily;
 mod daily_slow;

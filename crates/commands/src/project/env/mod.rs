@@ -118,6 +118,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     let (flags, mut consent) = (&flags.rollout, flags.rollout.safety.consent());
     let options = Options {
         quiet: flags.quiet,
+        can_ask: flags.confirmation.is_interactive(),
         ..Options::default()
     };
     let Some(proposal) = Box::pin(ops::variables::plan(

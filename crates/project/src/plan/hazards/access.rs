@@ -12,7 +12,7 @@ use super::view::View;
 use crate::{
     model::{
         hazard::{Hazard, Kind},
-        spec::routes,
+        spec::{accepts_connections, routes},
     },
     translate::dormant,
 };
@@ -271,4 +271,27 @@ fn reach(spec: &ServiceSpec, port: &PortConfig) -> Reach {
     } else {
         Reach::SomeAddresses
     }
+}
+
+/// Finds a release that leaves the project without any route or published port. The checks would
+/// then have no page to miss.
+pub(super) fn withdrawn(view: &View<'_>) -> Option<Hazard> {
+    let is_entry = |spec: &&ServiceSpec| accepts_connections(spec) && !view.is_database(spec);
+    if !view.is_release || view.after.iter().any(|new| is_entry(&new)) {
+        return None;
+    }
+
+    let mut entries = view.before.iter().filter(is_entry);
+    let name = &entries
+        .find(|old| view.after.iter().any(|new| new.name == old.name))?
+        .name;
+    let text = format!(
+        "{name} would lose the project's last route or published port, so no visitor could reach it"
+    );
+    Some(Hazard::new(
+        Kind::Lost,
+        &format!("{name}:visitors"),
+        name,
+        &text,
+    ))
 }

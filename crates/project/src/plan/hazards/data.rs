@@ -3,18 +3,15 @@
 use std::path::Path;
 
 use shoal_api_types::{
-    client::DataKind,
     convert::options,
     wire::{DataEntry, ServiceSpec},
 };
-use shoal_compose::variables::uses::{entry, environment, key_of};
-use shoal_types::{
-    anonymous::prefix_in,
-    project_files::IMAGE_LABEL,
-    variable::{PLACEHOLDER, TARGET, placeholder},
-};
+use shoal_types::{anonymous::prefix_in, project_files::IMAGE_LABEL};
 
-use super::view::View;
+use super::{
+    directory::{self, option},
+    view::View,
+};
 use crate::{
     model::{
         hazard::{Hazard, Kind},
@@ -36,6 +33,7 @@ pub(crate) fn detached(
         .retain(|place| view.has_data(old, place) && (place.is_writable || !place.is_host_path()));
 
     let hazards = places.iter().filter_map(|place| match new {
+        Some(new) if directory::follows(view, old, new, place) => None,
         Some(new) if sees(view, old, new, place) => {
             let cause = hidden(view, old, new, place);
             // Nodes report the files that a project's service has left in a host path. Unlike an
@@ -261,11 +259,22 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
             .iter()
             .all(|mount| target_of(mount) != other.target)
     };
+    let may_exist = |other: &Place| {
+        let known = view
+            .usage_of(old, place)
+            .and_then(|usage| usage.subdirectories.as_ref());
+        known.is_none_or(|all| {
+            all.iter().any(|name| {
+                Path::new(&other.target).starts_with(Path::new(&place.target).join(name))
+            })
+        })
+    };
     let inner = view.storage.written(new).into_iter().find(|other| {
         is_inside(&other.target)
             && other.target != place.target
             && is_added(other)
             && view.empty_volumes.contains(&other.source)
+            && may_exist(other)
     });
     if let Some(inner) = inner {
         return Some(format!(
@@ -280,81 +289,7 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
         ));
     }
 
-    // Variables such as PGDATA, and options such as --datadir, select the directory that the program opens.
-    let is_only_place = Image::of(old).is_database() && view.storage.written(old).len() == 1;
-    let keys = environment(old)
-        .iter()
-        .chain(environment(new))
-        .map(|entry| key_of(entry));
-    let keys = keys.filter(|key| {
-        ["DATA", "DATADIR", "DATA_DIR", "DATA_PATH"]
-            .iter()
-            .any(|end| key.ends_with(end))
-    });
-    let changed = keys
-        .chain(["--dir", "--datadir", "--data-dir", "--dbpath", "-D"])
-        .find(|key| {
-            let values = [old, new].map(|spec| entry(spec, key).or_else(|| option(spec, key)));
-            if values
-                .iter()
-                .flatten()
-                .any(|value| value.contains(PLACEHOLDER))
-            {
-                // A stored value is unknown here, so any change of it may select another directory.
-                let is_elsewhere = values[0].is_some_and(|from| {
-                    from.starts_with('/') && !is_inside(from) && !from.contains(PLACEHOLDER)
-                });
-                return !is_elsewhere
-                    && identify(view, old, old, values[0]) != identify(view, old, new, values[1]);
-            }
-
-            let [from, to] = values.map(|value| value.unwrap_or(&place.target));
-            (is_only_place || values.iter().flatten().any(|value| is_inside(value)))
-                && is_inside(from)
-                && to.starts_with('/')
-                && Path::new(from) != Path::new(to)
-        })?;
-    Some(format!(
-        "{name} would look for its data in another directory of {place}, because {changed} changes"
-    ))
-}
-
-/// Replaces each placeholder in a setting of `spec` with the stored value if that is known, for
-/// example from the environment of `running`. Otherwise the ID of the value stands for it.
-fn identify(
-    view: &View<'_>,
-    running: &ServiceSpec,
-    spec: &ServiceSpec,
-    setting: Option<&str>,
-) -> Option<String> {
-    let mut text = setting?.to_owned();
-    for file in spec::files(spec, DataKind::Secret) {
-        let Some(name) = file.target().strip_prefix(TARGET) else {
-            continue;
-        };
-        let stored = view
-            .variables
-            .iter()
-            .find(|own| own.secret_name == file.source() && own.id == file.id());
-        let known = stored.and_then(|variable| {
-            let found = variable
-                .occurrences
-                .iter()
-                .find(|own| own.service == running.name)?;
-            entry(running, &found.key)?
-                .get(usize::try_from(found.start).ok()?..usize::try_from(found.end).ok()?)
-        });
-        text = text.replace(&placeholder(name), known.unwrap_or_else(|| file.id()));
-    }
-    Some(text)
-}
-
-/// Returns the value of an option in the service's command, which may be a script.
-fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
-    let words = command(spec)
-        .into_iter()
-        .flat_map(|word| word.split([' ', '=']));
-    words.skip_while(|word| *word != name).nth(1)
+    directory::moved(view, old, new, place)
 }
 
 /// Finds the data of the database `old` that a second copy of its program would open.
@@ -432,4 +367,51 @@ fn concurrent_tasks(spec: &ServiceSpec) -> u64 {
         }
         replicas => replicas.saturating_add(overlaps.into()),
     }
+}
+
+/// Finds the volumes that a removed service has left, and that `new` would not see in its place.
+pub(crate) fn forgotten(view: &View<'_>, new: &ServiceSpec) -> Vec<Hazard> {
+    let is_open = |writer: &&DataEntry| {
+        let is_heir = writer.service == new.name
+            || (view.after.iter().all(|other| other.name != writer.service)
+                && Image::parse(&writer.image).name == Image::of(new).name);
+        is_heir
+            && view.before.iter().all(|old| old.name != new.name)
+            && view
+                .storage
+                .detached()
+                .all(|entry| entry.source != writer.source)
+    };
+
+    let hazards = view
+        .storage
+        .writers
+        .iter()
+        .filter(is_open)
+        .filter_map(|writer| {
+            // Only the image and the mount are remembered. The checks after the rollout cover the rest.
+            let mut old = new.clone();
+            old.labels.remove(crate::model::program::BASE_LABEL);
+            old.container_mut().image.clone_from(&writer.image);
+            let place = Place {
+                target: writer.target.clone(),
+                source: writer.source.clone(),
+                subpath: writer.subpath.clone(),
+                is_writable: true,
+                ..Place::default()
+            };
+
+            if !view.has_data(&old, &place) {
+                return None;
+            }
+            if !sees(view, &old, new, &place) {
+                return lost(view, &old, Some(new), &place);
+            }
+            let text = directory::moved(view, &old, new, &place)?;
+            Some(Hazard {
+                detached: Some(entry_of(view, &old, &place)),
+                ..Hazard::new(Kind::Detach, &place.source, &new.name, &text)
+            })
+        });
+    hazards.collect()
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod data;
+mod directory;
 pub mod images;
 pub mod secrets;
 mod servers;
@@ -14,7 +15,8 @@ pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_types::anonymous::inherited_prefix;
+use shoal_api_types::wire::{ServiceChecks, ServiceSpec};
+use shoal_types::{anonymous::inherited_prefix, behavior::ImageTraits};
 
 use self::view::View;
 use crate::model::{
@@ -22,7 +24,7 @@ use crate::model::{
     places::Storage,
 };
 
-/// A fact that only a doubtful plan needs. A routine release makes no request for these.
+/// A fact that only a doubtful plan, or a new image of a service with data, needs.
 #[derive(Debug)]
 pub enum Lookup {
     /// The volumes that the images of these services declare. The keys are the prefixes of their
@@ -30,6 +32,10 @@ pub enum Lookup {
     DeclaredVolumes(BTreeMap<String, String>),
     /// A recent report of which volumes have files.
     RecentVolumes,
+    /// The configurations of the images of these specs.
+    Images(Vec<ServiceSpec>),
+    /// What the services have open, and what their volumes contain.
+    Usage,
 }
 
 /// The answers to the lookups so far.
@@ -37,10 +43,27 @@ pub enum Lookup {
 pub struct Findings {
     pub declared: Option<BTreeMap<String, BTreeSet<String>>>,
     pub recent: Option<Storage>,
+    pub images: Option<BTreeMap<String, ImageTraits>>,
+    pub usage: Option<Vec<ServiceChecks>>,
 }
 
 /// Returns the hazards of a change, or the fact that they depend on.
 pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Hazard>, Lookup> {
+    let unknown = images::unknown(&view);
+    if !unknown.is_empty() {
+        view.storage
+            .images
+            .extend(findings.images.clone().ok_or(Lookup::Images(unknown))?);
+    }
+    for spec in &view.before {
+        if let (Some(prefix), Some(traits)) = (
+            inherited_prefix(&spec.labels),
+            view.storage.images.get(spec.image()),
+        ) {
+            view.storage.declared.insert(prefix, traits.volumes.clone());
+        }
+    }
+
     let at_worst = |view: &View<'_>| {
         find(&View {
             storage: view.storage.filled(),
@@ -61,6 +84,13 @@ pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Haza
     };
     view.storage.declared.extend(declared.clone());
 
+    if at_worst(&view)
+        .iter()
+        .any(|hazard| matches!(hazard.kind, Kind::Detach | Kind::Downgrade))
+    {
+        view.usage = findings.usage.clone().ok_or(Lookup::Usage)?;
+    }
+
     // The plan is harmless only if a volume is empty, so that report must be recent.
     if at_worst(&view) != find(&view) {
         let recent = findings.recent.as_ref().ok_or(Lookup::RecentVolumes)?;
@@ -78,6 +108,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         .filter_map(|new| servers::second(view, new))
         .collect();
     hazards.extend(access::routes_opened(view));
+    hazards.extend(access::withdrawn(view));
     let lineage = view.lineage();
     for &(old, new) in &lineage {
         hazards.extend(data::detached(view, old, new));
@@ -95,12 +126,15 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
             .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
         hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
         hazards.extend(data::intruder(view, new));
+        hazards.extend(data::forgotten(view, new));
         hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
     }
     hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {
         let text = format!("this checkout ({checkout}) lacks the live commit {live}, so it would revert that release. Pull or merge it first");
         Hazard::new(Kind::Behind, live, "", &text)
     }));
+
+    hazards.retain(|hazard| !view.is_repair(hazard));
 
     // Services that share a volume or a secret need only one answer.
     let key = |hazard: &Hazard| {

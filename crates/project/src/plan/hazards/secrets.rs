@@ -31,6 +31,14 @@ pub(crate) fn reverted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) ->
         !is_plain && !value.is_empty() && current.get(name).is_some_and(|now| now != value)
     });
 
+    // A value that has just broken the project was not a successful rotation.
+    if let ([_, ..], [.., previous, _]) = (view.losses, view.records)
+        && let Some(spec) = previous.services.iter().find(|spec| spec.name == old.name)
+    {
+        let before = values(spec);
+        changed.retain(|name, _| before.get(name) == current.get(name));
+    }
+
     let is_earlier = |name: &String, value: &&str| {
         let is_own = |spec: &ServiceSpec| {
             spec.name == old.name || view.before.iter().all(|other| other.name != spec.name)

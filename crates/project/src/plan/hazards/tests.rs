@@ -37,7 +37,23 @@ fn hazards(versions: &[&str], prunes: bool) -> String {
 #[test]
 fn only_an_older_image_or_another_major_version_of_a_database_is_a_hazard() {
     for (from, to, rest, expected) in [
-        ("postgres:15.1", "mirror.test/postgres:15.4-alpine", "", ""),
+        ("postgres:15.1", "mirror.test/postgres:15.4", "", ""),
+        ("postgres:15.4", "postgres:15.3", "", ""),
+        ("postgres:15", "postgres:15-alpine", "", "upgrade"),
+        ("postgres:17-bookworm", "postgres:17-trixie", "", "upgrade"),
+        (
+            "postgres:14-a0.4.2-pgvectors0.2.0",
+            "postgres:14-a0.4.3-pgvectors0.2.0",
+            "",
+            "",
+        ),
+        (
+            "timescaledb:2.21.0-pg17",
+            "timescaledb:2.17.2-pg17",
+            "",
+            "downgrade",
+        ),
+        ("server:2019-latest", "server:2022-latest", "", "upgrade"),
         ("postgres:15.4", "postgres:15", "", ""),
         ("postgres:15", "postgres:16", "", "upgrade"),
         ("postgres:9.5", "postgres:9.6", "", "upgrade"),
@@ -214,7 +230,7 @@ fn a_login_must_not_disappear_from_any_address() {
             "'a.test/y:80'",
             "expose:a.test/y",
         ),
-        ("'a.test:80,auth=users'", "", ""),
+        ("'a.test:80,auth=users'", "", "lost:s_web:visitors"),
     ] {
         let [old, new] =
             [from, to].map(|routes| format!("web: {{image: app, x-routes: [{routes}]}}"));
@@ -238,5 +254,36 @@ fn a_published_port_must_not_bypass_a_new_login() {
         });
         assert_eq!(hazards(&[&old, &new], false), expected, "{new}");
         assert_eq!(hazards(&[&new, &new], false), "", "{new}");
+    }
+}
+
+#[test]
+fn a_variable_must_keep_naming_the_same_files() {
+    let web = |(variable, target)| {
+        format!("web: {{image: app, environment: [{variable}], volumes: ['va:{target}']}}")
+    };
+    for (from, to, target, expected) in [
+        (
+            "FILES=/uploads",
+            "FILES=/uploads/new",
+            "/uploads",
+            "detach:s_va",
+        ),
+        ("FILES=/uploads", "", "/uploads", "detach:s_va"),
+        ("", "UPLOAD_DIR=/srv", "/uploads", "detach:s_va"),
+        (
+            "DB=/uploads/a.db",
+            "DB=/uploads/b.db",
+            "/uploads",
+            "detach:s_va",
+        ),
+        ("FILES=/uploads", "MEDIA=/uploads", "/uploads", ""),
+        ("FILES=/uploads", "FILES=/srv", "/srv", ""),
+        ("", "UPLOAD_DIR=/uploads/", "/uploads", ""),
+        ("LOGO=/uploads/a.png", "LOGO=/b.png", "/uploads", ""),
+        ("LOG_DIR=/uploads/x", "", "/uploads", ""),
+    ] {
+        let [old, new] = [(from, "/uploads"), (to, target)].map(web);
+        assert_eq!(hazards(&[&old, &new], false), expected, "{from} -> {to}");
     }
 }

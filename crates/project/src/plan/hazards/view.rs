@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::wire::{Service, ServiceSpec, Variable, VariableChange};
+use shoal_api_types::wire::{
+    LostFact, MountChecks, Service, ServiceChecks, ServiceSpec, Variable, VariableChange,
+};
 use shoal_compose::Condition;
+use shoal_types::behavior::{ImageTraits, LossKind};
 
 use crate::{
     model::{
         desired::Desired,
-        hazard::{Behind, Stranded},
+        hazard::{Behind, Hazard, Kind, Stranded},
         history::{History, Record},
         places::{Place, Storage, with_volumes_of},
         pre_start,
@@ -32,6 +35,9 @@ pub struct View<'a> {
     pub applications: BTreeSet<String>,
     pub records: &'a [Record],
     pub storage: Storage,
+    /// What the services are seen to do. It is empty unless the plan is doubtful.
+    pub usage: Vec<ServiceChecks>,
+    pub losses: &'a [LostFact],
     pub variables: &'a [Variable],
     /// The values that `project env set` stores.
     pub changes: &'a [VariableChange],
@@ -110,6 +116,7 @@ impl<'a> View<'a> {
             after: after.into_values().collect(),
             obsolete,
             records: &history.records,
+            losses: &history.losses,
             storage: history.storage.clone(),
             ..Self::default()
         }
@@ -169,6 +176,46 @@ impl<'a> View<'a> {
         heirs.collect()
     }
 
+    pub(super) fn traits(&self, spec: &ServiceSpec) -> Option<&ImageTraits> {
+        self.storage.images.get(spec.image())
+    }
+
+    /// Returns how a running service uses `place`.
+    pub(super) fn usage_of(&self, spec: &ServiceSpec, place: &Place) -> Option<&MountChecks> {
+        let service = self.usage.iter().find(|own| own.name == spec.name)?;
+        service
+            .mounts
+            .iter()
+            .find(|mount| mount.target == place.target)
+    }
+
+    /// Returns whether the name or the configuration of the image shows a well-known database.
+    pub(super) fn is_database(&self, spec: &ServiceSpec) -> bool {
+        Image::of(spec).is_database()
+            || self
+                .traits(spec)
+                .is_some_and(|own| own.database().is_some())
+    }
+
+    /// Returns whether the hazard only takes back the last deployment, which has broken something.
+    pub(super) fn is_repair(&self, hazard: &Hazard) -> bool {
+        let named = |specs: &[ServiceSpec]| {
+            specs
+                .iter()
+                .find(|own| own.name == hazard.service)
+                .and_then(|own| own.task_template.container_spec.clone())
+        };
+        let is_lost = self
+            .losses
+            .iter()
+            .any(|own| own.kind == LossKind::Data && own.service == hazard.service);
+        let mut recent = self.records.iter().rev().take(2);
+        hazard.kind == Kind::Detach
+            && is_lost
+            && named(&self.after).is_some()
+            && recent.any(|record| named(&record.services) == named(&self.after))
+    }
+
     /// Returns whether `spec` is treated as a database: nothing shows that it is an application.
     pub(crate) fn is_store(&self, spec: &ServiceSpec) -> bool {
         const HTTP_PORTS: [u32; 6] = [80, 443, 3000, 5000, 8000, 8080];
@@ -178,7 +225,7 @@ impl<'a> View<'a> {
             .iter()
             .chain(&self.after)
             .filter(|other| other.image() == spec.image());
-        Image::of(spec).is_database()
+        self.is_database(spec)
             || !peers.any(|peer| {
                 (self.applications.contains(&peer.name) && !self.storage.written(peer).is_empty())
                     || !routes(peer).is_empty()
@@ -191,8 +238,7 @@ impl<'a> View<'a> {
 
     /// Like [`Self::is_store`], without the services that may be unversioned builds of the project.
     pub(crate) fn is_versioned_store(&self, spec: &ServiceSpec) -> bool {
-        let image = Image::of(spec);
-        image.is_database() || (image.version().is_some() && self.is_store(spec))
+        self.is_database(spec) || (Image::of(spec).version().is_some() && self.is_store(spec))
     }
 
     /// Redis writes its first file when it stops, so the empty volume of a database counts too.
@@ -209,7 +255,7 @@ impl<'a> View<'a> {
             || self.storage.has_files(&place.source)
             || (place.is_writable
                 && !place.is_shipped
-                && Image::of(spec).is_database()
+                && self.is_database(spec)
                 && self.storage.exists(&place.source))
     }
 }

@@ -8,7 +8,10 @@ use shoal_api_types::{
     client::Client,
     wire::{ServiceSpec, Task, TaskState},
 };
-use shoal_types::spec::Route;
+use shoal_types::{
+    behavior::{Endpoint, Reply, Visit},
+    spec::Route,
+};
 use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use super::readiness::{Baseline, Container, NOT_HTTP, Page, Sample};
@@ -31,6 +34,8 @@ pub(crate) type Routes = BTreeMap<String, Targets>;
 #[derive(Clone, Default)]
 pub(crate) struct Targets {
     pub routes: Vec<Route>,
+    /// The routes of the whole project.
+    neighbours: Vec<Route>,
     /// The container's other published TCP ports, by a name that outlasts a change of the target.
     ports: BTreeMap<String, u16>,
 }
@@ -55,7 +60,11 @@ impl Targets {
             .filter(|(_, target)| routes.iter().all(|route| route.port != *target))
             .take(MAX_PORTS)
             .collect();
-        Self { routes, ports }
+        Self {
+            routes,
+            ports,
+            ..Self::default()
+        }
     }
 }
 
@@ -81,6 +90,10 @@ pub(crate) async fn samples<'a>(
             .ports
             .retain(|name, _| baseline.is_none_or(|all| all.contains_key(name)));
 
+        targets.neighbours = routes
+            .values()
+            .flat_map(|other| other.routes.clone())
+            .collect();
         let container = match tasks.last() {
             Some(task) if task.status.state == TaskState::Running => {
                 match timeout(TIMEOUT, Box::pin(container(api, task, &targets, baseline))).await {
@@ -128,7 +141,7 @@ async fn container(
         let (channel, _) = Channel::start(Box::new(connection?.into_inner()));
         let requests = routes.iter().map(async |route| Page {
             url: route.url(),
-            status: page(&channel, route)
+            status: page(&channel, route, &targets.neighbours)
                 .await
                 .map_err(|error| error.to_string()),
             is_optional: route.ready.is_some(),
@@ -165,7 +178,7 @@ async fn published(channel: &Channel, port: u16, before: Option<u16>) -> io::Res
         ..Route::default()
     };
     if before.is_some_and(|status| status != NOT_HTTP) {
-        return get(channel, &route, "/").await;
+        return visit(channel, &route, &[]).await;
     }
 
     let stream = channel.open(port).await?;
@@ -175,26 +188,39 @@ async fn published(channel: &Channel, port: u16, before: Option<u16>) -> io::Res
     if before.is_some() {
         return Ok(NOT_HTTP);
     }
-    let status = timeout(HTTP_TIMEOUT, Box::pin(get(channel, &route, "/"))).await;
+    let status = timeout(HTTP_TIMEOUT, Box::pin(visit(channel, &route, &[]))).await;
     Ok(status.ok().and_then(io::Result::ok).unwrap_or(NOT_HTTP))
 }
 
-async fn page(channel: &Channel, route: &Route) -> io::Result<u16> {
+async fn page(channel: &Channel, route: &Route, all: &[Route]) -> io::Result<u16> {
     if let Some(path) = &route.ready
-        && let status @ 400.. = get(channel, route, path).await?
+        && let status @ 400.. = get(channel, route, path).await?.status
     {
         return Err(io::Error::other(format!("{path} answers {status}")));
     }
-    let is_root = route.strip || route.path.is_empty();
-    get(channel, route, if is_root { "/" } else { &route.path }).await
+    visit(channel, route, all).await
 }
 
-async fn get(channel: &Channel, route: &Route, path: &str) -> io::Result<u16> {
+async fn visit(channel: &Channel, route: &Route, all: &[Route]) -> io::Result<u16> {
+    let endpoint = Endpoint::of_route(route, all.iter());
+    let mut visit = Visit::new(&endpoint);
+    loop {
+        let reply = Box::pin(get(channel, route, &visit.path())).await?;
+        if let Some(status) = visit.receive(&reply) {
+            return Ok(status.0);
+        }
+    }
+}
+
+async fn get(channel: &Channel, route: &Route, path: &str) -> io::Result<Reply> {
     let stream = channel.open(route.port).await?;
     stream.accepted().await?;
     // A gRPC server has no page, so its open port must suffice.
     if route.h2c {
-        return Ok(200);
+        return Ok(Reply {
+            status: 200,
+            ..Reply::default()
+        });
     }
 
     let (near, far) = tokio::io::duplex(16 << 10);
@@ -208,11 +234,11 @@ async fn get(channel: &Channel, route: &Route, path: &str) -> io::Result<u16> {
     let relay = async {
         // The request reports a broken stream, as a missing response.
         let _ = tokio::join!(stream.send_all(&mut reader), receive);
-        std::future::pending::<io::Result<u16>>().await
+        std::future::pending::<io::Result<Reply>>().await
     };
 
     tokio::select! {
-        status = Box::pin(probe::backend_status(near, route, path)) => status,
+        status = Box::pin(probe::backend_reply(near, route, path)) => status,
         never = relay => never,
     }
 }

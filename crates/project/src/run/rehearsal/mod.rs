@@ -175,10 +175,21 @@ async fn attempt(
     say(production, &fork::summary(&status));
 
     let fork = status.rules();
+    let reference = production
+        .checker(production.submitter.cx, production.stack.0)
+        .begin(true)
+        .boxed_local()
+        .await;
+    let reference = reference.map_err(|error| Setback {
+        is_transient: is_transient(&error),
+        ..Setback::inconclusive(Phase::Copy, error.to_string())
+    })?;
+
     let trial = Trial {
         production,
         settings,
-        expected: steps::expectations(&fork, production.plan, production.planned),
+        expected: steps::expectations(&fork, production.plan, production.planned)
+            .with_pages(&reference, &production.intent.accept),
         fork: &fork,
         cx,
         mask,

@@ -6,6 +6,7 @@ use std::{
 };
 
 use shoal_api_types::wire::{HealthResult, Service, Task, TaskState, Time};
+use shoal_types::behavior::Status;
 
 use crate::{
     error::ServiceFailure,
@@ -33,9 +34,37 @@ pub(crate) struct Expectations {
     pub servers: BTreeSet<String>,
     /// The values of `update_config.monitor` in the plan, other than the default.
     pub monitors: BTreeMap<String, Duration>,
+    /// The pages and ports that work in production.
+    pub pages: Baseline,
+    /// Those whose loss is accepted.
+    pub accepted: BTreeSet<String>,
 }
 
 impl Expectations {
+    /// Adds the pages that `production` was seen to serve.
+    pub(crate) fn with_pages(
+        mut self,
+        production: &shoal_api_types::wire::Checks,
+        accept: &[String],
+    ) -> Self {
+        for service in &production.services {
+            for (name, status) in service
+                .pages
+                .iter()
+                .filter(|(_, own)| !Status(**own).is_failure())
+            {
+                let port = name.strip_prefix("port ");
+                let url =
+                    port.map_or_else(|| name.clone(), |_| format!("{name} of {}", service.name));
+                if accept.contains(&format!("lost:{}:{}", service.name, port.unwrap_or(name))) {
+                    self.accepted.insert(url.clone());
+                }
+                self.pages.insert(url, *status);
+            }
+        }
+        self
+    }
+
     pub(crate) fn longest_monitor(&self) -> Duration {
         self.monitors.values().max().copied().unwrap_or_default()
     }
@@ -274,13 +303,15 @@ impl<'a> Readiness<'a> {
         if let Some(condition) = container
             .pages
             .iter()
-            .chain(container.ports.iter().filter(|_| self.before.is_some()))
+            .chain(container.ports.iter().filter(|port| {
+                self.before.is_some() || self.expected.pages.contains_key(&port.url)
+            }))
             .find_map(|page| self.page(page, now < since + ROUTE_TIMEOUT))
         {
             return condition;
         }
 
-        // A port of the current version may never work, but it needs time to become the baseline.
+        // Production does not show this port to work, possibly because its node is too old.
         let timeout = self.monitor.unwrap_or(MONITOR);
         if self.before.is_none()
             && now < since.max(self.started_at) + timeout
@@ -326,17 +357,23 @@ impl<'a> Readiness<'a> {
         let url = &page.url;
         let before = self
             .baseline
-            .and_then(|baseline| baseline.get(url))
+            .unwrap_or(&self.expected.pages)
+            .get(url)
             .copied();
+        let place = if self.baseline.is_none() {
+            ", as in production"
+        } else {
+            ""
+        };
         let why = match (&page.status, before) {
+            _ if self.expected.accepted.contains(url) => return None,
             (Err(why), _) => format!("{url} is not ready: {why}"),
             (Ok(500..), None | Some(500..)) if page.is_optional => return None,
-            (Ok(status @ 500..), None) => format!("{url} answers {status}"),
-            // A release may add a login.
+            (Ok(status @ 500..), None) => format!("{url} {}", Status(*status)),
             (Ok(status), Some(before))
-                if *status >= 500 || (before < 400 && matches!(status, 400 | 402..)) =>
+                if *status >= 500 || Status(*status).is_worse_than(Status(before)) =>
             {
-                format!("{url} answers {status} instead of {before}")
+                format!("{url} {} instead of {before}{place}", Status(*status))
             }
             _ => return None,
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use shoal_api_types::wire::{DeploymentOutcome, MigrationOutput};
+use shoal_types::behavior::ROLLBACK_FAILURES;
 
 /// The number of lines of a service's output that a failure shows.
 const SHOWN_LINES: usize = 20;
@@ -71,8 +72,8 @@ impl Setback {
             (Phase::Current, true) => "failed, so the rehearsal is inconclusive",
             (Phase::Migration, true) => "migration failed",
             (Phase::New | Phase::Check, true) => "failed",
-            (Phase::Rollback, true) => "the old version does not work on the new data",
-            (Phase::OldCheck, true) => "the old version fails its check on the new data",
+            (Phase::Rollback, true) => ROLLBACK_FAILURES[0],
+            (Phase::OldCheck, true) => ROLLBACK_FAILURES[1],
             (Phase::BorrowedCheck, true) => {
                 "the old version fails the new version's check, and has none of its own"
             }

@@ -1,6 +1,7 @@
 //! Tests that need the binaries of the releases, in the directory that `SHOAL_RELEASES` names.
 
 mod backups;
+mod checks;
 mod daily_slow;
 mod deployments;
 mod elections;

@@ -45,7 +45,13 @@ impl Trial<'_> {
         let readiness = || Readiness::new(self.settings.monitor).expecting(self.expected.clone());
 
         let start = async { self.settle(&mut readiness(), &old_routes).await }.boxed_local();
-        let (before, baseline, _) = self.phase(Phase::Current, None, start).await?;
+        let (before, baseline, _) = match self.phase(Phase::Current, None, start).await {
+            Ok(ready) => ready,
+            Err(mut setback) => {
+                setback.cause.extend(self.left_out().await);
+                return Err(setback);
+            }
+        };
         say(
             self.production,
             &format!("{}: ready", Phase::Current.label()),
@@ -189,8 +195,58 @@ impl Trial<'_> {
         .await
     }
 
-    /// Waits until all services work. Also returns their pages, and when the last had started.
+    /// Names the services of other projects that production can reach, and the copy cannot.
+    async fn left_out(&self) -> Option<String> {
+        let (own, cx) = (self.production.planned, self.production.submitter.cx);
+        let networks: Vec<_> = own
+            .iter()
+            .flat_map(|service| &service.spec.task_template.networks)
+            .map(|network| &network.target)
+            .collect();
+
+        let mut others = cx.services(&Filters::default(), false).await.ok()?;
+        others.retain(|other| {
+            own.iter().all(|service| service.id != other.id)
+                && other
+                    .spec
+                    .task_template
+                    .networks
+                    .iter()
+                    .any(|network| networks.contains(&&network.target))
+        });
+        let names: Vec<_> = others
+            .iter()
+            .take(10)
+            .map(|other| other.spec.name.as_str())
+            .collect();
+        Some(match &names[..] {
+            [] => "\nThe copy cannot reach other projects or the internet.".to_owned(),
+            _ => format!(
+                "\nThe copy lacks these services of other projects: {}.",
+                names.join(", ")
+            ),
+        })
+    }
+
+    /// Waits until all services work, and have the ports and data that they have in production. Also
+    /// returns their pages, and when the last had started.
     async fn settle(
+        &self,
+        readiness: &mut Readiness<'_>,
+        routes: &Routes,
+    ) -> Result<(Snapshot, Baseline, Instant)> {
+        let ready = self.until_ready(readiness, routes).boxed_local().await?;
+
+        let checker = self.production.checker(self.cx, &self.fork.name);
+        let lost = checker.settle().boxed_local().await?.caused();
+        if lost.is_empty() {
+            Ok(ready)
+        } else {
+            Err(checker.failure(&lost).await)
+        }
+    }
+
+    async fn until_ready(
         &self,
         readiness: &mut Readiness<'_>,
         routes: &Routes,

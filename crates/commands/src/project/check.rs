@@ -1,0 +1,134 @@
+//! `shoal project check`: shows what each service is seen to do, and what it no longer does.
+
+use clap::Args;
+use shoal_api_types::wire::{ChecksRequest, ServiceChecks};
+use shoal_project::{plan::evidence, run::retry::retry, text::printable::one_line};
+use shoal_types::behavior::Status;
+
+use super::Project;
+use crate::{
+    error::{CliError, Result},
+    opts::hazards::hazard_id,
+    output::{self, Terminal},
+};
+
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    /// Stop expecting this fact, as the output names it
+    #[arg(long, value_name = "list", value_parser = hazard_id)]
+    accept: Vec<String>,
+}
+
+pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
+    let (api, name) = (&project.session.api, &project.name);
+    project.services().await?;
+    let send = async |request: ChecksRequest| {
+        retry(&Terminal, async |_| {
+            match api.check_stack(name, &request).await {
+                Err(error) if error.is_not_found() => Err(CliError::message(
+                    "checks need release 0.6.0 on the managers: upgrade them",
+                )),
+                checks => Ok(checks?),
+            }
+        })
+        .await
+    };
+
+    let request = ChecksRequest {
+        pages: true,
+        ..ChecksRequest::default()
+    };
+    let mut checks = send(request.clone()).await?;
+    let stored = api.deployments(name).await?;
+    let is_lost = |id: &String| {
+        checks
+            .losses
+            .iter()
+            .chain(&stored.losses)
+            .any(|loss| loss.id == *id)
+    };
+    if let Some(id) = args.accept.iter().find(|id| !is_lost(id)) {
+        return Err(CliError::message(format!(
+            "invalid --accept {}: {name} has not lost that. Copy it from the output of shoal project check",
+            one_line(id)
+        )));
+    }
+
+    // A running deployment may still be undone.
+    let is_deploying = stored.activity.is_some_and(|own| own.name == "deploying");
+    if !args.accept.is_empty() && (is_deploying || stored.records.is_empty()) {
+        return Err(CliError::message(
+            "the project's deployment has not finished: pass --accept to shoal deploy instead",
+        ));
+    }
+    if !(is_deploying || checks.losses.is_empty() && stored.losses.is_empty()) {
+        checks = send(ChecksRequest {
+            learn: true,
+            confirm: true,
+            accept: args.accept.clone(),
+            ..request
+        })
+        .await?;
+    }
+
+    if checks.services.is_empty() {
+        return output::line(format!(
+            "Nothing to check: {name} has no running service from shoal deploy"
+        ));
+    }
+    for service in &checks.services {
+        output::line(one_line(project.short_name(&service.name)))?;
+        facts(service)
+            .iter()
+            .try_for_each(|fact| output::line(format!("  {}", one_line(fact))))?;
+    }
+
+    if !checks.losses.is_empty() {
+        let is_pending = checks.losses.iter().all(|loss| loss.is_pending);
+        let note = if is_pending {
+            "\nA service has just started, so this may still change."
+        } else {
+            ""
+        };
+        return Err(CliError::message(format!(
+            "\n{}{note}",
+            evidence::remaining(name, &checks.losses)
+        )));
+    }
+    CliError::exit_with(checks.services.iter().any(|own| own.is_unreachable).into())
+}
+
+fn facts(service: &ServiceChecks) -> Vec<String> {
+    let mut facts: Vec<_> = service
+        .ports
+        .iter()
+        .map(|port| format!("listens on port {port}"))
+        .collect();
+    for (name, status) in &service.pages {
+        let kind = if name.contains("://") {
+            ""
+        } else {
+            "published "
+        };
+        facts.push(format!("{kind}{name} {}", Status(*status)));
+    }
+    for mount in &service.mounts {
+        facts.extend(
+            mount
+                .open
+                .iter()
+                .map(|path| format!("has its data open in {path}")),
+        );
+        facts.extend(
+            (mount.is_writable && mount.open.is_empty())
+                .then(|| format!("can write to {}", mount.target)),
+        );
+    }
+
+    if !service.unchecked.is_empty() {
+        facts.push(format!("not checked, because {}", service.unchecked));
+    } else if facts.is_empty() {
+        facts.push("shows no port, page or data".to_owned());
+    }
+    facts
+}

@@ -1,0 +1,231 @@
+//! Waits until a project is seen to do what it did before a change. The leader observes and
+//! compares; [`plan::evidence`](crate::plan::evidence) decides what follows.
+
+use std::{cell::RefCell, collections::BTreeSet, time::Duration};
+
+use shoal_api_types::wire::{Checks, ChecksRequest, LostFact};
+use shoal_types::behavior::LossKind;
+use tokio::time::Instant;
+
+use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
+use crate::{
+    error::{CliError, Result, ServiceFailure},
+    model::{event::Channel, history::History},
+    plan::evidence::{self, Evidence},
+    text::printable::one_line,
+};
+
+const POLL: Duration = Duration::from_secs(1);
+
+/// The leader's grace periods end sooner, unless tasks keep restarting.
+const TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Nodes reconnect after an election.
+const NODE_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub struct Checker<'a> {
+    cx: &'a Context,
+    stack: &'a str,
+    request: ChecksRequest,
+    is_supported: bool,
+    quiet: bool,
+    /// The IDs of the losses that precede the change.
+    known: RefCell<BTreeSet<String>>,
+}
+
+impl<'a> Checker<'a> {
+    pub fn new(
+        cx: &'a Context,
+        stack: &'a str,
+        history: &History,
+        request: ChecksRequest,
+        quiet: bool,
+    ) -> Self {
+        let known = RefCell::new(
+            history
+                .losses
+                .iter()
+                .filter(|loss| loss.kind != LossKind::FirstStart)
+                .map(|loss| loss.id.clone())
+                .collect(),
+        );
+        Self {
+            cx,
+            stack,
+            request,
+            is_supported: history.activity.is_some(),
+            quiet,
+            known,
+        }
+    }
+
+    /// Returns `None` if a manager is too old.
+    async fn send(&self, request: ChecksRequest) -> Result<Option<Checks>> {
+        if !self.is_supported {
+            return Ok(None);
+        }
+        retry(self.cx, async |_| {
+            match self.cx.check_stack(self.stack, &request).await {
+                Err(error) if error.is_not_found() => Ok(None),
+                checks => Ok(Some(checks?)),
+            }
+        })
+        .await
+    }
+
+    /// Brings the cluster's memory up to date, and notes what is already lost.
+    pub(crate) async fn begin(&self, pages: bool) -> Result<Checks> {
+        let request = ChecksRequest {
+            pages,
+            learn: true,
+            accept: Vec::new(),
+            ..self.request.clone()
+        };
+        let checks = self.send(request).await?.unwrap_or_default();
+
+        evidence::note_earlier(&mut self.known.borrow_mut(), &checks.losses, pages);
+        Ok(checks)
+    }
+
+    /// Returns once a database has failed its first start, or `with_data` has opened other data. It
+    /// runs beside a rollout, so that few writes reach the wrong place.
+    pub(crate) async fn guard(&self, with_data: bool) -> Vec<LostFact> {
+        let mut evidence = Evidence::after(self.known.borrow().clone());
+        let found = Wait::unlimited(self.cx).every(POLL / 2).until(async |_| {
+            if !self.is_supported {
+                return Ok(None);
+            }
+
+            // The rollout reports a broken connection.
+            let mut losses = self
+                .cx
+                .check_stack(self.stack, &self.request)
+                .await
+                .unwrap_or_default()
+                .losses;
+            losses.retain(|own| {
+                own.kind == LossKind::FirstStart || (with_data && own.kind == LossKind::Data)
+            });
+            evidence.add(losses, false);
+            Ok(Some(evidence.caused()).filter(|lost| !lost.is_empty()))
+        });
+        found.await.unwrap_or_default()
+    }
+
+    /// Waits until each fact has returned or is certainly lost, and says what was not checked.
+    pub async fn settle(&self) -> Result<Evidence> {
+        let (mut evidence, began) = (Evidence::after(self.known.borrow().clone()), Instant::now());
+        let mut board = self.cx.board(Channel::Notes, self.quiet);
+
+        let checks = Wait::within(self.cx, TIMEOUT)
+            .every(POLL)
+            .until(async |is_late| {
+                let Some(checks) = self
+                    .send(ChecksRequest {
+                        pages: true,
+                        ..self.request.clone()
+                    })
+                    .await?
+                else {
+                    return Ok(Some(None));
+                };
+                let is_decided = evidence.add(checks.losses.clone(), is_late);
+                let awaits_node = began.elapsed() < NODE_TIMEOUT
+                    && checks.services.iter().any(|own| own.is_unreachable);
+                if is_decided && !awaits_node {
+                    return Ok(Some(Some(checks)));
+                }
+
+                if let Some(loss) = checks.losses.first() {
+                    board.show(
+                        "checks",
+                        &format!("waiting for {}", one_line(&loss.service)),
+                        None,
+                    )?;
+                }
+                Ok(None)
+            })
+            .await?;
+        board.clear();
+
+        let Some(checks) = checks else {
+            self.cx.note(
+                "Not checked: ports, pages and data, because a manager runs a release before 0.6.0",
+            );
+            return Ok(evidence);
+        };
+        for own in checks
+            .services
+            .iter()
+            .filter(|own| !own.unchecked.is_empty())
+        {
+            self.cx.note(one_line(&format!(
+                "Not checked: {}, because {}",
+                own.name, own.unchecked
+            )));
+        }
+        for own in checks
+            .losses
+            .iter()
+            .filter(|own| own.kind == LossKind::FirstStart && own.is_pending)
+        {
+            self.cx.note(format!("WARNING: {}", evidence::line(own)));
+        }
+        evidence.services = checks.services;
+        Ok(evidence)
+    }
+
+    /// Makes the losses problems at once, and forgets the accepted facts.
+    pub async fn store(&self) -> Result {
+        let request = ChecksRequest {
+            pages: true,
+            learn: true,
+            confirm: true,
+            ..self.request.clone()
+        };
+        self.send(request).await.map(drop)
+    }
+
+    /// Ends a change that stays in place. With `is_strict`, a loss is an error instead of a warning.
+    pub(crate) async fn conclude(&self, lost: &[LostFact], is_strict: bool) -> Result {
+        // Otherwise the leader learns by itself, without another round trip.
+        if !lost.is_empty() || !self.request.accept.is_empty() || !self.known.borrow().is_empty() {
+            self.store().await?;
+        }
+        if lost.is_empty() {
+            return Ok(());
+        }
+
+        let text = evidence::remaining(self.stack, lost);
+        if is_strict {
+            return Err(CliError::Message(text));
+        }
+        self.cx.note(format!("WARNING: {text}"));
+        Ok(())
+    }
+
+    /// Returns the error for `lost`, with the output of the task that is most likely its cause.
+    pub(crate) async fn failure(&self, lost: &[LostFact]) -> CliError {
+        let first = lost.first().cloned().unwrap_or_default();
+        let mut details = match self.cx.task(&first.task).await {
+            Ok(task) => last_lines(self.cx, &task).await,
+            Err(_) => String::new(),
+        };
+        details.extend(
+            lost.iter()
+                .skip(1)
+                .map(|loss| format!("\n{}", evidence::line(loss))),
+        );
+        details.extend([
+            "\nIf you intend that, add: ".to_owned(),
+            evidence::flags(lost),
+        ]);
+
+        CliError::Service(Box::new(ServiceFailure {
+            service: first.service,
+            cause: format!("it {}", one_line(&first.message)),
+            task: Some(first.task),
+            details,
+        }))
+    }
+}

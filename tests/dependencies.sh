@@ -181,7 +181,7 @@ slow_dependencies() {
 
     # A missing program fails only the tests that use it.
     local step
-    for step in "tests/images.sh "{systems,django,node} tests/databases.sh grpc_programs traefik_program ansible_program \
+    for step in "tests/images.sh "{systems,django,stores,node} tests/databases.sh grpc_programs traefik_program ansible_program \
         newer_docker_daemons oauth2_proxy newest_clients; do
         $step || echo "failed to prepare the slow tests: $step" >&2
     done

@@ -4,6 +4,7 @@
 #   tests/images.sh postgres   only the databases, taken from programs; small enough to import on several hosts
 #   tests/images.sh systems    systemd and dockerd, for the slow tier
 #   tests/images.sh django     Django, Gunicorn, Redis and nginx, for the slow tier
+#   tests/images.sh stores     PostgreSQL, MariaDB, Redis and their Python clients, for the slow tier
 #   tests/images.sh node       Node.js and the package ws, for the slow tier
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,8 +15,9 @@ case $name in
 programs | postgres) packages=postgresql-15,nginx-light,openjdk-17-jre-headless,sqlite3,busybox-static ;;
 systems) packages=systemd-sysv,nginx-light,docker.io,busybox-static ;;
 django) packages=python3-django,python3-psycopg2,python3-redis,gunicorn,redis-server,nginx-light ;;
+stores) packages=postgresql-15,mariadb-server-core,mariadb-client-core,redis-server,python3-psycopg2,python3-pymysql,python3-redis ;;
 node) packages=nodejs,node-ws ;;
-*) echo "usage: tests/images.sh programs|postgres|systems|django|node" >&2; exit 2 ;;
+*) echo "usage: tests/images.sh programs|postgres|systems|django|stores|node" >&2; exit 2 ;;
 esac
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/images

@@ -8,6 +8,7 @@ mod edits_slow;
 mod failures;
 mod groups;
 mod long_names;
+mod mutations_slow;
 mod networks;
 mod project_files;
 mod random_slow;

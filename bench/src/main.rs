@@ -56,7 +56,7 @@ struct Options {
     #[arg(long)]
     shoal: Option<PathBuf>,
     /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
-    /// Among the multi-node cases, only `router`, `storage` and `creates` have a baseline.
+    /// Among the multi-node cases, only `router`, `storage`, `creates` and `deploy` have a baseline.
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -186,11 +186,14 @@ fn main() -> Result<ExitCode> {
     let options = Options::parse();
     let compares_builds = matches!(
         options.case[..],
-        [cluster::Case::Router | cluster::Case::Storage | cluster::Case::Creates]
+        [cluster::Case::Router
+            | cluster::Case::Storage
+            | cluster::Case::Creates
+            | cluster::Case::Deploy]
     );
     ensure!(
         !options.cluster || options.baseline.is_none() || compares_builds,
-        "--cluster with --baseline needs --case router, storage or creates"
+        "--cluster with --baseline needs --case router, storage, creates or deploy"
     );
     ensure!(
         nix::unistd::geteuid().is_root(),

@@ -15,6 +15,11 @@ const DEPLOY: &str = "shoal deploy --yes --quiet";
 /// Gives the file an old modification time, because the builder does not cache recent files.
 const CHANGE: &str = "date +%N >version; touch -d \"$(tail -c 5 version) hours ago\" version";
 
+/// A project with a page and a volume, which a deployment checks.
+const SERVER: &str = "volumes: {data: }
+services:
+  web: {build: ., command: busybox httpd -f, stop_signal: SIGKILL, ports: ['8080:80'], volumes: ['data:/data']}";
+
 const KEPT_OPEN: (&str, &str) = (
     "second status, connection kept open",
     "SHOAL_SSH_PERSIST=5s shoal status",
@@ -36,6 +41,10 @@ struct Transport {
 }
 
 pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+    if let Some(baseline) = &plan.baseline {
+        return compare_builds(plan, [&plan.shoal, baseline], report).await;
+    }
+
     let dir = plan.dir.join("deploy");
     let mut machines = Machines::form(side, &dir, 1, 1, &plan.image).await?;
     ssh::start(plan, &mut machines, &dir)?;
@@ -86,6 +95,45 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
             }
         }
     }
+    Ok(())
+}
+
+/// Deploys one changed file with each of the `programs` in turn, each in its own swarm.
+async fn compare_builds(plan: &Plan, programs: [&Path; 2], report: &mut Report) -> Result<()> {
+    let mut sides = Vec::new();
+    for (index, program) in programs.into_iter().enumerate() {
+        let (dir, side) = (
+            plan.dir.join(format!("deploy{index}")),
+            Side::Shoal {
+                program: program.to_owned(),
+            },
+        );
+        let mut machines = Machines::form(&side, &dir, 1, 1, &plan.image).await?;
+
+        let project = dir.join("project");
+        fs::create_dir(&project)?;
+        fs::write(
+            project.join("Dockerfile"),
+            format!("FROM {}\nCOPY version /index.html\n", machines.image),
+        )?;
+        fs::write(project.join("compose.yaml"), SERVER)?;
+
+        let socket = machines.engine(0).socket().display().to_string();
+        let script = format!(
+            "{CHANGE}; '{}' -H 'unix://{socket}' deploy --safe --quiet",
+            program.display()
+        );
+        ssh::run(&mut machines, &project, &script)?;
+        sides.push((machines, project, script));
+    }
+
+    let mut series = [0, 1].map(|_| Series::new("deploy, one changed file", Unit::Seconds));
+    for index in (0..7).flat_map(|round| order(round, 2)) {
+        let ((machines, project, script), began) = (&mut sides[index], Instant::now());
+        ssh::run(machines, project, script)?;
+        series[index].samples.push(began.elapsed().as_secs_f64());
+    }
+    report.compare_paired("baseline", &series[..1], &series[1..]);
     Ok(())
 }
 

@@ -114,7 +114,7 @@ pub(crate) enum Case {
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) shoal: PathBuf,
-    /// Another `shoal` binary, which replaces the peers of the router, storage and creates cases.
+    /// Another `shoal` binary, which replaces the peers of the router, storage, creates and deploy cases.
     pub(crate) baseline: Option<PathBuf>,
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,

@@ -282,12 +282,14 @@ fn every_api_endpoint_checks_the_role_of_the_token() {
 
     // These routes parse the body before they check the stack.
     let changes = [
+        "stacks/blog/acceptance",
+        "stacks/blog/checks",
         "stacks/blog/maintenance",
         "variables/check?stack=blog&",
         "variables/update?stack=blog&",
     ]
     .map(|path| ("POST", format!("/swarm/{path}")));
-    assert_eq!(exec.statuses_with_body(&changes, "{}"), ["403"; 3]);
+    assert_eq!(exec.statuses_with_body(&changes, "{}"), ["403"; 5]);
 
     let anonymous = Remote {
         cluster: &cluster,

@@ -97,6 +97,9 @@ fn routes(api: &mut Client<'_>) {
     );
     assert_eq!(api.call("endMaintenance", &[shop])["WasOn"], true);
     api.call("getStackResponses", &[shop]);
+    api.send_json("checkStack", &[shop], json!({"Pages": true}));
+    api.send_json("acceptLosses", &[shop], json!({"Learn": true}));
+    api.call("getImageTraits", &[("image", "mine")]);
 
     // The version changes when the leader creates the CA for local names.
     let update = || {

@@ -7,11 +7,16 @@ use cluster_tests::{S3, Servers, line::contains_all};
 use super::{DOMAIN, Laptop};
 
 const READY: &str = "https://shop.example.com  3/3 ready, certificate valid\n";
-const COUNT: &str = "shoal exec shop_db psql -U postgres -Atc 'select count(*) from visits'";
+
+/// The checks of the recovered project are visits too, so the earlier rows get negative IDs.
+const MARK: &str = "shoal exec shop_db psql -U postgres -c 'update visits set id = -id'";
+const COUNT: &str =
+    "shoal exec shop_db psql -U postgres -Atc 'select count(*) from visits where id < 0'";
 
 /// Returns the target and the number of rows in the backup. Later changes are not backed up.
 pub(super) fn back_up(laptop: &Laptop) -> (S3, u64) {
     let s3 = S3::start(laptop.servers.laptop(), Servers::laptop_address());
+    laptop.try_run(MARK).success(MARK);
     let rows: u64 = laptop.try_run(COUNT).success(COUNT).trim().parse().unwrap();
     assert!(rows > 0);
 

@@ -20,7 +20,7 @@ pub(super) struct Program {
     root: File,
     users: Vec<User>,
     /// The working directories of its servers, or else of its first process. A wrapper stays where it
-    /// has started, and a forked worker may enter another directory for each request.
+    /// has started, and a server's children may enter another directory for each request.
     pub(super) directories: BTreeSet<PathBuf>,
     /// The files that are open for reading and writing. Uploads, dumps and logs are only written.
     pub(super) files: BTreeSet<PathBuf>,
@@ -67,21 +67,19 @@ pub(super) fn read(first: u32, all: &[u32]) -> Option<Program> {
     let mut users = vec![status(first).filter(|_| all.contains(&first))?.1];
     let (mut files, mut directories) = (BTreeSet::new(), BTreeSet::new());
 
-    // Each process is listed with the program of its parent, if that has a socket.
-    let mut family = vec![(first, None)];
+    // Each process is listed with whether one of its ancestors has a socket.
+    let mut family = vec![(first, false)];
     for index in 0..MAX_PROCESSES {
-        let Some((pid, parent)) = family.get(index).cloned() else {
+        let Some(&(pid, is_worker)) = family.get(index) else {
             break;
         };
-        let server = read_descriptors(pid, &mut files)
-            .then(|| link(pid, "exe"))
-            .flatten();
-        if server.is_some() && server != parent {
+        let has_socket = read_descriptors(pid, &mut files);
+        if has_socket && !is_worker {
             directories.extend(link(pid, "cwd"));
         }
 
         for (child, user) in children.remove(&pid).unwrap_or_default() {
-            family.push((child, server.clone()));
+            family.push((child, is_worker || has_socket));
             users.push(user);
         }
     }

@@ -1,4 +1,4 @@
-//! Runs rollbacks for the web page, in `shoal web` or in a daemon.
+//! Runs rollbacks and plans restores for the web page, in `shoal web` or in a daemon.
 //!
 //! Each has a thread of its own, because its futures are not `Send` and it must outlive the
 //! request. It checks no URLs, since a daemon would send those requests on a viewer's behalf.
@@ -6,7 +6,10 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use shoal_api_types::{client::Client, wire::ServiceSpec};
+use shoal_api_types::{
+    client::Client,
+    wire::{ProjectRestorePlan, ProjectRestoreRequest, ServiceSpec},
+};
 use shoal_image_name::digest::Digest;
 use shoal_project::{
     error::{CliError, Result},
@@ -16,7 +19,7 @@ use shoal_project::{
         journal::Origin,
         options::Options,
     },
-    ops::rollback,
+    ops::{restore, rollback},
     plan::{
         hazards::{self, view::View},
         proposal::Proposal,
@@ -65,6 +68,13 @@ pub(crate) struct RollbackPlan {
     pub digest: String,
 }
 
+#[derive(Debug, Clone)]
+pub(crate) struct RestorePlan {
+    pub plan: ProjectRestorePlan,
+    /// The ID and the text of each.
+    pub hazards: Vec<(String, String)>,
+}
+
 /// Describes the changes from `old` to `new`.
 pub(crate) fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let hazards = hazards::find(&View::of_update(old, new)).into_iter();
@@ -86,11 +96,8 @@ pub async fn finish_rollbacks(on_wait: impl FnOnce()) {
 /// when the future has ended or is dropped.
 pub(crate) fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResult> {
     Box::pin(async move {
-        let permit = THREADS
-            .try_acquire()
-            .map_err(|_| "Too many rollbacks are running. Try again later.".to_owned())?;
         let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
-        let work = move || {
+        spawn(move || {
             let viewer = Rc::new(Viewer {
                 is_local: request.is_local,
                 sender: Cell::new(Some(sender)),
@@ -100,22 +107,74 @@ pub(crate) fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResu
             if let Err(error) = runtime.block_on(run(request, &viewer).boxed_local()) {
                 viewer.reply(Err(error.to_string()));
             }
-            drop(permit);
-        };
+        })?;
 
-        let thread = std::thread::Builder::new()
-            .name("rollback".to_owned())
-            .stack_size(8 << 20);
-        thread
-            .spawn(work)
-            .map_err(|error| format!("failed to start the rollback: {error}"))?;
         receiver
             .await
             .unwrap_or_else(|_| Err("The rollback has ended unexpectedly.".to_owned()))
     })
 }
 
+/// Plans a restore. The leader performs it, so it needs no thread afterwards.
+pub(crate) async fn plan_restore(
+    api: &Client,
+    stack: &str,
+    request: ProjectRestoreRequest,
+) -> Result<RestorePlan, String> {
+    let (api, stack) = (api.clone().with_own_connections(), stack.to_owned());
+    let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
+    spawn(move || {
+        let viewer = Rc::new(Viewer::default());
+        let cx = Context {
+            api,
+            reporter: viewer.clone(),
+            caller: viewer,
+        };
+        let mut sender = sender;
+        let planned = runtime.block_on(async {
+            // Reading a backup can take long, so the viewer decides how long to wait.
+            tokio::select! {
+                planned = restore::plan(&cx, &stack, request).boxed_local() => planned.map_err(|error| error.to_string()),
+                () = sender.closed() => Err(String::new()),
+            }
+        });
+
+        let _ = sender.send(planned.map(|own| {
+            RestorePlan {
+                plan: own.plan,
+                hazards: own
+                    .hazards
+                    .into_iter()
+                    .map(|hazard| (hazard.id, hazard.text))
+                    .collect(),
+            }
+        }));
+    })?;
+
+    receiver
+        .await
+        .unwrap_or_else(|_| Err("Planning has ended unexpectedly.".to_owned()))
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), String> {
+    let permit = THREADS
+        .try_acquire()
+        .map_err(|_| "Too many operations are running. Try again later.".to_owned())?;
+    let thread = std::thread::Builder::new()
+        .name("operation".to_owned())
+        .stack_size(8 << 20);
+
+    let started = thread.spawn(move || {
+        work();
+        drop(permit);
+    });
+    started
+        .map(drop)
+        .map_err(|error| format!("failed to start a thread: {error}"))
+}
+
 /// The person behind a request. The registry credentials of this process are not theirs.
+#[derive(Default)]
 struct Viewer {
     is_local: bool,
     sender: Cell<Option<oneshot::Sender<PlanResult>>>,

@@ -87,18 +87,21 @@ pub(super) async fn points(api: &Client, location: &Location) -> Option<Result<P
     }
 
     let loaded = if location.point.is_empty() {
-        api.restore_points(&location.name).await.map(Points::List)
+        api.restore_points(&location.name)
+            .await
+            .map(Points::List)
+            .map_err(|error| ApiError::from(error).to_string())
     } else {
         let request = ProjectRestoreRequest {
             point: location.point.clone(),
             partial: true,
             ..ProjectRestoreRequest::default()
         };
-        api.restore_project(&location.name, &request, true)
+        deployer::plan_restore(api, &location.name, request)
             .await
             .map(Points::Plan)
     };
-    Some(loaded.map_err(|error| ApiError::from(error).to_string()))
+    Some(loaded)
 }
 
 async fn deployments(

@@ -124,6 +124,19 @@ async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionErro
         user: "web page".to_owned(),
         ..Default::default()
     };
+
+    // The cluster may have changed since the page showed the plan.
+    let planned = deployer::plan_restore(api, stack, request.clone())
+        .await
+        .map_err(ActionError::Rollback)?;
+    for (index, (id, text)) in planned.hazards.iter().enumerate() {
+        if form.get(&format!("accept-{index}")) != id {
+            return Err(ActionError::Rollback(format!(
+                "Nothing was restored, because {text}. Reload the page to accept that."
+            )));
+        }
+    }
+
     // The leader first downloads the images, so the usual timeout is too short.
     api.restore_project(stack, &request, false)
         .await

@@ -47,7 +47,7 @@ pub(crate) struct Data {
 #[derive(Debug, Clone)]
 pub(crate) enum Points {
     List(wire::RestorePointList),
-    Plan(wire::ProjectRestorePlan),
+    Plan(crate::deployer::RestorePlan),
 }
 
 /// What the views of a stack or a service show in addition to the overview.

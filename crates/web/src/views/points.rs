@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use shoal_api_types::wire::{
-    Condition, ProjectRestorePlan, ProjectRestoreStatus, RestorePoint, RestorePointList, StackRow,
+    Condition, ProjectRestoreStatus, RestorePoint, RestorePointList, StackRow,
 };
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     action::{RESTORE_POINT, shell_word},
+    deployer::RestorePlan,
     location::{Location, View},
 };
 
@@ -99,7 +100,8 @@ fn list(context: &Context, listed: &RestorePointList) -> Markup {
     }
 }
 
-fn confirmation(context: &Context, stack: &str, plan: &ProjectRestorePlan) -> Markup {
+fn confirmation(context: &Context, stack: &str, restore: &RestorePlan) -> Markup {
+    let plan = &restore.plan;
     let (point, back) = (&plan.point, View::Points.of(stack));
     let partial = if point.is_complete { "" } else { " --partial" };
     let command = format!(
@@ -122,6 +124,12 @@ fn confirmation(context: &Context, stack: &str, plan: &ProjectRestorePlan) -> Ma
                 label.hazard.tinted.bad {
                     input type="checkbox" name="partial" required;
                     span { strong { "Accept: " } "the point lacks some volumes, whose data may not match the rest" }
+                }
+            }
+            @for (index, (id, text)) in restore.hazards.iter().enumerate() {
+                label.hazard.tinted.bad {
+                    input type="checkbox" name={ "accept-" (index) } value=(id) required;
+                    span { strong { "Accept: " } (text) }
                 }
             }
             h3 { "What will change" }

@@ -176,13 +176,16 @@ fn sample(text: &str) -> Data {
             lines: vec![text()],
             digest: text(),
         })),
-        points: Some(Ok(super::Points::Plan(wire::ProjectRestorePlan {
-            point: wire::RestorePoint {
-                id: text(),
+        points: Some(Ok(super::Points::Plan(crate::deployer::RestorePlan {
+            hazards: vec![(text(), text())],
+            plan: wire::ProjectRestorePlan {
+                point: wire::RestorePoint {
+                    id: text(),
+                    ..Default::default()
+                },
+                changes: vec![text()],
                 ..Default::default()
             },
-            changes: vec![text()],
-            ..Default::default()
         }))),
         history: Some(history),
         events: [event].into(),

@@ -227,3 +227,44 @@ fn the_javascript_of_the_web_ui_passes_type_checking() {
     let output = tsc.arg(script).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
+
+#[test]
+fn a_restore_on_the_page_starts_no_second_database_server_unless_that_is_accepted() {
+    let cluster = Cluster::with_hosts(1, |_, host| Ok(host.with_args(&["--api-addr", ":2376"])));
+    cluster.form(1);
+    let host = cluster.host(0);
+    load_busybox(host);
+    for (image, replicas) in [("postgres:15.1", 2), ("postgres:15.2", 1)] {
+        shoal(host, &format!("tag busybox:1 {image}"));
+        let file = serde_json::json!({"x-restore-points": "all", "volumes": {"data": {}}, "services": {"db": {
+            "image": image,
+            "entrypoint": ["sh", "-c", "touch /var/lib/postgresql/data/row; httpd -f; exec postgres"],
+            "stop_signal": "SIGKILL",
+            "volumes": ["data:/var/lib/postgresql/data"],
+            "deploy": {"replicas": replicas, "update_config": {"monitor": "200ms"}},
+        }}});
+        fs::write(host.path("compose.yaml"), file.to_string()).unwrap();
+        shoal(
+            host,
+            &format!(
+                "deploy --yes --accept writers:shop_data -p shop -f {}",
+                host.path("compose.yaml")
+            ),
+        );
+    }
+
+    let viewer = Viewer::new(&cluster, "--role admin owner");
+    let list = viewer.view("restore-points?name=shop");
+    let point = after(&list, "point=").split(['"', '\\']).next().unwrap();
+    contains_all(
+        &viewer.view(&format!("restore-points?name=shop&point={point}")),
+        &["writers:shop_data"],
+    );
+
+    let form = format!("action=restore-point&target=shop&point={point}&accept=on");
+    contains_all(&viewer.act(&form), &["Nothing was restored"]);
+    contains_all(
+        &viewer.act(&format!("{form}&accept-0=writers:shop_data")),
+        &["Restoring shop"],
+    );
+}

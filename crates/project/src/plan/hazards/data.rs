@@ -8,10 +8,7 @@ use shoal_api_types::{
 };
 use shoal_types::{anonymous::prefix_in, project_files::IMAGE_LABEL};
 
-use super::{
-    directory::{self, option},
-    view::View,
-};
+use super::{directory, view::View};
 use crate::{
     model::{
         hazard::{Hazard, Kind},
@@ -283,13 +280,7 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
         ));
     }
 
-    if option(new, "--appendonly") == Some("yes") && option(old, "--appendonly") != Some("yes") {
-        return Some(format!(
-            "{name} would ignore and then overwrite its snapshot in {place}, because --appendonly is new. First run CONFIG SET appendonly yes in the running server"
-        ));
-    }
-
-    directory::moved(view, old, new, place)
+    directory::other_snapshot(old, new, place).or_else(|| directory::moved(view, old, new, place))
 }
 
 /// Finds the data of the database `old` that a second copy of its program would open.

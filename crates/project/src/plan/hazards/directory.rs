@@ -69,6 +69,46 @@ pub(super) fn moved(
     is_left.then(|| format!("the new image of {name} keeps its data at {added}, so it would start empty beside its data in {place} at {target}"))
 }
 
+/// Redis and its forks keep no snapshot open, so no check would notice these changes.
+pub(super) fn other_snapshot(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    place: &Place,
+) -> Option<String> {
+    const NAMES: [(&str, &str); 3] = [
+        ("--dbfilename", "dump.rdb"),
+        ("--appendfilename", "appendonly.aof"),
+        ("--appenddirname", "appendonlydir"),
+    ];
+
+    let name = &new.name;
+    let appends = |spec| option(spec, "--appendonly") == Some("yes");
+    if appends(new) && !appends(old) {
+        return Some(format!(
+            "{name} would ignore and then overwrite its snapshot in {place}, because --appendonly is new. First run CONFIG SET appendonly yes in the running server"
+        ));
+    }
+
+    let saves = |spec| appends(spec) || !matches!(option(spec, "--save"), Some("" | "''" | "\"\""));
+    if !saves(new) {
+        return saves(old).then(|| {
+            format!("{name} would stop saving its data in {place}, because --save is empty")
+        });
+    }
+
+    let loaded = if appends(new) {
+        &NAMES[1..]
+    } else {
+        &NAMES[..1]
+    };
+    let (key, _) = loaded.iter().find(|(key, default)| {
+        option(old, key).unwrap_or(default) != option(new, key).unwrap_or(default)
+    })?;
+    Some(format!(
+        "{name} would start empty beside its data in {place}, because {key} changes"
+    ))
+}
+
 /// Returns whether `place` gets another target, and all settings that name it change with it.
 pub(super) fn follows(
     view: &View<'_>,
@@ -239,7 +279,7 @@ fn identify(
 }
 
 /// Returns the value of an option in the service's command, which may be a script.
-pub(super) fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
     let words = command(spec)
         .into_iter()
         .flat_map(|word| word.split([' ', '=']));

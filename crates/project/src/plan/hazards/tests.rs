@@ -184,6 +184,9 @@ fn an_option_can_hide_the_data() {
     for (options, expected) in [
         ("--appendonly yes", "detach:s_va"),
         ("--dir /tmp", "detach:s_va"),
+        ("--dbfilename cache.rdb", "detach:s_va"),
+        ("--save \"\"", "detach:s_va"),
+        ("--dbfilename dump.rdb --appendfilename unused", ""),
         ("--dir=/data --save 1 1", ""),
     ] {
         assert_eq!(

@@ -29,11 +29,24 @@ pub fn undo(
     names: &[String],
     history: &History,
 ) -> Option<Plan> {
+    undo_applications(before, now, names, history, &[])
+}
+
+/// Like [`undo`], if the specs do not show that `applications` are not databases. A fork lacks
+/// their routes and ports.
+pub(crate) fn undo_applications(
+    before: &Snapshot,
+    now: &Snapshot,
+    names: &[String],
+    history: &History,
+    applications: &[String],
+) -> Option<Plan> {
     let whole = restore_all(before, now, names, history, &[])?;
 
     // The new version may have converted the files, which the old one could then not read.
     let mut view = View::new(&now.services, &whole, history);
     view.storage = history.storage.filled();
+    view.applications.extend(applications.iter().cloned());
     let mut kept = Vec::new();
     for hazard in hazards::find(&view)
         .iter()

@@ -25,7 +25,7 @@ use crate::{
     plan::{
         differences::changed,
         rehearsal::starts_tasks,
-        undo::{undo, was_running},
+        undo::{undo_applications, was_running},
     },
     translate::{
         forked::missing_networks,
@@ -303,12 +303,18 @@ pub(crate) fn check(service: &ServiceSpec, name: String, command: &[String]) -> 
 }
 
 /// Returns the steps with which production would undo the update.
-pub(crate) fn rollback(before: &Snapshot, now: &Snapshot, names: &[String]) -> Plan {
+pub(crate) fn rollback(
+    before: &Snapshot,
+    now: &Snapshot,
+    names: &[String],
+    applications: &[String],
+) -> Plan {
     let history = History {
         records: vec![Record::default()],
         ..History::default()
     };
-    let mut plan = undo(before, now, names, &history).unwrap_or_default();
+    let mut plan =
+        undo_applications(before, now, names, &history, applications).unwrap_or_default();
 
     for step in &mut plan.steps {
         // The cluster's own rollback would wait for production's monitoring period.

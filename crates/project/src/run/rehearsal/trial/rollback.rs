@@ -1,5 +1,6 @@
 //! Rolls the fork back, and examines the old version in the same way as the new one.
 
+use crate::plan::hazards::view::View;
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::ErrorCode;
 use shoal_compose::rehearse::Settings;
@@ -32,7 +33,17 @@ impl Trial<'_> {
         }
 
         let names: Vec<_> = names.map(|name| self.fork.rename(name)).collect();
-        let undo = steps::rollback(before, after, &names);
+        let view = View::new(
+            self.production.planned,
+            self.production.plan,
+            self.production.history,
+        );
+        let applications = view.after.iter().filter(|spec| !view.is_store(spec));
+        let applications: Vec<_> = applications
+            .map(|spec| self.fork.rename(&spec.name))
+            .collect();
+
+        let undo = steps::rollback(before, after, &names, &applications);
         let is_allowed = self.execute(&undo).map(|result| match result {
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(false),
             result => result.map(|()| true),

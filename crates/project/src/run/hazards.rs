@@ -9,6 +9,7 @@ use crate::{
     error::Result,
     model::{hazard::Hazard, history::History, stack::Stack},
     plan::hazards::{Findings, Lookup, assess, view::View},
+    text::printable::one_line,
 };
 
 /// A node reports the first file of a volume within about a second.
@@ -58,6 +59,14 @@ pub async fn answer(
                                     == Some(shoal_api_types::wire::ErrorCode::RateLimited)) =>
                     {
                         Err(error)
+                    }
+                    Err(error) if !error.is_not_found() => {
+                        let text = format!(
+                            "Not checked: the version and volumes of the image {}, because {error}",
+                            spec.image()
+                        );
+                        api.note(one_line(&text));
+                        Ok(None)
                     }
                     traits => Ok(traits.ok().map(|traits| (spec.image().to_owned(), traits))),
                 }

@@ -294,7 +294,8 @@ impl User<'_> {
         is_ok
     }
 
-    /// A restore point may be from a time when the site was stopped, or had a broken release.
+    /// A restore point may be from a time when the site was stopped or partly removed, or had a broken
+    /// release.
     fn start_if_planned_to_stay_down(&mut self, restore: &Outcome) {
         for line in restore.text.lines() {
             if let Some((_, command)) = line.split_once("To start it: shoal ") {
@@ -308,7 +309,9 @@ impl User<'_> {
                 .text
                 .contains(BROKEN)
         };
-        if !restore.is_ok && planned_image(&restore.text).is_some_and(is_broken) {
+        if restore.text.contains("  Remove service ")
+            || (!restore.is_ok && planned_image(&restore.text).is_some_and(is_broken))
+        {
             self.deploy();
         }
     }
@@ -376,6 +379,15 @@ impl User<'_> {
                 self.attempt("project rm --volumes --yes");
             }
             self.check();
+            // After a rollback or a restore, the services may lack a stored value.
+            if self
+                .site
+                .query(&format!("project rename --plan {new}"))
+                .text
+                .contains("run shoal deploy first")
+            {
+                self.deploy();
+            }
             self.insist_unless(&line, |site| !site.lists("service ls", &old));
         }
 

@@ -1,14 +1,19 @@
 //! `shoal project history --dismiss`: forgets an unfinished deployment.
 
-use shoal_api_types::client::DataKind;
+use shoal_api_types::{
+    client::DataKind,
+    wire::{Checks, ChecksRequest},
+};
+use shoal_project::plan::evidence;
 use shoal_project::run::{
     queue::{LeaseObserver, POLL},
     wait::Wait,
 };
+use shoal_types::behavior::LossKind;
 
 use super::Project;
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     output::{self, Terminal},
 };
 
@@ -32,6 +37,23 @@ pub(super) async fn run(project: &Project<'_>) -> Result {
         project.services().await?;
         return output::line(format!("{name} has no unfinished deployment"));
     };
+
+    // Until a deployment succeeds, nothing else would report this. An older manager has no checks.
+    let checks = match api.check_stack(name, &ChecksRequest::default()).await {
+        Err(error) if error.is_not_found() => Checks::default(),
+        checks => checks?,
+    };
+    if let Some(loss) = checks
+        .losses
+        .iter()
+        .find(|own| own.kind == LossKind::FirstStart)
+    {
+        return Err(CliError::message(format!(
+            "cannot dismiss the deployment: {}\nTo keep that data, run shoal deploy --accept {}",
+            evidence::line(loss),
+            loss.id
+        )));
+    }
 
     // Every release removes a lease under the name of this config.
     let config = project.stack().scope("deploy-lease");

@@ -16,7 +16,7 @@ use super::{
     subject::{self, Request, Subject, fingerprint},
 };
 use crate::{
-    projects::deployments::{data, facts},
+    projects::deployments::{data, facts, records},
     routing::is_running,
 };
 
@@ -354,7 +354,11 @@ impl Project<'_> {
         let spec = &subject.service.spec;
         let is_server =
             subject::is_known_database(subject.service) || seen.image.database().is_some();
-        let has_clients = self.clients(subject).next().is_some();
+        // Only a running or recorded deployment has the dependencies.
+        let may_have_clients = self.request.depends_on.is_empty()
+            && subject.baseline.is_none()
+            && records(self.state, self.stack).is_empty();
+        let has_clients = may_have_clients || self.clients(subject).next().is_some();
         let is_backend = subject.servers.is_empty()
             && spec.extensions.routes.is_empty()
             && (has_clients || Database::of_image(&spec.task.container.image).is_some());
@@ -380,7 +384,7 @@ impl Project<'_> {
         } else {
             format!(
                 "did not finish its first start, so volume {volume} may be only partly initialized. If you need none \
-                 of its data, start again: run shoal service rm {}, then shoal volume rm {volume} on {node}, and deploy",
+                 of its data, start again: run shoal service rm {}, then shoal volume rm {volume} on {node} once its task has stopped, and deploy",
                 spec.name
             )
         };

@@ -41,7 +41,7 @@ pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
             Ok(text.to_owned())
         }
         _ => Err(BadValue::new(
-            "copy the hazard from the plan, such as detach:shop_data",
+            "copy the hazard from the plan or the failed check, such as detach:shop_data",
         )),
     }
 }

@@ -201,6 +201,6 @@ pub(crate) fn rollback_notes(
 
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| {
-        format!("WARNING: the services return to their earlier {names}, but the stored values stay, and the next deployment applies them again. To keep the current ones, run shoal deploy --rollback with --keep-variables")
+        format!("WARNING: the services return to their earlier {names}, but the stored values stay, and the next deployment applies them again. If they are wrong, correct them with shoal project env set or unset. To keep the current ones, run shoal deploy --rollback with --keep-variables")
     })
 }

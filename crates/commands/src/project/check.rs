@@ -92,7 +92,20 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
         };
         return Err(CliError::message(format!(
             "\n{}{note}",
-            evidence::remaining(name, &checks.losses)
+            evidence::remaining(name, &checks.losses, None)
+        )));
+    }
+
+    // Such a page is no loss, because it has never been seen to work.
+    let mut pages = checks.services.iter().flat_map(|own| &own.pages);
+    if let Some((url, status)) = pages
+        .find(|(url, status)| url.contains("://") && Status(**status).is_failure())
+        .filter(|_| args.accept.is_empty())
+    {
+        return Err(CliError::message(format!(
+            "\n{} {}. See the services' output with: shoal project -p {name} logs --tail 50",
+            one_line(url),
+            Status(*status)
         )));
     }
     CliError::exit_with(checks.services.iter().any(|own| own.is_unreachable).into())

@@ -6,8 +6,14 @@ use shoal_types::{object::project::Action, unattended::Outcome};
 
 use crate::{
     error::{CliError, Result},
-    model::{journal::Origin, options::Rehearsal, step::Step, survey::check_unchanged},
+    model::{
+        journal::Origin,
+        options::Rehearsal,
+        step::Step,
+        survey::{Survey, check_unchanged},
+    },
     plan::{
+        adjust,
         evidence::{self, OnLoss},
         proposal::Proposal,
         safety::Safety,
@@ -65,11 +71,7 @@ impl Proposal {
                 ..self.origin.clone()
             },
             intent: evidence::request(consent, &self.hazards, self.origin.recipe.as_ref()),
-            on_loss: match (consent.safe, self.options.can_ask) {
-                (true, _) => OnLoss::Undo,
-                (false, true) => OnLoss::Ask,
-                (false, false) => OnLoss::Report,
-            },
+            on_loss: self.on_loss(consent),
             quiet: self.options.quiet,
         };
 
@@ -90,7 +92,15 @@ impl Proposal {
         transaction.run(next).boxed_local().await
     }
 
-    /// Nothing is recorded or undone.
+    fn on_loss(&self, consent: &Safety) -> OnLoss {
+        match (consent.safe, self.options.can_ask) {
+            (true, _) => OnLoss::Undo,
+            (false, true) => OnLoss::Ask,
+            (false, false) => OnLoss::Report,
+        }
+    }
+
+    /// Nothing is recorded. Only a scaling has an earlier state that an undo could return to.
     async fn adjust(&self, cx: &Context, consent: &Safety) -> Result {
         let (survey, stack) = (&self.survey, &self.survey.stack());
         let spec = LeaseSpec {
@@ -100,13 +110,19 @@ impl Proposal {
         };
         let advice = "Updates that have started continue. Run the same command again to finish.";
 
-        let checker = Checker::new(
+        let mut checker = Checker::new(
             cx,
             &survey.name,
             &survey.history,
             evidence::request(consent, &self.hazards, None),
             self.options.quiet,
         );
+        checker.way_back = (self.action == Action::Scale).then(|| {
+            format!(
+                "To scale back: shoal project -p {} scale SERVICE=REPLICAS",
+                survey.name
+            )
+        });
         let is_awaited = self.action != Action::Stop
             && self.plan.steps.iter().any(|step| step.write().is_none());
 
@@ -132,11 +148,31 @@ impl Proposal {
 
             if is_awaited {
                 let evidence = Box::pin(checker.settle()).await?;
+                if self.action == Action::Scale
+                    && let Err(error) =
+                        Box::pin(checker.permit(&evidence.caused(), self.on_loss(consent))).await
+                {
+                    cx.note(format!("\n{error}\n"));
+                    Box::pin(self.scale_back(cx)).await?;
+                    return Err(CliError::message(
+                        "The scaling failed. The services have their previous number of replicas.",
+                    ));
+                }
                 Box::pin(checker.conclude(&evidence.lost, consent.safe)).await?;
             }
             Ok(())
         })
         .await
+    }
+
+    async fn scale_back(&self, cx: &Context) -> Result {
+        let now = Survey::read(cx, &self.survey.name, false).await?;
+        let plan = adjust::scale_back(&self.survey, &self.plan, &now)?;
+
+        let stack = &now.stack();
+        let mut rollout =
+            Rollout::watched(Submitter::new(cx, &self.options), stack, self.options.quiet);
+        plan.execute(&mut rollout).await
     }
 
     /// Names the services that a failure in step number `begun` has left unchanged.

@@ -33,6 +33,7 @@ use crate::{
         safety::Safety,
     },
     run::{
+        checks,
         context::Context,
         expiry, hazards,
         lease::{Lease, with_leases},
@@ -144,7 +145,26 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
         let result = perform(cx, &request, &mut facts, &leases[0], &leases[1]).await;
         result.map_err(|error| error.wrap("", format!("\n{advice}")))
     })
-    .await
+    .await?;
+
+    Box::pin(verify(cx, &request, consent)).await
+}
+
+/// Compares the running copy with what the project did. An undo would discard the writes since its
+/// start, so that is left to the user.
+async fn verify(cx: &Context, request: &Request<'_>, consent: &Safety) -> Result {
+    let Request {
+        old, new, is_undo, ..
+    } = *request;
+    let live = if is_undo { old } else { new };
+    let way_back = (!is_undo).then(|| {
+        format!(
+            "To return to the old name and its data: shoal project -p {old} rename --undo {new}"
+        )
+    });
+
+    let checked = checks::after_change(cx, live, consent, way_back, false).await;
+    checked.map_err(|error| error.wrap(format!("The project is now called {live}, but "), ""))
 }
 
 async fn perform(

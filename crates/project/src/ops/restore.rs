@@ -16,13 +16,12 @@ use crate::{
         event::{Channel, Fraction, ProgressLines},
         hazard::{Hazard, Kind},
         held::is_held,
-        history::History,
-        stack::{NAMESPACE, Stack},
+        stack::NAMESPACE,
         step::{Plan, Step, Submission},
         survey::Survey,
     },
-    plan::{evidence, hazards::view::View, safety::Safety},
-    run::{checks::Checker, context::Context, hazards, ready, retry::retry, wait::Wait},
+    plan::{hazards::view::View, safety::Safety},
+    run::{checks, context::Context, hazards, ready, retry::retry, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
@@ -157,16 +156,16 @@ async fn until_working(
         )));
     }
 
-    let history = retry(cx, async |_| History::read(cx, &Stack(name)).await).await?;
-    let checker = Checker::new(
+    let way_back =
+        format!("To return to the replaced state: shoal project -p {name} restore --undo");
+    let concluded = Box::pin(checks::after_change(
         cx,
         name,
-        &history,
-        evidence::request(consent, &[], None),
+        consent,
+        Some(way_back),
         quiet,
-    );
-    let evidence = Box::pin(checker.settle()).await?;
-    let concluded = Box::pin(checker.conclude(&evidence.lost, consent.safe)).await;
+    ))
+    .await;
     concluded.map_err(|error| error.wrap("The restore has finished, but ", ""))
 }
 

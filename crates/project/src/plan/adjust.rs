@@ -158,6 +158,15 @@ fn scale(survey: &Survey, counts: &[(String, u64)]) -> Result<Plan> {
     Ok(plan)
 }
 
+/// Returns the plan that takes back `scaling`, which was planned for `before`.
+pub(crate) fn scale_back(before: &Survey, scaling: &Plan, now: &Survey) -> Result<Plan> {
+    let counts = scaling.steps.iter().filter_map(|step| {
+        let old = &before.existing.service(&step.write()?.spec.name)?.spec;
+        Some((old.name.clone(), old.mode.replicas()?))
+    });
+    scale(now, &counts.collect::<Vec<_>>())
+}
+
 fn scale_obstacle(service: &Service, count: u64) -> Option<&'static str> {
     let mode = &service.spec.mode;
     if mode.is_job() {

@@ -127,15 +127,35 @@ pub(crate) fn flags(lost: &[LostFact]) -> String {
 }
 
 /// Describes the losses that a project is left with.
-pub fn remaining(stack: &str, lost: &[LostFact]) -> String {
+pub fn remaining(stack: &str, lost: &[LostFact], way_back: Option<&str>) -> String {
+    let usual = match lost.first().map(|loss| loss.kind) {
+        Some(LossKind::FirstStart | LossKind::Task) => {
+            "See the state of the services and nodes with: shoal status".to_owned()
+        }
+        // The newest deployment may have come after the one that is the cause.
+        _ => format!(
+            "If a deployment is the cause, find the last good one with shoal project -p {stack} history, and run: shoal deploy -p {stack} --rollback NUMBER"
+        ),
+    };
+    let way_back = way_back.unwrap_or(&usual);
+
     let lines: Vec<_> = lost.iter().map(line).collect();
     format!(
         "{stack} does not do all that it did before:\n  {}\n\
          See the services' output with: shoal project -p {stack} logs --tail 50\n\
-         If a deployment is the cause, go back with: shoal deploy -p {stack} --rollback\n\
+         {way_back}\n\
          If you intend this: shoal project -p {stack} check {}",
         lines.join("\n  "),
         flags(lost)
+    )
+}
+
+/// Describes a change whose result is unknown, because the nodes of `services` have not answered.
+pub(crate) fn unseen(stack: &str, services: &[String]) -> String {
+    format!(
+        "{stack} was changed without evidence that it works, because a node did not answer for {}.\n\
+         When shoal status shows that node as ready, run: shoal project -p {stack} check",
+        services.join(", ")
     )
 }
 

@@ -10,8 +10,11 @@ use tokio::time::Instant;
 use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
 use crate::{
     error::{CliError, Result, ServiceFailure},
-    model::{event::Channel, history::History},
-    plan::evidence::{self, Evidence},
+    model::{event::Channel, history::History, stack::Stack},
+    plan::{
+        evidence::{self, Evidence, OnLoss},
+        safety::Safety,
+    },
     text::printable::one_line,
 };
 
@@ -29,8 +32,12 @@ pub struct Checker<'a> {
     request: ChecksRequest,
     is_supported: bool,
     quiet: bool,
+    /// Replaces the advice to roll back.
+    pub(crate) way_back: Option<String>,
     /// The IDs of the losses that precede the change.
     known: RefCell<BTreeSet<String>>,
+    /// Once the checks have settled, the services whose node has not answered.
+    unanswered: RefCell<Option<Vec<String>>>,
 }
 
 impl<'a> Checker<'a> {
@@ -55,7 +62,9 @@ impl<'a> Checker<'a> {
             request,
             is_supported: history.activity.is_some(),
             quiet,
+            way_back: None,
             known,
+            unanswered: RefCell::default(),
         }
     }
 
@@ -171,16 +180,43 @@ impl<'a> Checker<'a> {
         {
             self.cx.note(format!("WARNING: {}", evidence::line(own)));
         }
+
+        let unanswered = checks.services.iter().filter(|own| own.is_unreachable);
+        self.unanswered
+            .replace(Some(unanswered.map(|own| own.name.clone()).collect()));
         evidence.services = checks.services;
         Ok(evidence)
     }
 
-    /// Makes the losses problems at once, and forgets the accepted facts.
-    pub async fn store(&self) -> Result {
+    /// Fails if a change must be undone for the losses that it has `caused`.
+    pub(crate) async fn permit(&self, caused: &[LostFact], on_loss: OnLoss) -> Result {
+        let is_kept = match on_loss {
+            _ if caused.is_empty() => true,
+            _ if caused.iter().any(|loss| loss.kind == LossKind::FirstStart) => false,
+            OnLoss::Undo => false,
+            OnLoss::Report => true,
+            OnLoss::Ask => {
+                let lines: Vec<_> = caused.iter().map(evidence::line).collect();
+                let question = format!(
+                    "\n{}\nKeep this change instead of undoing it?",
+                    lines.join("\n")
+                );
+                self.cx.caller.confirm(question).await
+            }
+        };
+        if is_kept {
+            Ok(())
+        } else {
+            Err(self.failure(caused).await)
+        }
+    }
+
+    /// Stores what works, and forgets the accepted facts. With `confirm`, losses become problems at once.
+    pub async fn store(&self, confirm: bool) -> Result {
         let request = ChecksRequest {
             pages: true,
             learn: true,
-            confirm: true,
+            confirm,
             ..self.request.clone()
         };
         self.send(request).await.map(drop)
@@ -188,15 +224,23 @@ impl<'a> Checker<'a> {
 
     /// Ends a change that stays in place. With `is_strict`, a loss is an error instead of a warning.
     pub(crate) async fn conclude(&self, lost: &[LostFact], is_strict: bool) -> Result {
-        // Otherwise the leader learns by itself, without another round trip.
-        if !lost.is_empty() || !self.request.accept.is_empty() || !self.known.borrow().is_empty() {
-            self.store().await?;
-        }
-        if lost.is_empty() {
-            return Ok(());
+        // The leader would learn this a moment later, but the user's next command may come first.
+        let unanswered = self.unanswered.take();
+        if unanswered.is_some()
+            || !self.request.accept.is_empty()
+            || !self.known.borrow().is_empty()
+        {
+            self.store(!lost.is_empty()).await?;
         }
 
-        let text = evidence::remaining(self.stack, lost);
+        if lost.is_empty() {
+            return match unanswered.filter(|names| is_strict && !names.is_empty()) {
+                Some(names) => Err(CliError::Message(evidence::unseen(self.stack, &names))),
+                None => Ok(()),
+            };
+        }
+
+        let text = evidence::remaining(self.stack, lost, self.way_back.as_deref());
         if is_strict {
             return Err(CliError::Message(text));
         }
@@ -228,4 +272,23 @@ impl<'a> Checker<'a> {
             details,
         }))
     }
+}
+
+/// Checks a project after a change that only the user can take back.
+pub(crate) async fn after_change(
+    cx: &Context,
+    stack: &str,
+    consent: &Safety,
+    way_back: Option<String>,
+    quiet: bool,
+) -> Result {
+    let history = retry(cx, async |_| History::read(cx, &Stack(stack)).await).await?;
+    let request = evidence::request(consent, &[], None);
+    let checker = Checker {
+        way_back,
+        ..Checker::new(cx, stack, &history, request, quiet)
+    };
+
+    let evidence = Box::pin(checker.settle()).await?;
+    Box::pin(checker.conclude(&evidence.lost, consent.safe)).await
 }

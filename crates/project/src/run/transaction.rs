@@ -13,7 +13,6 @@ use shoal_api_types::{
         MigrationOutput, Secret, Service,
     },
 };
-use shoal_types::behavior::LossKind;
 
 use super::{
     checks::Checker, context::Context, error_rate, lease::Lease, migrations::Recorder,
@@ -236,7 +235,7 @@ impl Transaction<'_> {
                     ChecksRequest::default(),
                     true,
                 )
-                .store()
+                .store(true)
                 .await;
             }
             result.extend(
@@ -257,28 +256,7 @@ impl Transaction<'_> {
         let caused = evidence.caused();
         report.lost.replace(evidence.lost);
 
-        let is_kept = match self.on_loss {
-            _ if caused.is_empty() => true,
-            _ if caused.iter().any(|loss| loss.kind == LossKind::FirstStart) => false,
-            OnLoss::Undo => false,
-            OnLoss::Report => true,
-            OnLoss::Ask => {
-                let lines: Vec<_> = caused.iter().map(evidence::line).collect();
-                self.submitter
-                    .cx
-                    .caller
-                    .confirm(format!(
-                        "\n{}\nKeep this change instead of undoing it?",
-                        lines.join("\n")
-                    ))
-                    .await
-            }
-        };
-        if is_kept {
-            Ok(())
-        } else {
-            Err(checker.failure(&caused).await)
-        }
+        checker.permit(&caused, self.on_loss).await
     }
 
     /// Returns the stack's secrets and configs, if the plan keeps any of them.
@@ -392,6 +370,8 @@ impl Transaction<'_> {
             "The variables and services are as they were before."
         } else if plan.steps.is_empty() {
             "No service was changed."
+        } else if before.services.is_empty() {
+            "Its services were removed again, and the volumes are kept."
         } else {
             "The services are back at their previous versions, but migrations are not undone."
         };

@@ -8,8 +8,8 @@ use shoal_types::{
     TaskState,
     behavior::{self, Baseline, Endpoint, Probe, Status},
     database::{BASE_LABEL, Database},
-    object::{Service, Task},
-    spec::{ContainerSpec, Protocol},
+    object::{Service, Task, project::RenameMark},
+    spec::{ContainerSpec, Protocol, stack_of},
 };
 
 use super::writers;
@@ -239,7 +239,8 @@ fn baseline(
             own.behavior.mounts.clear();
             own
         })
-        .find(|own| !own.behavior.pages.is_empty());
+        .find(|own| !own.behavior.pages.is_empty())
+        .or_else(|| before_rename(state, stack, name));
 
     for writer in writers::predecessors(state, stack, service) {
         inherited
@@ -249,6 +250,24 @@ fn baseline(
             .insert(writer.target.clone(), writer.usage.clone());
     }
     inherited
+}
+
+/// Returns the ports and pages that the service `name` had under the former name of its project.
+fn before_rename(state: &State, stack: &str, name: &str) -> Option<Baseline> {
+    let mut baseline = state.services().find_map(|old| {
+        RenameMark::of(&old.spec.labels).filter(|mark| mark.other == stack && !mark.finished)?;
+        let former = stack_of(&old.spec.labels)?;
+        let is_same = old.spec.name.strip_prefix(former)? == name.strip_prefix(stack)?;
+        facts::of(state, former)?
+            .services
+            .get(&old.spec.name)
+            .filter(|_| is_same)
+            .cloned()
+    })?;
+
+    // The copies of its volumes have other names.
+    baseline.behavior.mounts.clear();
+    Some(baseline)
 }
 
 pub(super) fn is_known_database(service: &Service) -> bool {

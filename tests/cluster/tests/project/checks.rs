@@ -1,6 +1,8 @@
 //! A project must be seen to do after a change what it did before.
 
-use super::previews::Job;
+mod memory;
+mod operations;
+
 use std::{fs, thread, time::Duration};
 
 use cluster_tests::{
@@ -9,7 +11,7 @@ use cluster_tests::{
     wait_for,
 };
 
-use super::variables::run;
+use super::{previews::Job, variables::run};
 
 /// The front page redirects to a login page with the status `CODE`. The store works in `PLACE`.
 const COMPOSE: &str = r"
@@ -70,10 +72,14 @@ fn deploy(host: &Host, edits: &[(&str, &str)], flags: &str) -> Output {
     )
 }
 
+fn build_images(host: &Host) {
+    load_busybox(host);
+    build(host, "store:1", "WORKDIR /store\nVOLUME /store");
+    build(host, "site:1", SITE);
+}
+
 fn with_images(host: Host) -> Host {
-    load_busybox(&host);
-    build(&host, "store:1", "WORKDIR /store\nVOLUME /store");
-    build(&host, "site:1", SITE);
+    build_images(&host);
     host
 }
 
@@ -206,28 +212,6 @@ pub(crate) fn assert_facts_are_seen(host: Host) {
 }
 
 #[test]
-fn a_volume_remembers_its_writer_after_the_project_is_removed() {
-    let host = &shop();
-    build(host, "store:2", "WORKDIR /store\nVOLUME /store\nENV NEW=1");
-    run(host, "project rm --yes");
-
-    refused(
-        &deploy(host, &[("data:/store", "other:/store")], "--safe"),
-        "--accept detach:shop_data",
-    );
-    refused(
-        &deploy(host, &[("store:1", "store:2")], "--safe"),
-        "--accept upgrade:shop_db",
-    );
-    refused(
-        &deploy(host, &[("PLACE: rows", "PLACE: new")], "--safe"),
-        LOST_DATA,
-    );
-    assert_eq!(shoal(host, "service ls -q"), "");
-    deploy(host, &[], "--safe").success("deploy");
-}
-
-#[test]
 fn the_configurations_of_both_images_decide_about_hazards() {
     let host = &with_images(Host::local());
     let postgres = |version| format!("WORKDIR /var/lib/postgresql/data\nENV PG_VERSION={version}");
@@ -278,6 +262,12 @@ fn a_first_import_is_not_killed_and_its_failure_fails_the_deployment() {
     let output = deploy(host, &[health, failing], "--yes");
     refused(&output, "only partly initialized");
     refused(&output, "| no such role");
+    for command in ["check", "history --dismiss"] {
+        refused(
+            &try_shoal(host, &format!("project -p shop {command}")),
+            "only partly initialized",
+        );
+    }
     refused(
         &deploy(host, &[health], "--yes"),
         "shoal volume rm shop_data",

@@ -298,3 +298,20 @@ fn a_recovery_drill_has_no_external_side_effects() {
         |ids| !ids.is_empty(),
     );
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_volume_remembers_its_writer_after_a_recovery() {
+    let site = Site::deploy(2, "root@node1", PROJECT);
+    // Otherwise the recovered cluster would observe the service again.
+    site.sh("shoal project -p app stop");
+    site.back_up();
+    site.servers.server(0).wipe();
+
+    site.sh("shoal recover -y rec root@node2; shoal project -p app rm --yes");
+    let edited = "cd app; sed -i 's,-h /data,-h /site,' compose.yaml; shoal deploy --safe";
+    refused(
+        &site.servers.try_sh(edited),
+        "no longer opens its data at /data",
+    );
+}

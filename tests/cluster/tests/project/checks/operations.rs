@@ -1,0 +1,108 @@
+//! What each operation does about a lost or unseen fact.
+
+use cluster_tests::{
+    Cluster, Host,
+    line::{contains_all, refused, shoal, try_shoal},
+    send, wait_for,
+};
+use nix::sys::signal::Signal;
+
+use super::{BROKEN, LOST_PAGE, SITE, await_status, build, build_images, deploy, run, with_images};
+
+/// Deploys a shop whose page fails unless the shell command `condition` succeeds.
+fn shop_that_needs(condition: &str) -> Host {
+    let host = with_images(Host::local());
+    let page = format!("{condition} >/dev/null 2>&1 || CODE=500");
+    build(
+        &host,
+        "site:1",
+        &SITE.replace("echo >>/tmp/requests", &page),
+    );
+    deploy(&host, &[], "--safe").success("deploy");
+    wait_for(
+        "the page",
+        || try_shoal(&host, "project -p shop check").stdout,
+        |text| text.contains("answers 200"),
+    );
+    host
+}
+
+#[test]
+fn scaling_that_breaks_a_page_is_undone() {
+    let host = &shop_that_needs("timeout 3 nc db 5432 -e true");
+    let output = try_shoal(host, "project -p shop scale --safe db=0");
+    refused(&output, LOST_PAGE);
+    refused(&output, "previous number of replicas");
+
+    contains_all(&run(host, "project check"), &["answers 200", "port 5432"]);
+}
+
+#[test]
+fn a_renamed_project_must_serve_the_pages_of_its_old_name() {
+    let host = &shop_that_needs("timeout 3 nc shop_db 5432 -e true");
+    contains_all(
+        &run(host, "project rename --yes store"),
+        &[LOST_PAGE, "rename --undo store"],
+    );
+    await_status(host, LOST_PAGE);
+
+    run(host, "project rename --safe --undo store");
+    contains_all(&run(host, "project check"), &["answers 200"]);
+    await_status(host, "");
+}
+
+#[test]
+fn a_release_whose_predecessor_fails_on_its_data_is_reported() {
+    let host = &shop_that_needs("test ! -e /uploads/migrated");
+    build(
+        host,
+        "site:2",
+        &format!("{SITE}\nCMD touch /uploads/migrated; exec httpd -f -h /www"),
+    );
+
+    let settings = ("name: shop", "name: shop\nx-rehearse: {monitor: 1s}");
+    deploy(host, &[settings, ("site:1", "site:2")], "--safe").success("deploy");
+    await_status(host, "rollback_unsafe:");
+}
+
+#[test]
+fn a_page_that_has_never_worked_fails_the_check() {
+    let host = &with_images(Host::local());
+    deploy(host, &[BROKEN], "--safe").success("deploy");
+    refused(
+        &try_shoal(host, "project -p shop check"),
+        "http://shop.test answers 500",
+    );
+}
+
+mod nodes_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_safe_change_does_not_succeed_while_a_node_gives_no_evidence() {
+        let cluster = Cluster::new(2);
+        cluster.init(0, &["--dispatcher-heartbeat", "2m"]);
+        cluster.join(1, cluster_tests::Role::Worker, 0);
+        let host = cluster.host(0);
+        build_images(host);
+        let places = [
+            (
+                "image: store:1",
+                "image: store:1\n    deploy: {placement: {constraints: [node.role==worker]}}",
+            ),
+            (
+                "image: site:1",
+                "image: site:1\n    deploy: {placement: {constraints: [node.role==manager]}}",
+            ),
+        ];
+        deploy(host, &places, "--safe").success("deploy");
+
+        send(cluster.host(1).daemon_pid(), Signal::SIGSTOP);
+        let output = try_shoal(host, "project -p shop scale --safe web=1");
+        send(cluster.host(1).daemon_pid(), Signal::SIGCONT);
+
+        refused(&output, "a node did not answer for shop_db");
+        shoal(host, "project -p shop scale --safe web=1");
+    }
+}

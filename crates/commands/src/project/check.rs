@@ -98,8 +98,12 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
 
     // Such a page is no loss, because it has never been seen to work.
     let mut pages = checks.services.iter().flat_map(|own| &own.pages);
+    // Projects often publish a port for a feature that they do not use.
+    let is_down = pages
+        .clone()
+        .all(|(_, status)| Status(*status).is_failure());
     if let Some((url, status)) = pages
-        .find(|(url, status)| url.contains("://") && Status(**status).is_failure())
+        .find(|(url, status)| (is_down || url.contains("://")) && Status(**status).is_failure())
         .filter(|_| args.accept.is_empty())
     {
         return Err(CliError::message(format!(
@@ -141,7 +145,7 @@ fn facts(service: &ServiceChecks) -> Vec<String> {
     if !service.unchecked.is_empty() {
         facts.push(format!("not checked, because {}", service.unchecked));
     } else if facts.is_empty() {
-        facts.push("shows no port, page or data".to_owned());
+        facts.push("shows no port, page or data; it may not be running".to_owned());
     }
     facts
 }

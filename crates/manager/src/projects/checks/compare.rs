@@ -108,9 +108,10 @@ impl Comparison {
         }
 
         for (name, &(port, status)) in &now.pages {
-            // A page may have moved to another host name or published port.
+            // A page may have moved to another host name or published port. If the container's port
+            // changes too, it may be another program, which must at least listen.
             let moved = before.pages.iter().find(|(other, old)| {
-                old.0 == port
+                (old.0 == port || status == Status::CLOSED)
                     && !intent.endpoints.contains(*other)
                     && kind_of(other) == kind_of(name)
             });

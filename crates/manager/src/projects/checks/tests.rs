@@ -177,3 +177,27 @@ fn only_the_last_writer_of_a_volume_must_keep_its_access() {
         []
     );
 }
+
+#[test]
+fn the_replacement_of_a_published_port_must_be_open() {
+    let before = Behavior {
+        pages: [("port 8080".to_owned(), (8000, Status(200)))].into(),
+        ..Behavior::default()
+    };
+    let intent = Intent {
+        endpoints: ["port 8000".to_owned()].into(),
+        ..Intent::default()
+    };
+
+    for (status, count) in [(Status::CLOSED, 1), (Status::OPEN, 0), (Status(200), 0)] {
+        let now = Behavior {
+            pages: [("port 8000".to_owned(), (8080, status))].into(),
+            ..Behavior::default()
+        };
+        assert_eq!(
+            compare(&before, &now, &intent).losses.len(),
+            count,
+            "{status}"
+        );
+    }
+}

@@ -280,7 +280,8 @@ fn hidden(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec, place: &Place) 
         ));
     }
 
-    directory::other_snapshot(old, new, place).or_else(|| directory::moved(view, old, new, place))
+    directory::other_snapshot(view, old, new, place)
+        .or_else(|| directory::moved(view, old, new, place))
 }
 
 /// Finds the data of the database `old` that a second copy of its program would open.

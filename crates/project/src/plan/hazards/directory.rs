@@ -71,6 +71,7 @@ pub(super) fn moved(
 
 /// Redis and its forks keep no snapshot open, so no check would notice these changes.
 pub(super) fn other_snapshot(
+    view: &View<'_>,
     old: &ServiceSpec,
     new: &ServiceSpec,
     place: &Place,
@@ -86,6 +87,16 @@ pub(super) fn other_snapshot(
     if appends(new) && !appends(old) {
         return Some(format!(
             "{name} would ignore and then overwrite its snapshot in {place}, because --appendonly is new. First run CONFIG SET appendonly yes in the running server"
+        ));
+    }
+
+    let is_ignored = view
+        .storage
+        .detached()
+        .any(|own| own.source == place.source && !own.is_accepted);
+    if is_ignored && appends(old) && !appends(new) {
+        return Some(format!(
+            "{name} would overwrite the snapshot that it has ignored in {place} when it stops. To keep that, first run CONFIG SET save \"\" in the running server"
         ));
     }
 

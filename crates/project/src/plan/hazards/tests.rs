@@ -195,6 +195,10 @@ fn an_option_can_hide_the_data() {
             "{options}"
         );
     }
+
+    let (plain, appending) = (db(""), db("--appendonly yes"));
+    assert_eq!(hazards(&[&appending, &plain], false), "");
+    assert_eq!(hazards(&[&plain, &appending, &plain], false), "detach:s_va");
 }
 
 #[test]

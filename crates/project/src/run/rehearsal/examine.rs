@@ -42,6 +42,14 @@ pub(crate) struct Targets {
 
 impl Targets {
     pub(crate) fn of(spec: &ServiceSpec) -> Self {
+        if spec
+            .labels
+            .get(shoal_types::behavior::LABEL)
+            .is_some_and(|value| value == "false")
+        {
+            return Self::default();
+        }
+
         let mut routes = routes(spec);
         routes.retain(|route| route.redirect.is_none());
 

@@ -4,11 +4,12 @@ use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::LeaseSpec;
 use shoal_types::{object::project::Action, unattended::Outcome};
 
+use super::rollback;
 use crate::{
     error::{CliError, Result},
     model::{
         journal::Origin,
-        options::Rehearsal,
+        options::{Options, Rehearsal},
         step::Step,
         survey::{Survey, check_unchanged},
     },
@@ -72,6 +73,7 @@ impl Proposal {
             },
             intent: evidence::request(consent, &self.hazards, self.origin.recipe.as_ref()),
             on_loss: self.on_loss(consent),
+            needs_rollback: false.into(),
             quiet: self.options.quiet,
         };
 
@@ -89,7 +91,46 @@ impl Proposal {
                 survey.name
             ));
         }
-        transaction.run(next).boxed_local().await
+
+        let result = transaction.run(next).boxed_local().await;
+        match (result, survey.history.records.last()) {
+            (Err(error), Some(last)) if transaction.needs_rollback.get() => {
+                let (name, number) = (&survey.name, last.number);
+                let end = match self.return_to(cx, number).boxed_local().await {
+                    Ok(()) => format!(
+                        "It was rolled back to deployment {number}, together with the unfinished one before it. Migrations are not undone."
+                    ),
+                    Err(cause) => format!(
+                        "The changes of the unfinished one before it may still be live. To go back, run shoal deploy -p {name} --rollback {number}\n{cause}"
+                    ),
+                };
+                Err(error.wrap("", format!("\nThe deployment failed. {end}")))
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Rolls back, unless that has a hazard.
+    async fn return_to(&self, cx: &Context, number: u64) -> Result {
+        let options = Options {
+            quiet: self.options.quiet,
+            ..Options::default()
+        };
+        let proposal = rollback::plan(cx, &self.survey.name, Some(number), false, options).await?;
+        cx.note(format!(
+            "\nReturning to deployment {number}:\n  {}",
+            proposal.summary().lines().join("\n  ")
+        ));
+
+        proposal
+            .apply(
+                cx,
+                &Safety {
+                    accept: Vec::new(),
+                    safe: true,
+                },
+            )
+            .await
     }
 
     fn on_loss(&self, consent: &Safety) -> OnLoss {

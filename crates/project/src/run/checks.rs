@@ -96,6 +96,11 @@ impl<'a> Checker<'a> {
         Ok(checks)
     }
 
+    /// Counts the earlier losses as caused by this change. A missing task may be the fault of its node.
+    pub(crate) fn forget_earlier(&self) {
+        self.known.borrow_mut().retain(|id| id.ends_with(":task"));
+    }
+
     /// Returns once a database has failed its first start, or `with_data` has opened other data. It
     /// runs beside a rollout, so that few writes reach the wrong place.
     pub(crate) async fn guard(&self, with_data: bool) -> Vec<LostFact> {

@@ -3,7 +3,7 @@
 //! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
 //! has received, and lists the deployment as a problem until another one succeeds.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use futures_util::future::LocalBoxFuture;
 use shoal_api_types::{
@@ -53,6 +53,8 @@ pub(crate) struct Transaction<'a> {
     /// What the checks after the rollout allow for.
     pub intent: ChecksRequest,
     pub on_loss: OnLoss,
+    /// Set if the undo has returned to an unfinished deployment that does not work either.
+    pub needs_rollback: Cell<bool>,
     pub quiet: bool,
 }
 
@@ -157,6 +159,15 @@ impl Transaction<'_> {
             })
     }
 
+    /// Returns whether the losses of an unfinished deployment count as those of this one. Otherwise
+    /// an interruption would get a broken release past its checks.
+    fn inherits_losses(&self) -> bool {
+        self.on_loss == OnLoss::Undo
+            && self.history.unfinished.is_some()
+            && self.restored.is_none()
+            && !self.history.records.is_empty()
+    }
+
     async fn apply(
         &self,
         cx: &Context,
@@ -238,6 +249,10 @@ impl Transaction<'_> {
                 .store(true)
                 .await;
             }
+            if !left.is_empty() && self.inherits_losses() {
+                self.needs_rollback.set(true);
+                return Err(error.into());
+            }
             result.extend(
                 left.iter()
                     .map(|loss| format!("\nWARNING: even so, {}.", evidence::line(loss))),
@@ -252,6 +267,10 @@ impl Transaction<'_> {
 
     /// Fails if the deployment must be undone, because the project no longer does what it did.
     async fn verify(&self, checker: &Checker<'_>, report: &Report) -> Result {
+        if self.inherits_losses() {
+            checker.forget_earlier();
+        }
+
         let evidence = checker.settle().await?;
         let caused = evidence.caused();
         report.lost.replace(evidence.lost);

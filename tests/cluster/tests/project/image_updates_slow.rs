@@ -220,3 +220,44 @@ fn a_commit_keeps_the_updated_image_and_avoids_the_failed_one() {
     assert_eq!(digests, format!("{good}\n").repeat(3));
     wait_deployed(host, &publish(&registry, "app", "3"));
 }
+
+#[test]
+fn a_broken_image_is_rolled_back_although_the_leader_is_killed_during_its_checks() {
+    let mut host = Host::local();
+    let registry = Registry::start(&host, true);
+    let good = publish(&registry, "app", "1");
+    let mut web = server("app");
+    web["command"] = json!([
+        "sh",
+        "-c",
+        "test $$VERSION = bad || echo >/index.html; exec httpd -f -h /"
+    ]);
+    web["ports"] = json!(["8080:80"]);
+    shoal(
+        &host,
+        &write(
+            &host,
+            &json!({"x-updates": often(), "services": {"web": web}}),
+        ),
+    );
+
+    publish(&registry, "app", "bad");
+    wait_output(&host, "project -p shop check", "answers 404");
+    host.kill_daemon();
+    host.start();
+
+    wait_output(
+        &host,
+        "project -p shop follow",
+        "rolled back to deployment 1",
+    );
+    contains_all(
+        &shoal(
+            &host,
+            "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} shop_web",
+        ),
+        &[&good],
+    );
+    shoal(&host, "project -p shop check");
+    wait_deployed(&host, &publish(&registry, "app", "2"));
+}

@@ -1,5 +1,10 @@
 //! What each operation does about a lost or unseen fact.
 
+use std::{
+    io::{BufRead as _, BufReader},
+    process::Stdio,
+};
+
 use cluster_tests::{
     Cluster, Host,
     line::{contains_all, refused, shoal, try_shoal},
@@ -73,6 +78,49 @@ fn a_page_that_has_never_worked_fails_the_check() {
         &try_shoal(host, "project -p shop check"),
         "http://shop.test answers 500",
     );
+}
+
+#[test]
+fn an_interruption_does_not_get_a_broken_release_past_its_checks() {
+    let host = &super::shop();
+    let broken = [("'200'", "'500'")];
+    deploy(host, &broken, "--plan").success("deploy");
+
+    let mut command = host.in_network(cluster_tests::binary());
+    command.args([
+        "-H",
+        &host.socket(),
+        "deploy",
+        "--safe",
+        "-f",
+        &host.path("compose.yaml"),
+    ]);
+    let mut client = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(client.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("checks: waiting")));
+    send(client.id(), Signal::SIGINT);
+    client.wait().unwrap();
+    await_status(host, LOST_PAGE);
+
+    refused(
+        &deploy(host, &broken, "--safe"),
+        "rolled back to deployment 1",
+    );
+    contains_all(&run(host, "project check"), &["answers 200"]);
+    await_status(host, "");
+}
+
+#[test]
+fn a_rehearsal_requests_no_page_of_a_service_without_checks() {
+    let host = &with_images(Host::local());
+    let settings = ("name: shop", "name: shop\nx-rehearse: {monitor: 1s}");
+    let label = (
+        "image: site:1",
+        "image: site:1\n    labels: {shoal.checks: 'false'}",
+    );
+    deploy(host, &[label], "--safe").success("deploy");
+
+    deploy(host, &[settings, label, BROKEN], "--rehearse=only").success("the rehearsal");
 }
 
 mod nodes_slow {

@@ -246,11 +246,7 @@ fn a_broken_image_is_rolled_back_although_the_leader_is_killed_during_its_checks
     host.kill_daemon();
     host.start();
 
-    wait_output(
-        &host,
-        "project -p shop follow",
-        "rolled back to deployment 1",
-    );
+    wait_output(&host, "project -p shop sync", "rolled back to deployment 1");
     contains_all(
         &shoal(
             &host,

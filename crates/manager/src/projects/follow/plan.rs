@@ -374,12 +374,14 @@ pub(super) fn store_report(
     }
     variables::mask(state, stack, [&mut report.error, &mut report.output]);
 
-    // A node that was lost, returned or drained during the rehearsal is the likely cause.
+    // A node that was lost, returned or drained during the rehearsal is the likely cause. So is
+    // the fault that has interrupted an earlier run, because nodes need time to reconnect.
     let is_disturbed = run.attempt.errors < MAX_QUIET_ERRORS
-        && state.nodes().any(|node| {
-            node.status.since > run.started_at
-                || (is_drained(node) && node.meta.updated_at > run.started_at)
-        });
+        && (run.attempt.runs > 1
+            || state.nodes().any(|node| {
+                node.status.since > run.started_at
+                    || (is_drained(node) && node.meta.updated_at > run.started_at)
+            }));
     if report.outcome == Outcome::Inconclusive
         && (is_disturbed || forks::waits_for_node(state, stack))
     {

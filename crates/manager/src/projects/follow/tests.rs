@@ -525,3 +525,17 @@ fn a_stopped_project_gets_its_update_after_the_start() {
     world.settle();
     assert_eq!(world.live, world.files);
 }
+
+#[test]
+fn an_inconclusive_rehearsal_is_repeated_after_an_election() {
+    let mut world = World::new(&["shop"]);
+    world.push("shop", "good");
+    world.start_run();
+
+    world.elect();
+    world.start_run();
+    world.end_run(0, Some(Outcome::Inconclusive));
+
+    world.settle();
+    assert_eq!(world.live, world.files);
+}

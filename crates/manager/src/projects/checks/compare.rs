@@ -110,10 +110,13 @@ impl Comparison {
         for (name, &(port, status)) in &now.pages {
             // A page may have moved to another host name or published port. If the container's port
             // changes too, it may be another program, which must at least listen.
-            let moved = before.pages.iter().find(|(other, old)| {
-                (old.0 == port || status == Status::CLOSED)
-                    && !intent.endpoints.contains(*other)
-                    && kind_of(other) == kind_of(name)
+            let removed = before.pages.iter().filter(|(other, _)| {
+                !intent.endpoints.contains(*other) && kind_of(other) == kind_of(name)
+            });
+            let moved = removed.clone().find(|(_, old)| old.0 == port).or_else(|| {
+                let mut orphans =
+                    removed.filter(|(_, old)| now.pages.values().all(|new| new.0 != old.0));
+                orphans.find(|(_, old)| status == Status::CLOSED && !old.1.is_failure())
             });
             let Some(&(_, old)) = before.pages.get(name).or_else(|| Some(moved?.1)) else {
                 continue;

@@ -201,3 +201,29 @@ fn the_replacement_of_a_published_port_must_be_open() {
         );
     }
 }
+
+#[test]
+fn ports_that_move_together_are_compared_by_their_targets() {
+    let published = |base: u16, status| Behavior {
+        pages: [(80, status), (443, Status::CLOSED)]
+            .map(|page| (format!("port {}", base + page.0), page))
+            .into(),
+        ..Behavior::default()
+    };
+
+    for base in [0, 8000] {
+        for (status, count) in [(Status(200), 0), (Status::CLOSED, 1)] {
+            let now = published(9000, status);
+            let intent = Intent {
+                endpoints: now.pages.keys().cloned().collect(),
+                ..Intent::default()
+            };
+            assert_eq!(
+                compare(&published(base, Status(200)), &now, &intent)
+                    .losses
+                    .len(),
+                count
+            );
+        }
+    }
+}

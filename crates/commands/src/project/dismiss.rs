@@ -55,6 +55,15 @@ pub(super) async fn run(project: &Project<'_>) -> Result {
         )));
     }
 
+    if let Some(service) = checks.services.iter().find(|own| own.is_unreachable)
+        && api.deployments(name).await?.records.is_empty()
+    {
+        return Err(CliError::message(format!(
+            "cannot check the first start of {}, because {}: try again when it is ready",
+            service.name, service.unchecked
+        )));
+    }
+
     // Every release removes a lease under the name of this config.
     let config = project.stack().scope("deploy-lease");
     api.remove_data_object(DataKind::Config, &config).await?;

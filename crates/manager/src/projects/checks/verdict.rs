@@ -357,6 +357,7 @@ impl Project<'_> {
         // Only a running or recorded deployment has the dependencies.
         let may_have_clients = self.request.depends_on.is_empty()
             && subject.baseline.is_none()
+            && subject.endpoints.is_empty()
             && records(self.state, self.stack).is_empty();
         let has_clients = may_have_clients || self.clients(subject).next().is_some();
         let is_backend = subject.servers.is_empty()

@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::LeaseSpec;
-use shoal_types::{object::project::Action, unattended::Outcome};
+use shoal_types::{behavior::LossKind, object::project::Action, unattended::Outcome};
 
 use super::rollback;
 use crate::{
@@ -122,15 +122,13 @@ impl Proposal {
             proposal.summary().lines().join("\n  ")
         ));
 
-        proposal
-            .apply(
-                cx,
-                &Safety {
-                    accept: Vec::new(),
-                    safe: true,
-                },
-            )
-            .await
+        // A loss that remains is a warning, because there is no better state to return to.
+        let strict = Safety {
+            accept: Vec::new(),
+            safe: true,
+        };
+        strict.check(&proposal.hazards)?;
+        proposal.apply(cx, &Safety::default()).await
     }
 
     fn on_loss(&self, consent: &Safety) -> OnLoss {
@@ -189,12 +187,17 @@ impl Proposal {
 
             if is_awaited {
                 let evidence = Box::pin(checker.settle()).await?;
+                // Scaling back would not repair a first start.
+                let mut caused = evidence.caused();
+                caused.retain(|loss| loss.kind != LossKind::FirstStart);
                 if self.action == Action::Scale
                     && let Err(error) =
-                        Box::pin(checker.permit(&evidence.caused(), self.on_loss(consent))).await
+                        Box::pin(checker.permit(&caused, self.on_loss(consent))).await
                 {
                     cx.note(format!("\n{error}\n"));
                     Box::pin(self.scale_back(cx)).await?;
+                    let left = Box::pin(checker.settle()).await?.lost;
+                    Box::pin(checker.conclude(&left, false)).await?;
                     return Err(CliError::message(
                         "The scaling failed. The services have their previous number of replicas.",
                     ));

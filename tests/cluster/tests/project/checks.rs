@@ -83,9 +83,28 @@ fn with_images(host: Host) -> Host {
     host
 }
 
+/// Waits until both servers work, and stores that. A first deployment cannot know what to wait for.
+fn await_facts(host: &Host) {
+    let request = serde_json::json!({"Pages": true, "Learn": true});
+    let check = || host.api("POST", "/swarm/stacks/shop/checks", Some(&request))["Services"].take();
+    wait_for("the facts", check, |all| {
+        all[0]["Ports"][0] == 5432 && all[1]["Pages"]["http://shop.test"] == 200
+    });
+}
+
+#[track_caller]
+fn await_check(host: &Host, text: &str) -> Output {
+    wait_for(
+        text,
+        || try_shoal(host, "project -p shop check"),
+        |output| output.stdout.contains(text),
+    )
+}
+
 fn shop() -> Host {
     let host = with_images(Host::local());
     deploy(&host, &[], "--safe").success("deploy");
+    await_facts(&host);
     run(&host, "project exec web touch /uploads/photo");
     host
 }
@@ -262,6 +281,7 @@ fn a_first_import_is_not_killed_and_its_failure_fails_the_deployment() {
     let output = deploy(host, &[health, failing], "--yes");
     refused(&output, "only partly initialized");
     refused(&output, "| no such role");
+    await_check(host, "port 5432");
     for command in ["check", "history --dismiss"] {
         refused(
             &try_shoal(host, &format!("project -p shop {command}")),
@@ -297,7 +317,7 @@ fn an_application_that_waits_for_its_database_still_restarts() {
         "--safe",
     )
     .success("deploy");
-    run(host, "project check");
+    await_check(host, "answers 200").success("check");
 }
 
 #[test]

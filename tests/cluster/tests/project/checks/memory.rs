@@ -7,12 +7,18 @@ use cluster_tests::{
 };
 use serde_json::json;
 
-use super::{LOST_DATA, LOST_PAGE, SITE, await_status, build, deploy, run, shop, with_images};
+use super::{
+    LOST_DATA, LOST_PAGE, SITE, await_facts, await_status, build, deploy, run, shop, with_images,
+};
 
 #[test]
 fn the_facts_are_stored_before_a_deployment_returns() {
     let host = &with_images(Host::local());
-    deploy(host, &[], "--safe").success("deploy");
+    let health = (
+        "image: site:1",
+        "image: site:1\n    healthcheck: {test: 'netstat -ltn | grep :80', interval: 200ms, retries: 300}",
+    );
+    deploy(host, &[health], "--safe").success("deploy");
 
     shoal(host, "service update -d --env-add CODE=500 shop_web");
     await_status(host, LOST_PAGE);
@@ -77,6 +83,7 @@ fn the_directory_of_a_request_is_not_remembered_as_data() {
     let handler = "COPY --chmod=755 <<END /www/cgi-bin/slow\n#!/bin/sh\ncd /uploads; exec httpd -f -p 81\nEND";
     build(host, "site:1", &format!("{SITE}\n{handler}"));
     deploy(host, &[], "--safe").success("deploy");
+    await_facts(host);
     shoal(
         host,
         "exec -d shop_web wget -O- http://127.0.0.1/cgi-bin/slow",

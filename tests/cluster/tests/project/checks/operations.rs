@@ -8,11 +8,14 @@ use std::{
 use cluster_tests::{
     Cluster, Host,
     line::{contains_all, refused, shoal, try_shoal},
-    send, wait_for,
+    send,
 };
 use nix::sys::signal::Signal;
 
-use super::{BROKEN, LOST_PAGE, SITE, await_status, build, build_images, deploy, run, with_images};
+use super::{
+    BROKEN, LOST_PAGE, SITE, await_check, await_facts, await_status, build, build_images, deploy,
+    run, with_images,
+};
 
 /// Deploys a shop whose page fails unless the shell command `condition` succeeds.
 fn shop_that_needs(condition: &str) -> Host {
@@ -24,11 +27,7 @@ fn shop_that_needs(condition: &str) -> Host {
         &SITE.replace("echo >>/tmp/requests", &page),
     );
     deploy(&host, &[], "--safe").success("deploy");
-    wait_for(
-        "the page",
-        || try_shoal(&host, "project -p shop check").stdout,
-        |text| text.contains("answers 200"),
-    );
+    await_facts(&host);
     host
 }
 
@@ -75,7 +74,7 @@ fn a_page_that_has_never_worked_fails_the_check() {
     let host = &with_images(Host::local());
     deploy(host, &[BROKEN], "--safe").success("deploy");
     refused(
-        &try_shoal(host, "project -p shop check"),
+        &await_check(host, "answers 500"),
         "http://shop.test answers 500",
     );
 }

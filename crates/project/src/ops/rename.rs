@@ -150,7 +150,7 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
     Box::pin(verify(cx, &request, consent)).await
 }
 
-/// Compares the running copy with what the project did. An undo would discard the writes since its
+/// Compares the running copy with the stored facts. An undo would discard the writes since its
 /// start, so that is left to the user.
 async fn verify(cx: &Context, request: &Request<'_>, consent: &Safety) -> Result {
     let Request {

@@ -216,7 +216,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Stores what works, and forgets the accepted facts. With `confirm`, losses become problems at once.
+    /// Stores the observed facts, and drops accepted ones. With `confirm`, losses become problems at once.
     pub async fn store(&self, confirm: bool) -> Result {
         let request = ChecksRequest {
             pages: true,

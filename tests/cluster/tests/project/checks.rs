@@ -83,7 +83,7 @@ fn with_images(host: Host) -> Host {
     host
 }
 
-/// Waits until both servers work, and stores that. A first deployment cannot know what to wait for.
+/// Waits until both servers work, and stores that. A first deployment has no known ports to await.
 fn await_facts(host: &Host) {
     let request = serde_json::json!({"Pages": true, "Learn": true});
     let check = || host.api("POST", "/swarm/stacks/shop/checks", Some(&request))["Services"].take();

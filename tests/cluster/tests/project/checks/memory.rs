@@ -1,4 +1,4 @@
-//! When the facts of a project are stored, and what they outlive.
+//! Tests the storage and lifetime of the facts of a project.
 
 use cluster_tests::{
     Host,

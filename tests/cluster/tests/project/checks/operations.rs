@@ -1,4 +1,4 @@
-//! What each operation does about a lost or unseen fact.
+//! Tests the response of each operation to a lost or unobserved fact.
 
 use std::{
     io::{BufRead as _, BufReader},

@@ -140,10 +140,8 @@ async fn answer(
         Some(wanted) => ports.apply(&wanted).await,
         None => Vec::new(),
     };
-    if let Some(Err(error)) = &*pasta.borrow() {
-        faults.push(format!(
-            "containers cannot reach other hosts, because pasta failed: {error}. It needs a default route and access to /dev/net/tun"
-        ));
+    if let Some(Err(fault)) = &*pasta.borrow() {
+        faults.push(fault.clone());
     }
 
     let reply = Reply {

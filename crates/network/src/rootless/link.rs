@@ -48,7 +48,8 @@ struct Link {
 pub fn start_forwarder(directory: PathBuf) -> io::Result<()> {
     Directory::create(&directory)?;
     let found = call(&directory, &None).unwrap_or_default();
-    if !runs_this_build(found.pid) {
+    let runs_old_pasta = found.faults.iter().any(|fault| fault == pasta::OUTDATED);
+    if !runs_this_build(found.pid) || (runs_old_pasta && !pasta::is_outdated()) {
         stop_forwarder(&directory)?;
     }
 

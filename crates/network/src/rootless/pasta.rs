@@ -26,7 +26,15 @@ const ISOLATION: &str = "-t none -u none -T none -U none --no-map-gw";
 
 const PID_FILE: &str = "pasta.pid";
 
-/// `None` until the first start has succeeded or failed.
+/// The oldest release that is known to work. After a half-close, earlier ones keep the bytes that
+/// they have delivered, and send them again. No option avoids that.
+const MIN_VERSION: u32 = 20_250_503;
+
+pub(super) const OUTDATED: &str = "this version of pasta can corrupt the response to a container that \
+    half-closes an outbound TCP connection, as nc does. Upgrade the package passt to 2025-05-03 or \
+    later, and restart the daemon";
+
+/// `None` until the first start has succeeded or failed. An error describes a fault and its fix.
 pub(super) type Status = Option<Result<(), String>>;
 
 /// Keeps pasta running. It fails while the host has no default route, as on a laptop that is offline.
@@ -34,15 +42,19 @@ pub(super) async fn supervise(directory: &Path, status: &watch::Sender<Status>) 
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         let ended = run(directory, status).await;
-        status.send_replace(Some(Err(ended.unwrap_or_else(|error| error.to_string()))));
+        let error = ended.unwrap_or_else(|error| error.to_string());
+        status.send_replace(Some(Err(format!(
+            "containers cannot reach other hosts, because pasta failed: {error}. It needs a default route and access to /dev/net/tun"
+        ))));
         sleep(backoff.next_delay()).await;
     }
 }
 
 /// Runs pasta once, and returns its exit status and last message.
 async fn run(directory: &Path, status: &watch::Sender<Status>) -> io::Result<String> {
+    let is_outdated = tokio::task::spawn_blocking(is_outdated).await?;
     let mut child = Command::new("pasta")
-        .args(["--foreground", "--stderr", "--quiet", "--config-net"])
+        .args(["--foreground", "--quiet", "--config-net"])
         .args(ADDRESSES.split(' ').chain(ISOLATION.split(' ')))
         .args(["--ns-ifname", INTERFACE, "--no-netns-quit", "--netns"])
         // pasta drops the capabilities that it would need to open another process's namespace.
@@ -69,11 +81,30 @@ async fn run(directory: &Path, status: &watch::Sender<Status>) -> io::Result<Str
             () = sleep(Duration::from_millis(20)), if !is_ready => {
                 is_ready = has_route();
                 if is_ready {
-                    status.send_replace(Some(Ok(())));
+                    let health = if is_outdated { Err(OUTDATED.to_owned()) } else { Ok(()) };
+                    status.send_replace(Some(health));
                 }
             }
         }
     }
+}
+
+/// Returns whether the installed pasta is older than [`MIN_VERSION`].
+pub(super) fn is_outdated() -> bool {
+    let output = std::process::Command::new("pasta")
+        .arg("--version")
+        .output();
+    output.is_ok_and(|output| is_old_version(&String::from_utf8_lossy(&output.stdout)))
+}
+
+/// Each distribution formats the release date differently. Debian 12's pasta has none, and
+/// Debian 13's prints nothing to a pipe.
+fn is_old_version(version: &str) -> bool {
+    let date = version.find("20").and_then(|start| {
+        let digits = version[start..].replace(['_', '.', '-'], "");
+        digits.get(..8)?.parse::<u32>().ok()
+    });
+    version.contains("unknown version") || date.is_some_and(|date| date < MIN_VERSION)
 }
 
 /// Returns whether pasta has configured the namespace of the main thread.
@@ -93,5 +124,23 @@ pub(super) fn stop(directory: &Path) {
     {
         // It fails only if the process has just exited.
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_pasta_is_recognised_in_each_version_format() {
+        for (version, is_old) in [
+            ("pasta unknown version", true),
+            ("pasta 0^20241211.g09478d5-1.fc41.x86_64", true),
+            ("pasta 2024_12_11.09478d5", true),
+            ("pasta 0.0~git20250503.587980c-2", false),
+            ("", false),
+        ] {
+            assert_eq!(is_old_version(version), is_old, "{version}");
+        }
     }
 }

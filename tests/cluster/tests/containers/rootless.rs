@@ -90,7 +90,12 @@ fn an_ordinary_user_builds_and_deploys_a_project_with_https() {
     let process = fs::metadata(format!("/proc/{}", host.wait_running("site_web", 2)[0]));
     assert_eq!(process.unwrap().uid(), 3_000_032);
     assert_eq!(shoal(&host, "exec site_web.1 id -u"), "33\n");
-    shoal(&host, "doctor");
+    let doctor = try_shoal(&host, "doctor");
+    if !doctor.status.success() {
+        // The machine's pasta may be outdated.
+        refused(&doctor, "1 difference found");
+        contains_all(&doctor.stdout, &["Upgrade the package passt"]);
+    }
 
     // The user's client finds the socket in the runtime directory.
     fs::create_dir(host.path("runtime")).unwrap();

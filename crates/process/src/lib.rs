@@ -21,5 +21,5 @@ pub use self::{
         Inherited, OWN_PROGRAM, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn,
     },
     tool::{TOOL_USER, tool},
-    user_namespace::{is_in_user_namespace, mapped_groups},
+    user_namespace::{is_in_user_namespace, is_rootless, mapped_groups, mapped_owner},
 };

@@ -59,7 +59,7 @@ pub use seccomp::{
     section_of_profile,
 };
 pub use shoal_fs::{remove_tree, tree_size};
-pub use shoal_process::{is_in_user_namespace, mapped_groups};
+pub use shoal_process::{is_in_user_namespace, mapped_groups, mapped_owner};
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
 pub use sys::file::start_writeback;

@@ -311,7 +311,8 @@ impl Unpacker<'_> {
     }
 
     fn owner(&self, member: &Member) -> Result<(Uid, Gid), Problem> {
-        let (mut uid, mut gid) = self.rules.owner.unwrap_or((member.uid, member.gid));
+        let owner = self.rules.owner.unwrap_or((member.uid, member.gid));
+        let (mut uid, mut gid) = shoal_runtime::mapped_owner(owner);
         if let Some(ids) = self.remap {
             (uid, gid) = (ids.users.host_id(uid)?, ids.groups.host_id(gid)?);
         }

@@ -90,7 +90,7 @@ pub fn request(
     node: &NodeContext,
     volumes: &Volumes,
     run: RunContext,
-    files: Vec<ContainerFile>,
+    mut files: Vec<ContainerFile>,
 ) -> Result<CreateRequest, SpecError> {
     let blueprint = &node.defaults.apply(blueprint, node.runtime.is_none());
     check(blueprint)?;
@@ -141,6 +141,9 @@ pub fn request(
         Some((_, etc)) => etc,
         None => names::etc(blueprint, &run, node),
     };
+    for file in &mut files {
+        (file.uid, file.gid) = shoal_runtime::mapped_owner((file.uid, file.gid));
+    }
     Ok(CreateRequest {
         id: blueprint.id.to_string(),
         spec: oci,

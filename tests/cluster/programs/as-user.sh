@@ -10,7 +10,7 @@ shift 3
 findmnt -rno TARGET | grep -E '^(/tmp/shoal-|/run/netns/)' | xargs -r umount -l 2>/dev/null || true
 
 chown $user:$user "$directory"
-echo nobody:3000000:65536 >"$directory/subids"
+[ -e "$directory/subids" ] || echo nobody:3000000:65536 >"$directory/subids"
 echo 'nameserver 127.0.0.53' >"$directory/resolv.conf"
 mount --bind "$directory/subids" /etc/subuid
 mount --bind "$directory/subids" /etc/subgid

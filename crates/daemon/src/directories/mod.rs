@@ -15,6 +15,6 @@ pub(crate) use self::{
     access::restrict,
     error::DirectoryError,
     files::{remove_file, write_atomically},
-    open::Directories,
+    open::{Directories, lock},
     removal::{foreign_mounts, remove},
 };

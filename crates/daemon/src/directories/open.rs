@@ -107,7 +107,7 @@ impl Directories {
 }
 
 /// Locks a data root. Waits if the daemon that holds it is shutting down.
-fn lock(path: &Path) -> Result<Flock<File>, DirectoryError> {
+pub(crate) fn lock(path: &Path) -> Result<Flock<File>, DirectoryError> {
     let io = |action| DirectoryError::io(action, path);
     let deadline = Instant::now() + STOPPING_TIMEOUT;
     loop {

@@ -146,6 +146,15 @@ impl Cgroups {
         groups.flat_map(|group| processes_in(&group)).collect()
     }
 
+    /// Returns whether any program runs outside the group of the daemon and its helpers.
+    pub(super) fn has_containers(&self) -> bool {
+        self.0.iter().any(|group| {
+            let helpers = group.path.join(LEAF);
+            let mut all = with_descendants(&group.path).into_iter();
+            all.any(|path| path != helpers && processes_in(&path).into_iter().any(has_executed))
+        })
+    }
+
     /// Kills all processes, and removes the groups.
     pub(super) fn destroy(&self) -> Result<()> {
         let deadline = Instant::now() + KILL_TIMEOUT;
@@ -227,6 +236,18 @@ fn processes_in(group: &Path) -> Vec<i32> {
         .filter_map(|line| line.parse().ok())
         .filter(|pid| *pid > 0)
         .collect()
+}
+
+/// Returns whether a process has called `exec`, unlike a sandbox that waits for a container.
+fn has_executed(pid: i32) -> bool {
+    const PF_FORKNOEXEC: u32 = 0x40;
+
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let flags = stat
+        .rsplit_once(") ")
+        .and_then(|(_, fields)| fields.split(' ').nth(6)?.parse::<u32>().ok());
+    // A process that cannot be inspected may belong to a container.
+    flags.is_none_or(|flags| flags & PF_FORKNOEXEC == 0)
 }
 
 /// Lists a group after all its descendants.

@@ -22,7 +22,7 @@ use self::{cgroups::Cgroups, namespaces::Namespaces};
 use crate::directories::{
     Directories,
     layout::{ROOTLESS, is_same},
-    write_atomically,
+    lock, write_atomically,
 };
 
 /// The name of the record, in the directory [`ROOTLESS`] of both roots. Either root may be deleted.
@@ -46,6 +46,13 @@ impl Record {
         // A copy of a data root must not take over the namespaces of the original.
         let own = read(data).filter(|record| is_same(&record.data_root, data));
         own.or_else(|| read(exec))
+    }
+
+    /// Returns whether the namespaces belong to `data`, and no daemon or container uses them.
+    fn is_idle(&self, data: &Path) -> bool {
+        is_same(&self.data_root, data)
+            && lock(&data.join("lock")).is_ok()
+            && !self.cgroups.has_containers()
     }
 }
 
@@ -81,8 +88,11 @@ pub fn enter(data: &Path, exec: &Path, runtime: &Path, ids: &IdMap) -> Result<()
     let earlier = Record::read(data, exec);
     let running = earlier.as_ref().and_then(|record| {
         let mut processes = record.cgroups.processes().into_iter();
-        let found = processes.find_map(|pid| Namespaces::open(pid, record.namespaces))?;
-        Some((record.cgroups.clone(), found))
+        let (pid, found) =
+            processes.find_map(|pid| Some((pid, Namespaces::open(pid, record.namespaces)?)))?;
+        // The IDs of a namespace cannot change, so a larger range needs a new one.
+        let is_replaced = namespaces::lacks_ids(pid, ids) && record.is_idle(data);
+        (!is_replaced).then(|| (record.cgroups.clone(), found))
     });
 
     let cgroups = if let Some((cgroups, namespaces)) = running {

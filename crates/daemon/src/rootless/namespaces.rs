@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    fs::File,
+    fs::{self, File},
     io::{self, Write},
     os::unix::fs::MetadataExt,
     process::{self, Child, Command, Stdio},
@@ -71,6 +71,23 @@ impl Namespaces {
 
 pub(super) fn own_identity() -> io::Result<Identity> {
     Ok(Namespaces::of("thread-self")?.identity())
+}
+
+/// Returns whether there are more subordinate `ids` than the namespace of a process has.
+pub(super) fn lacks_ids(pid: i32, ids: &IdMap) -> bool {
+    let lacks = |name: &str, ranges: &IdRanges| {
+        fs::read_to_string(format!("/proc/{pid}/{name}")).is_ok_and(|map| {
+            let counts = map.split_whitespace().skip(2).step_by(3);
+            let mapped: u64 = counts.flat_map(str::parse::<u64>).sum();
+            // One of the mapped IDs is the user's own.
+            mapped
+                <= ranges
+                    .extents()
+                    .map(|(.., count)| u64::from(count))
+                    .sum::<u64>()
+        })
+    };
+    lacks("uid_map", &ids.users) || lacks("gid_map", &ids.groups)
 }
 
 /// Moves the process into new namespaces. Its user becomes root, followed by the subordinate `ids`.

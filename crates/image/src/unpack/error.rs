@@ -85,7 +85,7 @@ pub(crate) enum EntryProblem {
     )]
     NoSpace { keep_free: u64 },
     #[error(
-        "its owner {0}:{1} does not exist in the daemon's user namespace: enlarge the ranges in the host's /etc/subuid and /etc/subgid, or change the owner"
+        "its owner {0}:{1} does not exist in the daemon's user namespace: change the owner, or enlarge the ranges in the host's /etc/subuid and /etc/subgid, then stop all containers and restart the daemon"
     )]
     UnmappedOwner(u32, u32),
     #[error("cannot {0}")]

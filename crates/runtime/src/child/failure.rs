@@ -65,7 +65,7 @@ pub(super) fn explain_unmapped(error: impl Into<io::Error>) -> io::Error {
         error if error.raw_os_error() == Some(libc::EINVAL) && crate::is_in_user_namespace() => {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the user or a group is outside the daemon's user namespace: use a lower ID, or enlarge the ranges in the host's /etc/subuid and /etc/subgid",
+                "the user or a group is outside the daemon's user namespace: use a lower ID, or enlarge the ranges in the host's /etc/subuid and /etc/subgid, then stop all containers and restart the daemon",
             )
         }
         error => error,

@@ -295,6 +295,26 @@ fn rootless_containers_survive_crashes_and_never_run_twice() {
 }
 
 #[test]
+fn more_subordinate_ids_apply_after_a_restart_without_containers() {
+    let mut host = start();
+    let high = "run --rm --user 70000 busybox:1 id -u";
+    shoal(&host, "run -d --name web shoal/hello");
+    fs::write(host.path("subids"), "nobody:3000000:100000\n").unwrap();
+
+    host.kill_daemon();
+    host.start();
+    contains_all(
+        &try_shoal(&host, high).refusal(high),
+        &["stop all containers"],
+    );
+
+    shoal(&host, "rm --force web");
+    host.stop_daemon();
+    host.start();
+    assert_eq!(shoal(&host, high), "70000\n");
+}
+
+#[test]
 fn a_rootless_daemon_restores_a_backup_with_its_owners() {
     let host = start();
     shoal(&host, "swarm init");

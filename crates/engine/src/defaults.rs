@@ -24,7 +24,7 @@ pub struct Defaults {
     pub shareable_ipc: bool,
     pub no_new_privileges: bool,
     pub seccomp: SeccompMode,
-    /// The addresses that `host-gateway` resolves to; empty means the network's gateway.
+    /// The configured addresses of `host-gateway`.
     pub host_gateway: Vec<IpAddr>,
     /// Directories with CDI specifications, in increasing priority.
     pub cdi_dirs: Vec<PathBuf>,
@@ -67,10 +67,8 @@ impl Defaults {
                 host.cgroup = Share::Host;
             }
         }
-        if !self.host_gateway.is_empty() {
-            let lines = spec.hosts.iter().flat_map(|line| self.hosts_lines(line));
-            spec.hosts = lines.collect();
-        }
+        let lines = spec.hosts.iter().flat_map(|line| self.hosts_lines(line));
+        spec.hosts = lines.collect();
         filled
     }
 
@@ -90,11 +88,25 @@ impl Defaults {
         self.remap.as_ref().filter(|_| !blueprint.host.host_userns)
     }
 
+    /// Returns the addresses that `host-gateway` resolves to; empty means the network's gateway.
+    pub fn host_addresses(&self) -> Vec<IpAddr> {
+        if self.host_gateway.is_empty() {
+            // The gateways of a rootless daemon are in its own namespace, not on the host.
+            return shoal_network::rootless::host_address()
+                .into_iter()
+                .collect();
+        }
+        self.host_gateway.clone()
+    }
+
     fn hosts_lines(&self, line: &str) -> Vec<String> {
         let Some(names) = line.strip_prefix("host-gateway ") else {
             return vec![line.to_owned()];
         };
-        let addresses = self.host_gateway.iter();
-        addresses.map(|ip| format!("{ip} {names}")).collect()
+        let addresses = self.host_addresses();
+        if addresses.is_empty() {
+            return vec![line.to_owned()];
+        }
+        addresses.iter().map(|ip| format!("{ip} {names}")).collect()
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn workers(server: &Server) -> ListWorkersResponse {
     if let Ok(bridge) = server.engine.networks().bridge().await {
         // Clients substitute this address for `host-gateway`.
         let label = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
-        let configured = server.engine.defaults().host_gateway.first().copied();
+        let configured = server.engine.defaults().host_addresses().first().copied();
         let gateway = configured.unwrap_or_else(|| bridge.gateway.into());
         labels.insert(label.to_owned(), gateway.to_string());
     }

@@ -177,7 +177,17 @@ impl ConnectionError {
         let through = self.proxy.as_ref().map_or_else(String::new, |proxy| {
             format!("proxyconnect: failed to connect through the proxy {proxy}: ")
         });
-        format!("{} {url:?}: {through}{cause}", title(&self.method))
+        // Plain HTTP is the last attempt, so the hint appears once.
+        let is_local = url.starts_with("http:")
+            && (host.split(':').next() == Some("localhost")
+                || host.starts_with("127.")
+                || host.starts_with("[::1]"));
+        let hint = if is_local && self.failure.is_connect() && shoal_process::is_rootless() {
+            "; a rootless daemon cannot reach the host's localhost: use the host's network address, or run the registry in a container with a published port"
+        } else {
+            ""
+        };
+        format!("{} {url:?}: {through}{cause}{hint}", title(&self.method))
     }
 }
 

@@ -17,7 +17,7 @@ mod relays;
 
 use std::{
     io,
-    net::IpAddr,
+    net::{IpAddr, UdpSocket},
     os::fd::OwnedFd,
     sync::{OnceLock, mpsc},
     thread,
@@ -92,6 +92,18 @@ pub fn on_host<T: Send + 'static>(
     // If the thread has ended, `recv` reports it.
     let _ = host.send(Box::new(move || drop(sender.send(work()))));
     result.recv().map_err(io::Error::other)?
+}
+
+/// Returns the address at which the containers of a rootless daemon reach the host.
+pub fn host_address() -> Option<IpAddr> {
+    HOST.get()?;
+    let source = on_host(|| {
+        let socket = UdpSocket::bind("0.0.0.0:0")?;
+        // This sends nothing. An address for documentation (RFC 5737) selects the default route.
+        socket.connect("203.0.113.1:9")?;
+        socket.local_addr()
+    });
+    Some(source.ok()?.ip())
 }
 
 /// Checks that the forwarder can bind a port on the host. Returns the port, or a free one for 0.

@@ -164,8 +164,8 @@ fn rootless_containers_reach_the_network_but_not_the_hosts_loopback_interface() 
             .write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 7\r\n\r\noutside")
             .unwrap();
     });
-    let fetch = format!("wget -qO- {ADDRESS}:9000");
-    assert_eq!(in_container(&host, "busybox:1", &fetch), "outside");
+    let flags = "--add-host up:host-gateway busybox:1";
+    assert_eq!(in_container(&host, flags, "wget -qO- up:9000"), "outside");
 
     thread::spawn(move || {
         let mut query = [0; 512];
@@ -183,6 +183,10 @@ fn rootless_containers_reach_the_network_but_not_the_hosts_loopback_interface() 
         &host,
         "busybox:1",
         "nc -w 1 192.0.0.5 9001 || nc -w 1 192.0.0.6 9001 || true",
+    );
+    refused(
+        &try_shoal(&host, "pull localhost:9001/app"),
+        "cannot reach the host's localhost",
     );
     private.accept().unwrap_err();
 }

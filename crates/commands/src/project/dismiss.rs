@@ -4,10 +4,12 @@ use shoal_api_types::{
     client::DataKind,
     wire::{Checks, ChecksRequest},
 };
-use shoal_project::plan::evidence;
-use shoal_project::run::{
-    queue::{LeaseObserver, POLL},
-    wait::Wait,
+use shoal_project::{
+    plan::evidence,
+    run::{
+        queue::{LeaseObserver, POLL},
+        wait::Wait,
+    },
 };
 use shoal_types::behavior::LossKind;
 

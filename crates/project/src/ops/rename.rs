@@ -147,7 +147,10 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
     })
     .await?;
 
-    Box::pin(verify(cx, &request, consent)).await
+    tokio::select! {
+        result = Box::pin(verify(cx, &request, consent)) => result,
+        error = cx.caller.cancellation() => Err(error),
+    }
 }
 
 /// Compares the running copy with the stored facts. An undo would discard the writes since its

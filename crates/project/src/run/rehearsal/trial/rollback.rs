@@ -1,6 +1,5 @@
 //! Rolls the fork back, and examines the old version in the same way as the new one.
 
-use crate::plan::hazards::view::View;
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::ErrorCode;
 use shoal_compose::rehearse::Settings;
@@ -8,6 +7,7 @@ use shoal_compose::rehearse::Settings;
 use super::state::Trial;
 use crate::{
     model::{existing::Snapshot, internals::REHEARSE_LABEL},
+    plan::hazards::view::View,
     run::rehearsal::{
         examine::Routes,
         readiness::{Baseline, Readiness},

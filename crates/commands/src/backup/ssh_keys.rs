@@ -29,7 +29,11 @@ pub(crate) fn private_key(text: &str) -> Result<String, &'static str> {
 /// Returns `TYPE BASE64` from a line of a `.pub` file, of `known_hosts` or of `ssh-keyscan`.
 /// Any other line is returned as it is, and fails the validation of the target.
 pub(crate) fn host_key(line: &str) -> String {
-    let words: Vec<&str> = line.split_whitespace().collect();
+    let words: Vec<&str> = line
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(str::split_whitespace)
+        .collect();
     // A third word before the key would be a marker such as `@revoked`.
     let key = words
         .windows(2)

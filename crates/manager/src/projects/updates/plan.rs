@@ -119,7 +119,12 @@ impl Poll<'_> {
         let mut known = old.into_iter().chain(peers);
         if let Some(same) = known.find(|known| known.image == image || known.manifests == manifests)
         {
-            return same.clone();
+            // The registry may have deleted the earlier index.
+            let is_pending = matches!(same.stage, Stage::Waiting | Stage::Due | Stage::Announced);
+            return Candidate {
+                image: if is_pending { image } else { &same.image }.to_owned(),
+                ..same.clone()
+            };
         }
 
         let last_use = self

@@ -82,7 +82,7 @@ impl Confinement<'_> {
             Kind::Config => Some(Allow::Config(name.to_owned())),
             _ => None,
         };
-        if exception.is_some_and(|needed| self.allows(&needed)) {
+        if exception.as_ref().is_some_and(|needed| self.allows(needed)) {
             return Ok(());
         }
         let action = format_args!("create {kind} {name}");
@@ -91,7 +91,10 @@ impl Confinement<'_> {
         }
         if !has_prefix(name, self.stack) {
             let fix = format_args!("its name must start with {}_", self.stack);
-            return Err(self.refusal("Name", action, fix));
+            return Err(Refusal {
+                missing: exception.into_iter().collect(),
+                ..self.refusal("Name", action, fix)
+            });
         }
         if self.has_longer_prefix(state, name) {
             return Err(self.refusal("Name", action, "its name has the prefix of another stack"));

@@ -20,6 +20,6 @@ pub use self::{
     spawn::{
         Inherited, OWN_PROGRAM, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn,
     },
-    tool::{TOOL_USER, tool},
+    tool::{TOOL_GROUP, TOOL_USER, tool},
     user_namespace::{is_in_user_namespace, is_rootless, mapped_groups, mapped_owner},
 };

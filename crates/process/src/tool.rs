@@ -17,7 +17,7 @@ use crate::confine::{drop_privileges, set_limits};
 pub const TOOL_USER: u32 = 65534;
 
 /// Other processes of `nobody` cannot inspect a process with another group (ptrace(2)).
-const TOOL_GROUP: u32 = 65528;
+pub const TOOL_GROUP: u32 = 65528;
 
 /// Runs its arguments, and kills its process group when standard input ends. Unlike a parent's
 /// death signal, that also reaches the program's children.

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_process::TOOL_USER;
+use shoal_process::{TOOL_GROUP, TOOL_USER};
 
 /// A directory of the tools' user. Dropping it removes it in the background.
 #[derive(Debug)]
@@ -76,7 +76,12 @@ impl Drop for Scratch {
 pub(super) fn create_directory(path: &Path, owner: u32) -> io::Result<()> {
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o755))?;
-    chown(path, Some(owner), None)
+    // A deployment gives root the files that have the user and group of the project's directory.
+    chown(
+        path,
+        Some(owner),
+        (owner == TOOL_USER).then_some(TOOL_GROUP),
+    )
 }
 
 /// Returns a path in an open directory that is short enough for a socket.

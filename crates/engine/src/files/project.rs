@@ -38,6 +38,9 @@ const MAX_SINGLE_FLUSHES: usize = 64;
 const MAX_ENTRIES: usize = 200_000;
 const MAX_PATH_BYTES: usize = 64 << 20;
 
+/// The user and group of the Git checkouts of release 0.5.0.
+const CHECKOUT_OWNER: (u32, u32) = (65534, 65528);
+
 /// One container's mount of a project's path.
 #[derive(Debug, Clone)]
 pub struct ProjectMount {
@@ -95,6 +98,18 @@ impl ProjectMount {
             prepared.map_err(failed("prepare", &volume.mountpoint))?;
         }
         Ok(volume)
+    }
+
+    /// Repairs the owners in the volume of a container that is already running. Blocks.
+    pub fn repair(&self, volumes: &Arc<Volumes>) -> io::Result<()> {
+        volumes.exclusively(&self.volume.name, || {
+            let directory = volumes.mountpoint(&self.volume.name);
+            let root = Root::new(open(&directory)?);
+            if repair_owners(&root, &root.resolve(self.volume.subpath.as_bytes())?)? {
+                self.adapt(&directory)?;
+            }
+            Ok(())
+        })
     }
 
     /// Keeps what an ended container wrote to a single file after an update replaced it. Blocks.
@@ -224,6 +239,7 @@ impl ProjectMount {
         // With Compose, the user would run chown on the host.
         let path = root.resolve(self.volume.subpath.as_bytes())?;
         let top = root.find(&path)?;
+        repair_owners(&root, &path)?;
         let top_stat = fs::fstat(&top)?;
         // A replica's copy has no other user, and the service's user may have changed.
         let owner = if self.part().is_some() {
@@ -265,6 +281,37 @@ impl ProjectMount {
             AtFlags::EMPTY_PATH,
         )?)
     }
+}
+
+/// Gives root the files that release 0.5.0 has deployed with the owner of its Git checkout.
+/// Returns whether there were any.
+fn repair_owners(root: &Root, path: &[u8]) -> io::Result<bool> {
+    let top = root.find(path)?;
+    let top_stat = fs::fstat(&top)?;
+    let is_wrong = |stat: &Stat| (stat.st_uid, stat.st_gid) == CHECKOUT_OWNER;
+    if !is_wrong(&top_stat) {
+        return Ok(false);
+    }
+
+    let repair = |found: &OwnedFd| {
+        fs::chownat(
+            found,
+            "",
+            Some(Uid::ROOT),
+            Some(Gid::ROOT),
+            AtFlags::EMPTY_PATH,
+        )
+    };
+    walk(root, path, |found, stat| {
+        if is_wrong(stat) && stat.st_ino != top_stat.st_ino {
+            repair(found)?;
+        }
+        Ok(())
+    })?;
+
+    // The top comes last, so that an interrupted repair is repeated.
+    repair(&top)?;
+    Ok(true)
 }
 
 fn flush(directory: &Path) -> io::Result<()> {

@@ -313,6 +313,9 @@ impl Workload for Worker {
         let task = self.task();
         self.watch_owner(&task, observed.phase.as_ref()).await?;
         let attached = self.attach(&task).await;
+        if self.first_start.is_none() && observed.running().is_some() {
+            self.repair_project_files(&task).await;
+        }
         if observed.running().is_some()
             && let Err(error) = self.publish(&task)
         {

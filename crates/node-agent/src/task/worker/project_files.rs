@@ -139,6 +139,41 @@ impl Worker {
         }
     }
 
+    /// Repairs the owners of the files of a task that an earlier release has started from a checkout.
+    pub(super) async fn repair_project_files(&self, task: &Task) {
+        if task.spec.file_images().next().is_none() {
+            return;
+        }
+
+        let repaired = Box::pin(async {
+            let image = self.context.engine.images().get(&task.spec.container.image);
+            let image = image.map_err(StepError::transient)?;
+            for mount in self.confined_blueprint(task, &image).await?.mounts {
+                let volume = match mount.source {
+                    MountSource::Volume(volume) if volume.labels.contains_key(PATH_LABEL) => volume,
+                    _ => continue,
+                };
+                let request = ProjectMount {
+                    volume,
+                    read_only: mount.read_only,
+                    container: self.container.id(),
+                    user: self.context.user(task, &image)?,
+                    archive: None,
+                    inner: Vec::new(),
+                };
+                let volumes = self.context.engine.volumes().clone();
+                let repaired = spawn_blocking(move || request.repair(&volumes)).await;
+                repaired
+                    .map_err(StepError::transient)?
+                    .map_err(StepError::transient)?;
+            }
+            Ok(())
+        });
+        if let Err(StepError::Permanent(error) | StepError::Transient(error)) = repaired.await {
+            warn!(error, "failed to repair the owners of the project's files");
+        }
+    }
+
     /// Passes on what this ended task wrote to single files that an update had already replaced.
     pub(super) async fn carry_project_writes(&self) {
         let task = self.task();

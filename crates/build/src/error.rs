@@ -13,7 +13,7 @@ pub enum BuildError {
         code: i32,
         lines: Lines,
     },
-    /// A step's registry is temporarily unavailable.
+    /// A step's registry is unavailable, lacks the image or refuses the login. That may be temporary.
     #[error("{problem}")]
     Outage { problem: String, lines: Lines },
     /// A step failed for another reason.

@@ -3,7 +3,9 @@
 use std::{io, sync::Arc};
 
 use serde_json::json;
-use shoal_engine::image::{Image, Platform, ProgressSink, PullError, PullProblem, Reference};
+use shoal_engine::image::{
+    Image, Platform, ProgressSink, PullError, PullProblem, Reference, RegistryError,
+};
 use shoal_types::text::error_chain;
 
 use crate::{
@@ -82,10 +84,15 @@ impl Build {
             | PullError::Failed {
                 source: PullProblem::Registry(cause),
                 ..
-            } if cause.is_outage() => BuildError::Outage {
-                problem: error_chain(&error),
-                lines: active.lines,
-            },
+            } if cause.is_outage()
+                || cause.is_not_found()
+                || matches!(cause, RegistryError::Unauthorized { .. }) =>
+            {
+                BuildError::Outage {
+                    problem: error_chain(&error),
+                    lines: active.lines,
+                }
+            }
             _ => active.error(error_chain(&error)),
         })?;
         let held = self.store.hold(&image.id);

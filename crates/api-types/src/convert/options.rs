@@ -199,7 +199,7 @@ pub fn volume_policy(labels: &Labels) -> Result<Option<VolumePolicy>> {
 }
 
 /// Warns about `shoal.*` labels that are not options. They are not errors, because earlier releases accepted any label.
-pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
+pub fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
     let is_unknown = |label: &&String| {
         label.starts_with(PREFIX)
             && *label != ServiceSpec::RESERVED_LABEL

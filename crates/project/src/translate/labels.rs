@@ -29,6 +29,12 @@ pub fn apply(loaded: &mut Loaded, existing: &Existing, cluster: Cluster) {
 
     for (name, service) in services {
         copy_options(service);
+        for warning in options::warnings(&service.deploy.labels) {
+            loaded
+                .report
+                .notices
+                .push(format!("WARNING: {name}: {warning}"));
+        }
         if cluster.supports_projects {
             let label = service.deploy.labels.entry(options::COMPOSE.to_owned());
             label.or_insert_with(|| "true".to_owned());

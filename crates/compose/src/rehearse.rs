@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shoal_api_types::wire::Map;
 
 use super::{
     fault::Faults,
@@ -10,7 +11,10 @@ use super::{
     node::{Data, Node},
     values::string_or_number,
 };
-use crate::syntax::GoDuration;
+use crate::{
+    syntax::GoDuration,
+    values::{pairs, string_or_list},
+};
 
 const MAX_DURATION: Duration = Duration::from_hours(24);
 
@@ -36,6 +40,15 @@ pub struct Settings {
     pub timeout: Option<Duration>,
     /// How long the new version must keep running.
     pub monitor: Option<Duration>,
+    /// The other projects that are copied too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub include: Vec<String>,
+    /// The services that are not copied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
+    /// The variables that the project's services get on the copy.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub environment: Map,
 }
 
 impl Settings {
@@ -44,11 +57,14 @@ impl Settings {
             "check" => self.check = command(value)?,
             "service" => self.service = String::read(value)?,
             "empty" => self.empty = Vec::read(value)?,
+            "include" => self.include = string_or_list(value)?,
+            "exclude" => self.exclude = string_or_list(value)?,
+            "environment" => self.environment = pairs(value)?,
             "timeout" => self.timeout = Some(duration(value)?),
             "monitor" => self.monitor = Some(duration(value)?),
             _ => {
                 return Err(
-                    value.fault("is not an option: use check, service, empty, timeout or monitor")
+                    value.fault("is not an option: use check, service, empty, include, exclude, environment, timeout or monitor")
                 );
             }
         }

@@ -58,13 +58,13 @@ fn is_inherited(state: &State, used: &ImageUse) -> bool {
 /// Returns the service that a service of a fork was copied from.
 fn original(state: &State, copy: &ServiceSpec) -> Option<ServiceId> {
     let fork = state.fork_in(&copy.labels)?;
-    // A fork may have taken the name of a removed source.
-    if state.fork_of(&fork.source).is_some() {
-        return None;
-    }
 
     let rules = fork.rules(stack_of(&copy.labels)?);
-    let mut services = state.services_in_stack(&fork.source);
+    let source = rules.original(&copy.name).0;
+    // A fork may have taken the name of a removed source.
+    let mut services = state
+        .services_in_stack(source)
+        .filter(|_| state.fork_of(source).is_none());
     services
         .find(|own| rules.rename(&own.spec.name) == copy.name)
         .map(|own| own.id)

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fmt,
-    path::{Component, PathBuf},
+    path::{Component, Path, PathBuf},
     str::FromStr,
 };
 
@@ -62,7 +62,7 @@ pub enum Allow {
     Device(String),
     /// Name this service of another stack in `forward-auth=`.
     ForwardAuth(String),
-    /// Start previews as forks of this stack, which reveals its data and secrets.
+    /// Copy this stack into previews and rehearsals, which reveals its data and secrets.
     Fork(String),
 }
 
@@ -101,6 +101,49 @@ impl Allow {
                 name.starts_with(all.trim_end_matches("all"))
             }
             _ => self == needed,
+        }
+    }
+
+    /// Returns whether the exception can give root access to a node.
+    pub fn amounts_to_root(&self) -> bool {
+        match self {
+            Self::Bind { path, read_only } => {
+                let is_home = path == Path::new("/root")
+                    || (path.starts_with("/home") && path.iter().count() <= 3);
+                let mut system = [
+                    "/etc",
+                    "/usr",
+                    "/bin",
+                    "/sbin",
+                    "/lib",
+                    "/var/spool",
+                    "/var/lib/shoal",
+                ]
+                .iter();
+                let is_sensitive = is_home
+                    || !crate::host_path::is_data(path)
+                    || path.iter().any(|name| name == ".ssh")
+                    || system.any(|tree| path.starts_with(tree));
+                is_sensitive && !(*read_only && crate::fork::is_readable(path))
+            }
+            Self::Network(name) => name == "host",
+            Self::VolumeDriver(name) => name == "local",
+            Self::Capability(name) => {
+                !matches!(name.as_str(), "NET_ADMIN" | "SYS_NICE" | "IPC_LOCK")
+            }
+            Self::Device(name) => {
+                name.starts_with('/')
+                    && ![
+                        "/dev/dri",
+                        "/dev/net/tun",
+                        "/dev/snd",
+                        "/dev/ttyUSB",
+                        "/dev/ttyACM",
+                    ]
+                    .iter()
+                    .any(|safe| name.starts_with(safe))
+            }
+            _ => false,
         }
     }
 

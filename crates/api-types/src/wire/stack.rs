@@ -35,6 +35,12 @@ object! {
         empty: Vec<String> = "Empty" omitempty;
         /// Further volumes and host paths to copy if they exist, because a new release mounts them.
         extra: Vec<String> = "Extra" omitempty;
+        /// For a rehearsal: other stacks to copy too. A token needs `fork=STACK` for each.
+        include: Vec<String> = "Include" omitempty;
+        /// For a rehearsal: the full names of the services to leave out.
+        exclude: Vec<String> = "Exclude" omitempty;
+        /// For a rehearsal: variables for the source's services.
+        environment: super::Map = "Environment" omitempty;
         /// The user name for the history.
         user: String = "User" omitempty;
     }

@@ -87,6 +87,13 @@ pub struct ServiceFailure {
     pub details: String,
 }
 
+impl ServiceFailure {
+    /// Returns whether a registry has not delivered the image, which says nothing about the release.
+    pub fn is_failed_pull(&self) -> bool {
+        self.cause.contains("No such image: ") && !self.cause.contains("no matching manifest")
+    }
+}
+
 /// The exit code after the output was closed. Shells show it for a program that SIGPIPE killed.
 const BROKEN_PIPE: u8 = 128 + 13;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, mem::take, path::PathBuf};
 
 use shoal_compose::Loaded;
-use shoal_types::{project_files::SINGLE_FILE, variable::PLACEHOLDER};
+use shoal_types::{project_files::SINGLE_FILE, spec::check_stack_name, variable::PLACEHOLDER};
 
 use super::labels::has_routes;
 use crate::{
@@ -97,9 +97,38 @@ pub(crate) fn store(loaded: &mut Loaded, stack: &Stack<'_>, mounted: &MountedPat
         );
     }
 
+    for name in &mut settings.exclude {
+        *name = name.replace('.', "-");
+        let is_own = services.contains_key(name) || loaded.report.inactive.contains(name);
+        if *name == settings.service {
+            loaded.report.problem(
+                &[KEY, "exclude"],
+                format!("has {name:?}, in which the check runs"),
+            );
+        } else if !is_own && !is_included(&settings.include, name) {
+            loaded.report.problem(&[KEY, "exclude"], format!("has {name:?}: use a service of this project, or the full name of an included one, such as infra_backup"));
+        }
+    }
+    if services.keys().all(|key| settings.exclude.contains(key)) {
+        loaded
+            .report
+            .problem(&[KEY, "exclude"], "leaves no service to rehearse");
+    }
+    for name in settings
+        .include
+        .iter()
+        .filter(|name| *name == stack.0 || check_stack_name(name).is_err())
+    {
+        loaded.report.problem(
+            &[KEY, "include"],
+            format!("has {name:?}: use the name of another project"),
+        );
+    }
+
     for entry in take(&mut settings.empty) {
         match empty_source(&entry, loaded, stack, mounted) {
             Ok(Some(source)) => settings.empty.push(source),
+            Err(_) if is_included(&settings.include, &entry) => settings.empty.push(entry),
             Ok(None) => loaded.report.warning_at(
                 &[KEY, "empty"],
                 &format!("has {entry:?}, which no service mounts as data"),
@@ -128,4 +157,11 @@ pub(crate) fn store(loaded: &mut Loaded, stack: &Stack<'_>, mounted: &MountedPat
             .labels
             .insert(REHEARSE_LABEL.to_owned(), label.clone());
     }
+}
+
+/// Returns whether `name` has the prefix of one of the `included` projects.
+pub(crate) fn is_included(included: &[String], name: &str) -> bool {
+    included
+        .iter()
+        .any(|stack| name.starts_with(&Stack(stack).scope("")))
 }

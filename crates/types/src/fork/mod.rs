@@ -22,6 +22,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::mounts::is_readable;
 pub use self::{
     mounts::{COPY_SUBPATH, host_paths, path_of, resolved},
     names::service_id,
@@ -54,6 +55,19 @@ pub struct Fork {
     pub paths: BTreeSet<PathBuf>,
     /// The source's volumes and host paths that start empty.
     pub empty: BTreeSet<String>,
+    pub setup: Setup,
+}
+
+/// How the services of a rehearsal differ from those of its source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setup {
+    /// The other stacks whose services and data are copied too.
+    pub include: Vec<String>,
+    /// The full names of the services that are not copied.
+    pub exclude: Vec<String>,
+    /// The variables that the source's services get.
+    pub environment: BTreeMap<String, String>,
 }
 
 /// The fork's objects, by the IDs of the source's. Other references stay as they are.

@@ -148,7 +148,7 @@ impl Fork {
     }
 
     fn host_mount(&self, path: PathBuf, mount: &mut Mount) -> Result<(), Refusal> {
-        if is_literal(&path) && READABLE.iter().any(|known| path.starts_with(known)) {
+        if is_readable(&path) {
             mount.read_only = true;
             mount.kind = MountKind::Bind(Bind {
                 source: path,
@@ -238,4 +238,9 @@ pub fn resolved(spec: &ServiceSpec, text: &str) -> String {
         })
     };
     template::fill(text, drop, value).unwrap_or_else(|()| text.to_owned())
+}
+
+/// Returns whether reading this host path reveals no secret and reaches no socket.
+pub(crate) fn is_readable(path: &Path) -> bool {
+    is_literal(path) && READABLE.iter().any(|known| path.starts_with(known))
 }

@@ -30,6 +30,21 @@ impl Fork {
         }
     }
 
+    /// Returns the stack that the fork's service `name` was copied from, and its name there.
+    pub fn original(&self, name: &str) -> (&str, String) {
+        let short = unscoped(&self.name, name).unwrap_or(name);
+        let foreign = short.strip_prefix('_').unwrap_or_default();
+        let included = self
+            .setup
+            .include
+            .iter()
+            .filter(|stack| unscoped(stack, foreign).is_some());
+        match included.max() {
+            Some(stack) => (stack, foreign.to_owned()),
+            None => (&self.source, format!("{}_{short}", self.source)),
+        }
+    }
+
     /// Returns the name of the volume that has the copy of a host path.
     pub fn path_volume(&self, root: &Path) -> String {
         // A client on Windows must derive the same name.

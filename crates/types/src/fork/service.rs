@@ -73,6 +73,14 @@ impl Fork {
             .map_err(|refusal| refusal.of("service", name))?
             .into();
         *name = self.rename(name);
+        if self.original(name).0 == self.source {
+            for (key, value) in &self.setup.environment {
+                task.container
+                    .env
+                    .retain(|entry| entry.split('=').next() != Some(key));
+                task.container.env.push(format!("{key}={value}"));
+            }
+        }
         *mode = single(*mode, schedule.is_some());
         ports.clear();
 
@@ -119,7 +127,7 @@ impl Fork {
             .map(|(alias, name)| format!("{name}:{alias}"))
             .collect();
         let values = [
-            (LABEL, Some(self.source.clone())),
+            (LABEL, Some(self.original(&spec.name).0.to_owned())),
             (
                 INHERITED_LABEL,
                 spec.labels

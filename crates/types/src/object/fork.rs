@@ -26,6 +26,7 @@ pub struct Fork {
     pub paths: BTreeSet<PathBuf>,
     /// The volumes and host paths that the request has excluded from the copy.
     pub empty: BTreeSet<String>,
+    pub setup: crate::fork::Setup,
     /// How the fork differs from its source.
     pub notes: Vec<String>,
     /// The copies whose originals the creating token may not use, each with the exception that it
@@ -67,6 +68,7 @@ impl Fork {
             is_rehearsal: self.purpose == ForkPurpose::Rehearsal,
             paths: self.paths.clone(),
             empty: self.empty.clone(),
+            setup: self.setup.clone(),
         }
     }
 }

@@ -2,8 +2,15 @@
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{ControlError, State, access::forks::check_creation, projects::forks::Request};
-use shoal_types::object::{Deployer, Fork, ForkPhase, ForkPurpose, Grant, Kind, Service, kind};
+use shoal_manager::{
+    ControlError, State,
+    access::forks::{check_creation, check_source},
+    projects::forks::Request,
+};
+use shoal_types::{
+    fork::Setup,
+    object::{Deployer, Fork, ForkPhase, ForkPurpose, Grant, Kind, Service, kind},
+};
 
 use super::{
     deployments::{check_stack, check_text, recorded_spec},
@@ -57,7 +64,18 @@ fn request(
     check_text("name", name)?;
     check_text("Source", &body.source)?;
     check_text("User", &body.user)?;
-    for (field, names) in [("Empty", &body.empty), ("Extra", &body.extra)] {
+    let variables = body
+        .environment
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    for (field, names) in [
+        ("Empty", &body.empty),
+        ("Extra", &body.extra),
+        ("Include", &body.include),
+        ("Exclude", &body.exclude),
+        ("Environment", &variables),
+    ] {
         if names.len() > MAX_NAMES {
             let message = format!("invalid {field}: use at most {MAX_NAMES} entries");
             return Err(ApiError::bad_request(message).with_field(field));
@@ -77,6 +95,9 @@ fn request(
         body.extra
             .iter()
             .try_for_each(|own| confinement.extra_copy(state, own))?;
+        body.include
+            .iter()
+            .try_for_each(|other| check_source(caller.grant(), other))?;
     }
 
     Ok(Request {
@@ -90,6 +111,11 @@ fn request(
         },
         empty: body.empty,
         extra: body.extra,
+        setup: Setup {
+            include: body.include,
+            exclude: body.exclude,
+            environment: body.environment,
+        },
         allow: caller.confinement().map(|token| token.allow.to_vec()),
         to_json,
     })

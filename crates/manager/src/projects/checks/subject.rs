@@ -70,17 +70,15 @@ pub(super) fn all<'a>(state: &'a State, stack: &str, request: &Request) -> Vec<S
             .and_then(|rest| rest.strip_prefix('_'))
             .unwrap_or(name)
     };
-    let original = |service: &'a Service| {
-        if source == stack {
-            service.spec.name.clone()
-        } else {
-            format!("{source}_{}", short(service))
-        }
+    let rules = state.fork_of(stack).map(|fork| fork.rules(stack));
+    let original = |service: &'a Service| match &rules {
+        Some(rules) => rules.original(&service.spec.name),
+        None => (stack, service.spec.name.clone()),
     };
 
     let mut subjects = Vec::new();
     for service in state.services_in_stack(stack) {
-        let (spec, name) = (&service.spec, original(service));
+        let (spec, (source, name)) = (&service.spec, original(service));
         let is_resting = service.replicas() == Some(0) || held::is_held(spec);
         let is_known = spec.extensions.compose
             || facts::of(state, stack).is_some_and(|all| all.services.contains_key(&name));
@@ -105,7 +103,7 @@ pub(super) fn all<'a>(state: &'a State, stack: &str, request: &Request) -> Vec<S
         let servers = state.services_in_stack(stack).filter(|other| {
             // A database is often named after its application.
             other.id != service.id
-                && (declared.contains(&original(other))
+                && (declared.contains(&original(other).1)
                     || (!is_database && mentioned.contains(short(other))))
         });
         let servers = servers.map(|other| other.spec.name.as_str()).collect();

@@ -38,6 +38,26 @@ pub(super) fn install(
     );
     let order = recorded_services(&saved, rules);
     saved.deployment = None;
+    // The secrets and configs of an included stack are shared, as external ones are.
+    for stack in &fork.setup.include {
+        let mut other = project::save(basis, stack, std::iter::empty());
+        other
+            .networks
+            .retain(|network| saved.networks.iter().all(|own| own.id != network.id));
+        saved.networks.extend(other.networks);
+        saved.services.extend(other.services);
+        saved.tasks.extend(other.tasks);
+    }
+    saved
+        .services
+        .retain(|own| !fork.setup.exclude.contains(&own.spec.name));
+    let attached: Vec<_> = saved
+        .services
+        .iter()
+        .flat_map(|own| &own.spec.task.networks)
+        .map(|own| own.network)
+        .collect();
+    saved.networks.retain(|own| attached.contains(&own.id));
 
     saved.secrets = copy_files(draft, basis, &saved.secrets, rules, &mut ids, rng)?;
     saved.configs = copy_files(draft, basis, &saved.configs, rules, &mut ids, rng)?;
@@ -215,7 +235,7 @@ fn aliases(basis: &State, rules: &Rules) -> String {
 /// Describes what the fork lacks, in comparison with its source.
 pub(super) fn notes(state: &State, fork: &Fork) -> Vec<String> {
     let mut notes = Vec::new();
-    for service in sources::services(state, &fork.source) {
+    for service in sources::members(state, &fork.source, &fork.setup) {
         let mut dropped = fork::changes(&service.spec);
         if service
             .replicas()

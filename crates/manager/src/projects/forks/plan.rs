@@ -6,8 +6,9 @@ use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Timestamp,
+    format::FeatureLevel,
     object::{
-        Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, kind,
+        Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, Service, kind,
         project::{Action, Activity},
     },
     spec::{check_stack_name, stack_of},
@@ -46,12 +47,14 @@ pub(crate) fn plan(
     rng: &mut impl Rng,
 ) -> Result<Plan, ControlError> {
     check_source(state, &request.source, now)?;
+    check_setup(state, &request, now)?;
     let fork = Fork {
         source: request.source.clone(),
         purpose: request.purpose,
         creator: request.creator.clone(),
         paths: sources::paths(state, &request),
         empty: sources::empty(state, &request)?,
+        setup: request.setup.clone(),
         ..Fork::default()
     };
     let (id, parts) = (Id::from_random(rng.random()), Vec::new());
@@ -140,14 +143,16 @@ impl Plan {
             Origin::HostPath(_) => None,
         });
 
-        let foreign = volumes
-            .clone()
-            .filter(|(_, stack)| *stack != Some(source.as_str()));
-        for (volume, _) in foreign {
-            if let Some(service) = marked_user(state, source, volume) {
-                return Err(ControlError::precondition(format!(
-                    "access denied: a deploy token gave {service} the volume {volume}, which does not belong to {source}: remove that mount"
-                )));
+        for owner in self.fork.setup.include.iter().chain([source]) {
+            for (volume, _) in volumes
+                .clone()
+                .filter(|(_, stack)| *stack != Some(owner.as_str()))
+            {
+                if let Some(service) = marked_user(state, owner, volume) {
+                    return Err(ControlError::precondition(format!(
+                        "access denied: a deploy token gave {service} the volume {volume}, which does not belong to {owner}: remove that mount"
+                    )));
+                }
             }
         }
 
@@ -156,7 +161,27 @@ impl Plan {
                 stack: source,
                 allow,
             };
+            // The exception `fork=` covers the data of an included stack.
+            let setup = &self.fork.setup;
+            let is_included = |stack: &str| setup.include.iter().any(|other| other == stack);
+            let volumes = volumes.filter(|(_, stack)| !stack.is_some_and(is_included));
             self.fork.withheld = token.withheld(state, &self.fork.rules(name), volumes);
+
+            // A variable such as `LD_PRELOAD` runs the token's code in a service.
+            let is_foreign = |service: &&Service| token.task(state, &service.spec.task).is_err();
+            let mut own = sources::services(state, source)
+                .filter(|own| !setup.exclude.contains(&own.spec.name));
+            if !setup.environment.is_empty()
+                && let Some(service) = own.find(is_foreign)
+            {
+                return Err(ControlError::invalid(
+                    "Environment",
+                    format!(
+                        "access denied: this token could not deploy {}, so it cannot set its variables: add the service to x-rehearse.exclude",
+                        service.spec.name
+                    ),
+                ));
+            }
         }
         Ok(())
     }
@@ -203,8 +228,8 @@ impl Plan {
         };
 
         // The data may already have been migrated for other specs.
-        let earlier = sources::services(basis, source).map(|own| &own.spec.task);
-        if !earlier.eq(sources::services(state, source).map(|own| &own.spec.task))
+        let earlier = sources::members(basis, source, &self.fork.setup).map(|own| &own.spec.task);
+        if !earlier.eq(sources::members(state, source, &self.fork.setup).map(|own| &own.spec.task))
             || check_source(state, source, now).is_err()
         {
             return Err(changed());
@@ -251,6 +276,31 @@ fn check_source(state: &State, source: &str, now: Timestamp) -> Result<(), Contr
         "Source",
         format!("project {source} {problem}"),
     ))
+}
+
+fn check_setup(state: &State, request: &Request, now: Timestamp) -> Result<(), ControlError> {
+    let setup = &request.setup;
+    if *setup == Default::default() {
+        return Ok(());
+    }
+    state.admit(FeatureLevel::LIFECYCLE)?;
+    if request.purpose != ForkPurpose::Rehearsal {
+        return Err(ControlError::invalid(
+            "Purpose",
+            "only a rehearsal can have Include, Exclude or Environment",
+        ));
+    }
+
+    for (index, stack) in setup.include.iter().enumerate() {
+        if *stack == request.source || setup.include[..index].contains(stack) {
+            return Err(ControlError::invalid(
+                "Include",
+                format!("{stack} would be copied twice: remove it from x-rehearse.include"),
+            ));
+        }
+        check_source(state, stack, now)?;
+    }
+    Ok(())
 }
 
 /// Fails if anything has the name, because the fork would use it or delete it.
@@ -352,10 +402,13 @@ fn make_room(state: &State, request: &Request) -> Result<Vec<Change>, ControlErr
 pub(super) fn check_memory(
     state: &State,
     usage: &ClusterUsage,
-    source: &str,
+    fork: &Fork,
 ) -> Result<(), ControlError> {
+    let source = &fork.source;
     let mut needs = BTreeMap::<NodeId, u64>::new();
-    for task in sources::services(state, source).filter_map(|own| sources::model_task(state, own)) {
+    for task in sources::members(state, source, &fork.setup)
+        .filter_map(|own| sources::model_task(state, own))
+    {
         if let Some(node) = task.node.filter(|_| !task.status.state.is_terminal()) {
             let measured = usage.task(task).map(|own| own.newest.memory as u64);
             *needs.entry(node).or_default() +=

@@ -19,6 +19,7 @@ pub struct Request {
     pub empty: Vec<String>,
     /// The volumes and host paths to copy although no service mounts them.
     pub extra: Vec<String>,
+    pub setup: shoal_types::fork::Setup,
     /// The exceptions of the creator, if that is a deploy token.
     pub allow: Option<Vec<Allow>>,
     /// Returns the specs as the record of a deployment has them, in the API's format.

@@ -60,13 +60,13 @@ impl Control {
     ) -> Result<Fork, ControlError> {
         let state = self.state().await?;
         state.admit(FeatureLevel::CHANGES)?;
-        for (node, volumes) in sources::unreported(&state, &request.source) {
+        for (node, volumes) in sources::unreported(&state, &request) {
             copies::wait_for_report(&self.store, &self.hub, node, volumes).await?;
         }
 
         let state = self.store.state();
         let mut plan = plan::plan(&state, request, clock::now(), &mut rand::rng())?;
-        plan::check_memory(&state, &self.usage(), &plan.fork.source)?;
+        plan::check_memory(&state, &self.usage(), &plan.fork)?;
         let sizes = copies::check_room(&self.hub, &state, &plan.parts).await?;
         plan.add_sizes(&sizes);
         plan.check_space(&state, &state)?;

@@ -9,7 +9,7 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Slot, Timestamp,
-    fork::{self, Fork as Rules},
+    fork::{self, Fork as Rules, Setup},
     host_path,
     object::{Fork, ForkPurpose, NodeDescription, Service, Task, TaskSlot, kind},
     spec::{Mount, MountKind},
@@ -33,6 +33,21 @@ use crate::{
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
     let all = state.services_in_stack(stack).map(|own| &**own);
     all.filter(|own| !own.spec.is_one_off())
+}
+
+/// Returns the services that a fork of `source` gets copies of.
+pub(super) fn members<'a>(
+    state: &'a State,
+    source: &'a str,
+    setup: &'a Setup,
+) -> impl Iterator<Item = &'a Service> {
+    let included = setup
+        .include
+        .iter()
+        .flat_map(|stack| services(state, stack));
+    services(state, source)
+        .chain(included)
+        .filter(|own| !setup.exclude.contains(&own.spec.name))
 }
 
 /// Returns the task whose data the only replica of a fork gets: the first slot's newest one.
@@ -67,9 +82,11 @@ pub(crate) fn waits_for_node(state: &State, stack: &str) -> bool {
 
 /// Returns the anonymous volumes that tasks may have, but that no node has reported. Only the nodes
 /// know whether an image declares any.
-pub(super) fn unreported(state: &State, source: &str) -> BTreeMap<NodeId, Vec<String>> {
+pub(super) fn unreported(state: &State, request: &Request) -> BTreeMap<NodeId, Vec<String>> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
-    for task in services(state, source).filter_map(|own| model_task(state, own)) {
+    for task in
+        members(state, &request.source, &request.setup).filter_map(|own| model_task(state, own))
+    {
         if let Some((node, name)) = task.node.zip(task.anonymous_volume())
             && state.volume_copies(&name).next().is_none()
             && lost_node(state, node).is_none()
@@ -82,7 +99,8 @@ pub(super) fn unreported(state: &State, source: &str) -> BTreeMap<NodeId, Vec<St
 
 /// Returns the host paths that become volumes. None lies within another.
 pub(super) fn paths(state: &State, request: &Request) -> BTreeSet<PathBuf> {
-    let mut all = fork::host_paths(services(state, &request.source).map(|own| &own.spec));
+    let mut all =
+        fork::host_paths(members(state, &request.source, &request.setup).map(|own| &own.spec));
     let extra = request.extra.iter().map(PathBuf::from);
     all.extend(extra.filter(|path| path.is_absolute() && host_path::is_data(path)));
 
@@ -97,7 +115,7 @@ pub(super) fn empty(state: &State, request: &Request) -> Result<BTreeSet<String>
         .iter()
         .map(|own| (own.clone(), own.clone()))
         .collect();
-    for service in services(state, &request.source) {
+    for service in members(state, &request.source, &request.setup) {
         for mount in &service.spec.task.container.mounts {
             let path =
                 fork::path_of(&service.spec, &mount.kind).map(|own| own.display().to_string());
@@ -173,7 +191,7 @@ pub(super) fn find(
     for root in &rules.paths {
         search.add_path(root)?;
     }
-    for service in services(forecast, &rules.source) {
+    for service in members(forecast, &rules.source, &rules.setup) {
         if let Some(copy) = forecast.service_named(&rules.rename(&service.spec.name)) {
             search.add_service(service, copy)?;
         }
@@ -316,7 +334,7 @@ impl Search<'_> {
             return Ok(());
         }
 
-        let users = services(state, &rules.source).filter_map(|service| {
+        let users = members(state, &rules.source, &rules.setup).filter_map(|service| {
             let mounts = service.spec.task.container.mounts.iter().filter(|mount| {
                 fork::path_of(&service.spec, &mount.kind).is_some_and(|own| own.starts_with(root))
             });

@@ -46,6 +46,7 @@ fn request(name: &str, purpose: ForkPurpose) -> Request {
         creator: Deployer::default(),
         empty: Vec::new(),
         extra: Vec::new(),
+        setup: Default::default(),
         to_json: |_, _| String::new(),
     }
 }
@@ -236,7 +237,17 @@ fn a_fork_needs_memory_for_its_tasks() {
     let mut world = World::new();
     world.run(1, 2, |task| task.spec.reservations.memory_bytes = 1 << 50);
 
-    assert!(plan::check_memory(&world.state, &ClusterUsage::default(), "shop").is_err());
+    assert!(
+        plan::check_memory(
+            &world.state,
+            &ClusterUsage::default(),
+            &shoal_types::object::Fork {
+                source: "shop".into(),
+                ..Default::default()
+            }
+        )
+        .is_err()
+    );
 }
 
 #[test]

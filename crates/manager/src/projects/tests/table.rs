@@ -121,6 +121,7 @@ fn attempt(mut world: World, action: Action) -> Result<(), ControlError> {
                 creator: Deployer::default(),
                 empty: Vec::new(),
                 extra: Vec::new(),
+                setup: Default::default(),
                 allow: None,
                 to_json: |_, _| String::new(),
             };

@@ -20,6 +20,7 @@ use shoal_api_types::{
 };
 use shoal_compose::rehearse::Settings;
 use shoal_types::{
+    fork::Setup,
     object::{Fork, ForkPurpose},
     unattended::Outcome,
 };
@@ -38,6 +39,7 @@ use crate::{
         step::{Plan, Step},
     },
     plan::{differences::changed, rehearsal::Decision},
+    translate::rehearse::is_included,
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,7 +155,34 @@ async fn attempt(
     name: &str,
     mask: &Mask,
 ) -> Result<Findings, Setback> {
+    let foreign = settings
+        .exclude
+        .iter()
+        .filter(|name| is_included(&settings.include, name))
+        .cloned();
+    let setup = Setup {
+        include: settings.include.clone(),
+        exclude: settings
+            .exclude
+            .iter()
+            .map(|key| production.stack.scope(key))
+            .chain(foreign)
+            .collect(),
+        environment: settings.environment.clone(),
+    };
+    // An older leader would ignore these fields.
+    if setup != Setup::default() && production.history.activity.is_none() {
+        return Err(Setback::inconclusive(
+            Phase::Copy,
+            "include, exclude and environment need release 0.6.0 on every node: upgrade them"
+                .to_owned(),
+        ));
+    }
+
     let request = ForkRequest {
+        include: setup.include.clone(),
+        exclude: setup.exclude.clone(),
+        environment: setup.environment.clone(),
         source: production.stack.0.to_owned(),
         purpose: ForkPurpose::Rehearsal.as_str().to_owned(),
         empty: settings.empty.clone(),
@@ -174,7 +203,18 @@ async fn attempt(
     })?;
     say(production, &fork::summary(&status));
 
-    let fork = status.rules();
+    for (title, names) in [
+        ("Also copied", &settings.include),
+        ("Not rehearsed", &settings.exclude),
+    ] {
+        if !names.is_empty() {
+            say(production, &format!("{title}: {}", names.join(", ")));
+        }
+    }
+    let fork = shoal_types::fork::Fork {
+        setup,
+        ..status.rules()
+    };
     let reference = production
         .checker(production.submitter.cx, production.stack.0)
         .begin(true)

@@ -52,6 +52,11 @@ impl Mapping<'_> {
         let (fork, mut steps) = (self.fork, Vec::new());
         for step in &self.plan.steps {
             match step {
+                _ if fork
+                    .setup
+                    .exclude
+                    .iter()
+                    .any(|name| step.service() == Some(name)) => {}
                 Step::Remove(old) => {
                     steps.extend(self.copy_of(&old.spec).map(Box::new).map(Step::Remove));
                 }

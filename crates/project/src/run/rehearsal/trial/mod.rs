@@ -35,6 +35,7 @@ use crate::{
         wait::Wait,
     },
     text::printable,
+    translate::rehearse::is_included,
 };
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -207,6 +208,7 @@ impl Trial<'_> {
         let mut others = cx.services(&Filters::default(), false).await.ok()?;
         others.retain(|other| {
             own.iter().all(|service| service.id != other.id)
+                && !is_included(&self.settings.include, &other.spec.name)
                 && other
                     .spec
                     .task_template
@@ -220,9 +222,9 @@ impl Trial<'_> {
             .map(|other| other.spec.name.as_str())
             .collect();
         Some(match &names[..] {
-            [] => "\nThe copy cannot reach other projects or the internet.".to_owned(),
+            [] => "\nThe copy cannot reach other projects or the internet. See the options include, exclude and environment of x-rehearse.".to_owned(),
             _ => format!(
-                "\nThe copy lacks these services of other projects: {}.",
+                "\nThe copy lacks these services of other projects: {}. To copy their projects too, list them in x-rehearse.include.",
                 names.join(", ")
             ),
         })
@@ -337,6 +339,7 @@ impl Trial<'_> {
     fn shown(&self, text: &str) -> String {
         self.mask
             .text(text)
+            .replace(&self.stack().scope("_"), "")
             .replace(&self.stack().scope(""), &self.production.stack.scope(""))
     }
 }

@@ -146,7 +146,8 @@ impl Trial<'_> {
                 failure.cause.trim_end()
             )),
         );
-        if let Some(task) = &failure.task {
+        setback.is_transient = failure.is_failed_pull();
+        if let Some(task) = failure.task.as_ref().filter(|_| !setback.is_transient) {
             (setback.output, setback.is_conclusive) =
                 tokio::join!(self.output(task), self.nodes_answer());
             if !setback.is_conclusive {

@@ -84,6 +84,23 @@ impl Caller for CommandLine {
         async { answer.await.unwrap_or(false) }.boxed_local()
     }
 
+    #[cfg(unix)]
+    fn before_change(&self) -> LocalBoxFuture<'_, Result> {
+        use shoal_types::unattended::GATE;
+        use tokio::{io::AsyncReadExt as _, net::UnixStream};
+
+        async {
+            if self.job.iter().any(|job| job.commit.is_some()) {
+                let answer = async { UnixStream::connect(GATE).await?.read_u8().await };
+                answer
+                    .await
+                    .map_err(crate::error::CliError::file("check for a newer commit"))?;
+            }
+            Ok(())
+        }
+        .boxed_local()
+    }
+
     fn cancellation(&self) -> Cancellation {
         first_of(catch_signals())
     }

@@ -1,6 +1,7 @@
 //! Docker's client configuration, `~/.docker/config.json`: default formats and registry credentials.
 
 use std::{
+    collections::BTreeMap,
     fmt::Display,
     path::{Path, PathBuf},
 };
@@ -11,6 +12,7 @@ use serde_json::{Map, Value, json};
 use shoal_fs::Durability;
 use shoal_go_json::{Document, ReadError, Schema};
 use shoal_project::model::reference::Reference;
+use shoal_types::object::Sensitive;
 
 use crate::{
     credentials,
@@ -72,6 +74,22 @@ impl Config {
             file,
             environment,
             path: Some(path),
+        }
+    }
+
+    /// Returns a configuration with only these values of `X-Registry-Auth`, by their registries.
+    pub(crate) fn with_logins(logins: &BTreeMap<String, Sensitive>) -> Self {
+        let auths = logins.iter().filter_map(|(registry, header)| {
+            let text = header.0.replace('+', "-").replace('/', "_");
+            let json = base64::engine::general_purpose::URL_SAFE_NO_PAD
+                .decode(text.trim_end_matches('='))
+                .ok()?;
+            Some((registry.clone(), serde_json::from_slice(&json).ok()?))
+        });
+        let file = json!({"auths": auths.collect::<Map<String, Value>>()}).to_string();
+        Self {
+            environment: parse(file.as_bytes()).unwrap_or_default(),
+            ..Self::default()
         }
     }
 

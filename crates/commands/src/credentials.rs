@@ -40,7 +40,7 @@ pub(crate) fn remove(entries: &mut Map<String, Value>, registry: &str) {
 }
 
 /// Returns the host and port of a registry address. All names of Docker Hub map to one host.
-fn host(address: &str) -> &str {
+pub(crate) fn host(address: &str) -> &str {
     let bare = address.split_once("://").map_or(address, |(_, rest)| rest);
     match bare.split('/').next().unwrap_or_default() {
         "docker.io" | "index.docker.io" | "registry-1.docker.io" => "docker.io",

@@ -2,8 +2,10 @@
 
 use std::io::IsTerminal;
 
+use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use clap::Args;
-use shoal_api_types::wire::RegistryAuth;
+use shoal_api_types::wire::{RegistryAuth, json};
+use shoal_project::error::unsupported;
 
 use crate::{
     credentials,
@@ -12,7 +14,7 @@ use crate::{
     session::Session,
 };
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LoginArgs {
     /// Password or Personal Access Token (PAT)
     #[arg(short, long, value_name = "string")]
@@ -27,7 +29,17 @@ pub(crate) struct LoginArgs {
     server: Option<String>,
 }
 
-pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
+impl LoginArgs {
+    pub(crate) fn of(server: String) -> Self {
+        Self {
+            server: Some(server),
+            ..Self::default()
+        }
+    }
+}
+
+/// Reads the credentials, and lets the daemon test them.
+async fn authenticate(session: &Session, args: LoginArgs) -> Result<RegistryAuth> {
     let registry = credentials::key(args.server.as_deref());
     if args.password.is_some() {
         output::note("WARNING! Using --password via the CLI is insecure. Use --password-stdin.");
@@ -70,12 +82,21 @@ pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
         ..RegistryAuth::default()
     };
     // Some registries return a token that replaces the password.
-    let token = session.api.login(&auth).await?.identity_token;
-    if let Some(file) =
-        session
-            .config
-            .keep_login(registry, &auth.username, &auth.password, &token)?
-    {
+    let identity_token = session.api.login(&auth).await?.identity_token;
+    Ok(RegistryAuth {
+        identity_token,
+        ..auth
+    })
+}
+
+pub(crate) async fn login(session: &Session, args: LoginArgs) -> Result {
+    let auth = authenticate(session, args).await?;
+    if let Some(file) = session.config.keep_login(
+        &auth.server_address,
+        &auth.username,
+        &auth.password,
+        &auth.identity_token,
+    )? {
         output::note(format!(
             "\nWARNING! Your credentials are stored unencrypted in '{}'.",
             file.display()
@@ -91,4 +112,53 @@ pub(crate) fn logout(session: &Session, server: Option<&str>) -> Result {
     } else {
         output::line(format!("Not logged in to {registry}"))
     }
+}
+
+/// `shoal project login`: stores a login in the cluster. Without flags, it is this machine's.
+pub(crate) async fn for_project(session: &Session, stack: &str, args: LoginArgs) -> Result {
+    let registry = credentials::key(args.server.as_deref()).to_owned();
+    let has_flags = args.username.is_some() || args.password.is_some() || args.password_stdin;
+    let own = session.config.login(&registry)?.filter(|_| !has_flags);
+    let auth = match own.and_then(|login| serde_json::from_value(login).ok()) {
+        Some(own) => {
+            let auth = RegistryAuth {
+                server_address: registry.clone(),
+                ..own
+            };
+            session.api.login(&auth).await?;
+            auth
+        }
+        None => authenticate(session, args).await?,
+    };
+
+    let (host, header) = (
+        credentials::host(&registry),
+        BASE64_URL_SAFE.encode(json::to_bytes(&auth)),
+    );
+    session
+        .api
+        .store_login(stack, host, &header)
+        .await
+        .map_err(unsupported("the logins of projects"))?;
+    output::line(format!(
+        "{stack} now pulls and builds with this login for {host}"
+    ))
+}
+
+pub(crate) async fn logout_project(session: &Session, stack: &str, server: Option<&str>) -> Result {
+    let host = credentials::host(credentials::key(server));
+    let stored = session
+        .api
+        .follow_status(stack)
+        .await
+        .map_err(unsupported("the logins of projects"))?
+        .logins;
+    if !stored.iter().any(|other| other == host) {
+        return Err(CliError::message(format!(
+            "{stack} has no login for {host}: shoal project follow lists its logins"
+        )));
+    }
+
+    session.api.remove_login(stack, host).await?;
+    output::line(format!("Removed the login of {stack} for {host}"))
 }

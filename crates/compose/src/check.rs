@@ -137,19 +137,55 @@ fn file_mode(value: &mut Node, warnings: &mut Warnings) {
 /// A misspelled option does not count, and remains an error.
 fn foreign_extension(path: &str, value: &Node) -> Option<String> {
     let options: &[&str] = match path {
-        "x-rehearse" => &["check", "service", "empty", "timeout", "monitor"],
-        "x-updates" => &["schedule", "min-age", "mode"],
+        "x-rehearse" => &[
+            "check",
+            "service",
+            "empty",
+            "include",
+            "exclude",
+            "environment",
+            "timeout",
+            "monitor",
+        ],
+        "x-updates" => &["schedule", "timezone", "min-age", "mode"],
         _ => return None,
     };
     let Data::Map(entries) = &value.data else {
         return None;
     };
 
-    let is_foreign = |entry: &Entry| nearest(&entry.key, options).is_none();
+    let is_foreign = |entry: &Entry| nearest(&entry.key, options).is_none() && entry.key != "test";
+    // An anchor for services may have an `environment` too.
+    let has_service_keys = entries.iter().any(is_foreign);
+    let is_foreign =
+        |entry: &Entry| is_foreign(entry) || (has_service_keys && entry.key == "environment");
     (!entries.is_empty() && entries.iter().all(is_foreign)).then(|| {
         let options = options.join(", ");
         format!("is ignored, because it has none of these options: {options}")
     })
+}
+
+/// Returns the extension of Shoal that an unknown one resembles.
+fn misspelled_extension(path: &str, entry: &Entry) -> Option<&'static str> {
+    const TOP_LEVEL: [&str; 6] = [
+        "x-auto-rollback",
+        "x-error-pages",
+        "x-rehearse",
+        "x-restore-points",
+        "x-shoal-mounts",
+        "x-updates",
+    ];
+
+    let known: &[&str] = match path.strip_suffix(&entry.key)? {
+        "" => &TOP_LEVEL,
+        "services.*." if entry.key != "x-route" => &["x-routes"],
+        _ => return None,
+    };
+    match entry.key.as_str() {
+        "x-rehearsals" => Some("x-rehearse"),
+        "x-auto-update" | "x-auto-updates" => Some("x-updates"),
+        key => crate::spelling::nearest(key, known.iter().copied()),
+    }
 }
 
 /// Returns whether the entry is kept.
@@ -166,6 +202,14 @@ fn visit(
             warnings.add(&entry.key, &message, entry.line);
             return false;
         }
+        if let Some(key) = misspelled_extension(path, entry).filter(|_| is_project) {
+            warnings.add(
+                &entry.key,
+                &format!("has no effect; did you mean {key}?"),
+                entry.line,
+            );
+        }
+
         // Other tools may use this key, with their own format.
         let is_map = |node: &Node| matches!(node.data, Data::Map(_));
         let has_maps = matches!(&entry.value.data, Data::List(items) if items.iter().any(is_map));

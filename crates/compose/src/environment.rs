@@ -162,7 +162,7 @@ impl Environment {
 
     /// Returns the given profiles, or else those of `COMPOSE_PROFILES`.
     pub(super) fn profiles(&self, given: &[String]) -> Vec<String> {
-        let named = self.get("COMPOSE_PROFILES").unwrap_or_default();
+        let named = self.get(super::PROFILES).unwrap_or_default();
         let given = if given.is_empty() {
             std::slice::from_ref(&named)
         } else {

@@ -32,6 +32,7 @@ pub mod rehearse;
 mod report;
 mod resets;
 pub mod restore_points;
+pub mod selection;
 pub mod service_parts;
 pub mod spelling;
 pub mod startup;
@@ -46,15 +47,17 @@ pub mod variables;
 pub mod yaml;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
+
+use shoal_api_types::wire::Variable;
+use shoal_types::selection::{Attributes, DEFAULT_FILES, Selection};
 
 use environment::Environment;
 use field::Field;
 use file::{Document, File};
 use node::Node;
-use shoal_api_types::wire::Variable;
 
 pub use environments::Outline;
 pub use field::Ignored;
@@ -76,6 +79,8 @@ const VERSION: &str = "3.13";
 /// The variable that holds the name of the stack.
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
+const PROFILES: &str = "COMPOSE_PROFILES";
+
 /// The files and options that a project is loaded from.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
@@ -83,6 +88,8 @@ pub struct Sources {
     pub compose_file: Vec<String>,
     pub env_file: Vec<String>,
     pub profile: Vec<String>,
+    /// The profiles that apply without `profile` and without an env file.
+    pub default_profiles: Vec<String>,
     /// The base of relative paths, instead of the first file's directory.
     pub project_directory: Option<String>,
     /// Selects the rules of `shoal deploy`.
@@ -166,6 +173,10 @@ pub struct Loaded {
     pub report: Report,
     /// The base of relative paths.
     pub directory: PathBuf,
+    /// The flags that load this project again from `directory`.
+    pub selection: Selection,
+    /// The modes and owners that replace those on the disk, by absolute path.
+    pub attributes: BTreeMap<PathBuf, Attributes>,
     environment: Environment,
 }
 
@@ -239,13 +250,9 @@ pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Option<Str
 
 /// Returns the default Compose file of the working directory.
 fn default_file() -> Option<&'static str> {
-    let names = [
-        "compose.yaml",
-        "compose.yml",
-        "docker-compose.yaml",
-        "docker-compose.yml",
-    ];
-    names.into_iter().find(|name| Path::new(name).is_file())
+    DEFAULT_FILES
+        .into_iter()
+        .find(|name| Path::new(name).is_file())
 }
 
 /// Returns a hint line that names the default Compose file, or an empty string.
@@ -342,7 +349,11 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     let mut project = whole.project;
     version(&mut project.version);
     protect::warn_of_top_level(&project, &mut report);
+    if !sources.default_profiles.is_empty() && environment.marked.is_empty() {
+        environment.set_default(PROFILES, &sources.default_profiles.join(","));
+    }
     let mut active = environment.profiles(&sources.profile);
+    let selection = sources.selection(&here, &directory, &active);
     for (name, service) in &project.services.0 {
         if sources.one_off == Some(name.replace('.', "-")) {
             active.extend(service.profiles.clone());
@@ -359,6 +370,8 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         name: whole.name,
         report,
         directory,
+        selection,
+        attributes: BTreeMap::new(),
         environment,
     })
 }
@@ -385,6 +398,8 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
         name: name.to_owned(),
         report,
         directory: "/".into(),
+        selection: Selection::default(),
+        attributes: BTreeMap::new(),
         environment,
     }
 }

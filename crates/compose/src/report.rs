@@ -67,6 +67,8 @@ pub struct Report {
     /// The project's paths that production writes to as well, each with the error to report if
     /// it is mounted in place instead of copied.
     pub production_paths: BTreeMap<String, String>,
+    /// In a checkout, the paths that a node mounts in place, and that no commit has changed since.
+    pub unchanged_binds: BTreeSet<String>,
     /// The commands that Compose's rules have changed: the service, the new and the original words.
     pub rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// The keys of the services whose profiles are not active.
@@ -116,6 +118,11 @@ impl Report {
         let mut warnings = Warnings::default();
         warnings.add(subject, message, line);
         self.warnings.push((file.to_owned(), warnings));
+    }
+
+    /// Returns the names of the Compose files that were read, with the included and extended ones.
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        self.sources.iter().map(|source| source.name.as_str())
     }
 
     /// Returns whether a file uses the variable without a default, although it is not set.

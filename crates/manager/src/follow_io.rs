@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use futures_util::future::BoxFuture;
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitSource, HostKey, Refs},
-    object::Grant,
+    object::{FollowedGit, Grant},
     unattended::{Job, Report},
 };
 
@@ -35,11 +35,11 @@ pub trait FollowIo: Debug + Send + Sync {
     /// Closes the connections that polls have left open, and deletes their keys.
     fn disconnect(&self);
 
-    /// Deploys `revision`, or else [`Job::images`], with the access of `grant`.
+    /// Deploys the newest commit of `git`, or else [`Job::images`], with the access of `grant`.
     fn deploy<'a>(
         &'a self,
         job: Job,
         grant: Grant,
-        revision: Option<Revision<'a>>,
+        git: Option<&'a FollowedGit>,
     ) -> BoxFuture<'a, Result<Report, GitError>>;
 }

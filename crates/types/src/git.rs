@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::Sensitive;
+use crate::{
+    format::{self, FeatureLevel},
+    object::Sensitive,
+};
 
 /// The maximum length of a source, in bytes.
 const MAX_LENGTH: usize = 1024;
@@ -14,7 +17,7 @@ const MAX_LENGTH: usize = 1024;
 #[serde(try_from = "String", into = "String")]
 pub struct GitSource {
     pub url: String,
-    /// A branch or tag. Empty for the default branch.
+    /// A branch, a tag, or a pattern of tags such as `v*`. Empty for the default branch.
     pub reference: String,
     /// Empty for the root of the repository.
     pub directory: String,
@@ -38,10 +41,12 @@ pub enum InvalidSource {
     )]
     Url,
     #[error(
-        "the repository's URL must not contain a login, because the URL is displayed: pass the login separately"
+        "the repository's URL must not contain a login, because the URL is displayed: pass it with --username and --password-file"
     )]
     Login,
-    #[error("the text after # must be the name of a branch or tag: write URL#BRANCH:DIRECTORY")]
+    #[error(
+        "the text after # must be the name of a branch or tag, or a pattern such as v*: write URL#BRANCH:DIRECTORY"
+    )]
     Reference,
     #[error("the directory must be inside the repository: write URL#BRANCH:DIRECTORY without ..")]
     Directory,
@@ -60,7 +65,7 @@ impl GitSource {
     /// Gives the reference its full name, so that a branch and a tag cannot replace each other.
     pub fn resolved(&self, refs: &Refs) -> Result<Self, GitError> {
         let mut source = self.clone();
-        if !self.reference.is_empty() {
+        if !self.reference.is_empty() && !self.reference.contains('*') {
             source.reference = refs.full_name(&self.reference)?;
         }
 
@@ -143,7 +148,9 @@ impl FromStr for GitSource {
         let (reference, directory) = rest.split_once(':').unwrap_or((rest, ""));
 
         check_url(url)?;
-        if !reference.is_empty() && (!is_word(reference, "/+@=,#") || reference.contains("..")) {
+        if !reference.is_empty()
+            && (!is_word(&reference.replacen('*', "0", 1), "/+@=,#") || reference.contains(".."))
+        {
             return Err(InvalidSource::Reference);
         }
         let names = directory
@@ -182,6 +189,11 @@ impl TryFrom<String> for GitSource {
 
 impl From<GitSource> for String {
     fn from(source: GitSource) -> Self {
+        // An older manager could not read a pattern.
+        if source.reference.contains('*') {
+            format::require_level(FeatureLevel::LIFECYCLE);
+        }
+
         source.to_string()
     }
 }
@@ -278,6 +290,12 @@ impl Refs {
     /// Returns the full name of a [`GitSource::reference`]. Unlike in Git, a branch takes
     /// precedence over a tag, so that a new tag cannot replace a protected branch.
     pub fn full_name(&self, reference: &str) -> Result<String, GitError> {
+        if let Some((prefix, suffix)) = reference.trim_start_matches("refs/tags/").split_once('*') {
+            return self.newest_release(prefix, suffix).ok_or_else(|| {
+        GitErrorKind::Reference.error(format!("the repository has no release tag for {reference}: push one in which * is a version such as 1.2.0"))
+    });
+        }
+
         let name = if reference.is_empty() {
             "HEAD"
         } else {
@@ -303,6 +321,29 @@ impl Refs {
             "" => format!("the repository has no default branch: {fix}"),
             _ => format!("the repository has no branch or tag {reference}: {fix}"),
         }))
+    }
+
+    /// Returns the tag with the highest version between `prefix` and `suffix`. A version has only
+    /// numbers and dots, which excludes pre-releases.
+    fn newest_release(&self, prefix: &str, suffix: &str) -> Option<String> {
+        let releases = self.0.keys().filter_map(|name| {
+            let version = name
+                .strip_prefix("refs/tags/")?
+                .strip_prefix(prefix)?
+                .strip_suffix(suffix)?;
+            // The pattern `v1*` selects `v1.2`, but not `v10`.
+            let version = if prefix.ends_with(|c: char| c.is_ascii_digit()) {
+                version.strip_prefix('.')?
+            } else {
+                version.trim_start_matches('v')
+            };
+            let numbers: Option<Vec<u64>> = version
+                .split('.')
+                .map(|number| number.parse().ok())
+                .collect();
+            Some((numbers?, name))
+        });
+        releases.max().map(|(_, name)| name.clone())
     }
 
     pub fn commit(&self, reference: &str) -> Result<String, GitError> {
@@ -352,7 +393,7 @@ mod tests {
             ("https://token@a.test/y", InvalidSource::Login),
             ("ssh://me:secret@a.test/y", InvalidSource::Login),
             ("a.test:y#--all", InvalidSource::Reference),
-            ("a.test:y#v*", InvalidSource::Reference),
+            ("a.test:y#v**", InvalidSource::Reference),
             ("a.test:y#main:a/../..", InvalidSource::Directory),
             ("a.test:y\n", InvalidSource::Text),
         ] {

@@ -1,10 +1,14 @@
 //! The messages between the leader and the confined process that deploys a followed project.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allow, object::SourceCommit};
+use crate::{
+    Allow, Timestamp,
+    object::{Sensitive, SourceCommit},
+    selection::{Attributes, Selection},
+};
 
 /// The first argument of the process.
 pub const COMMAND: &str = "unattended-deploy";
@@ -15,6 +19,10 @@ pub const USER: u32 = 65529;
 /// The repository's files and the API socket, in the process's root directory.
 pub const CHECKOUT: &str = "/checkout";
 pub const SOCKET: &str = "/api.sock";
+
+/// The process connects to this socket before it changes production. It receives one byte if its
+/// commit is still the newest one, and is killed otherwise.
+pub const GATE: &str = "/gate.sock";
 
 /// The service label that describes the sources of a built image and of shipped files.
 pub const SOURCES_LABEL: &str = "shoal-stack.sources";
@@ -33,11 +41,16 @@ pub struct Job {
     pub stack: String,
     /// The reason that the history shows.
     pub cause: String,
-    /// The Compose files, relative to the project's directory. Empty for the default one.
-    pub files: Vec<String>,
-    pub profiles: Vec<String>,
-    /// An entry of `x-environments`.
-    pub environment: Option<String>,
+    pub selection: Selection,
+    /// The modes and owners that Git cannot store, by absolute path.
+    pub attributes: BTreeMap<PathBuf, Attributes>,
+    /// The paths among those whose content is stored too.
+    pub stored: Vec<PathBuf>,
+    /// The project's registry logins, for its builds.
+    pub logins: BTreeMap<String, Sensitive>,
+    pub rollout: Option<Rollout>,
+    /// No commit has been tried since the project was followed or resumed.
+    pub is_first: bool,
     /// The IDs of the hazards that a person has accepted.
     pub accept: Vec<String>,
     pub carry_data: bool,
@@ -45,7 +58,7 @@ pub struct Job {
     pub may_rehearse: bool,
     /// A person has decided to deploy without a rehearsal.
     pub skips_rehearsal: bool,
-    /// The hash of the only commit that may be deployed. Empty for any.
+    /// The hash of the only commit that may be deployed, or of the one to plan. Empty for the newest.
     pub expected: String,
     /// Nothing is deployed if the commit has these inputs.
     pub unless: Option<Inputs>,
@@ -55,6 +68,23 @@ pub struct Job {
     pub commit: Option<SourceCommit>,
     /// The branch or tag of that commit. Empty for the default branch.
     pub reference: String,
+}
+
+impl Job {
+    /// Returns when an earlier run with the same inputs began to change production.
+    pub fn applied_since(&self) -> Option<Timestamp> {
+        Some(self.rollout.as_ref()?.since)
+    }
+}
+
+/// The unfinished changes of an update to production.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    pub since: Timestamp,
+    /// The hash of its commit. Empty for images.
+    pub commit: String,
+    /// The number of runs that have reached production.
+    pub runs: u32,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

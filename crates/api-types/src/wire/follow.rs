@@ -17,7 +17,8 @@ object! {
         interval: i64 = "Interval" omitempty;
         allow: Vec<String> = "Allow" omitempty;
         admin: bool = "Admin" omitempty;
-        /// The Compose files, relative to the directory.
+        /// The Compose files, relative to the directory. Like `Profiles` and `Environment`, they
+        /// default to those of the live deployment.
         files: Vec<String> = "Files" omitempty;
         profiles: Vec<String> = "Profiles" omitempty;
         environment: String = "Environment" omitempty;
@@ -27,6 +28,38 @@ object! {
         host_key: String = "HostKey" omitempty;
         username: String = "Username" omitempty;
         password: String = "Password" omitempty;
+        /// The files to add to each checkout. Those that are stored under other paths are kept.
+        stored: Vec<StoredFile> = "Stored" omitempty;
+        /// The hazards to accept for the first deployment.
+        accept: Vec<String> = "Accept" omitempty;
+        /// The full hash of the commit that `Accept` applies to. A plan uses it instead of the newest one.
+        revision: String = "Revision" omitempty;
+    }
+
+    /// A file or directory that Git lacks, has encrypted, or has without its mode and owner.
+    StoredFile {
+        /// Relative to the root of the repository.
+        path: String = "Path";
+        /// In base64. Absent in responses, and if Git has the content.
+        content: Option<String> = "Content" omitempty;
+        /// In a response: the content is stored.
+        has_content: bool = "HasContent" omitempty;
+        /// It is a directory that Git lacks.
+        is_directory: bool = "Directory" omitempty;
+        /// The ID of the encrypted blob that the content stands for.
+        replaces: String = "Replaces" omitempty;
+        mode: u32 = "Mode";
+        uid: u32 = "UID";
+        gid: u32 = "GID";
+        /// In a request: deletes the stored file.
+        remove: bool = "Remove" omitempty;
+    }
+
+    /// The access beyond that of a deploy token which a project's services have.
+    ProjectAccess {
+        allow: Vec<String> = "Allow" omitempty;
+        /// No exception permits one of the services.
+        admin: bool = "Admin" omitempty;
     }
 
     /// The public keys of an SSH connection. They are empty for other transports.
@@ -57,6 +90,10 @@ object! {
         waiting_images: Map = "WaitingImages" omitempty;
         /// Earlier updates of other images that have failed or still wait.
         open_images: Vec<UpdateResult> = "OpenImages" omitempty;
+        /// The registries for which the project stores a login.
+        logins: Vec<String> = "Logins" omitempty;
+        /// Present if an administrator has asked for it.
+        access: Option<ProjectAccess> = "Access" omitempty;
     }
 
     /// The result of an automatic update, or of its plan.

@@ -14,6 +14,8 @@ object! {
         updates: Option<Map> = "Updates" omitempty;
         /// The value of `x-restore-points`.
         restore_points: String = "RestorePoints" omitempty;
+        /// The Compose files, profiles and environment, in the client's own format.
+        sources: String = "Sources" omitempty;
         services: BTreeMap<String, RecipeService> = "Services";
         /// In a request: the deployment covers only some of the project's services.
         is_partial: bool = "Partial" omitempty;

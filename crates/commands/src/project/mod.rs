@@ -30,6 +30,7 @@ use shoal_types::object::project::Action;
 
 use crate::{
     error::{CliError, Result},
+    login,
     session::Session,
     spelling::nearest,
     stack::compose::{self, Loaded, Sources},
@@ -62,6 +63,14 @@ enum ProjectCommand {
     Sync(follow::sync::SyncArgs),
     /// Stop following the Git repository
     Unfollow,
+    /// Store a registry login in the cluster, for the project's pulls and builds
+    #[command(mut_arg("password", |arg| arg.short(None)))]
+    Login(login::LoginArgs),
+    /// Delete a stored registry login
+    Logout {
+        #[arg(value_name = "SERVER")]
+        server: Option<String>,
+    },
     /// Forward local ports to a service
     Forward(forward::ForwardArgs),
     /// Run a one-off command in a new container of a service
@@ -115,6 +124,17 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Follow(args) => Box::pin(follow::run(project, args)).await,
         ProjectCommand::Sync(args) => Box::pin(follow::sync::run(project, args)).await,
         ProjectCommand::Unfollow => Box::pin(follow::unfollow(project)).await,
+        ProjectCommand::Login(args) => {
+            Box::pin(login::for_project(scoped, &project.name, args.clone())).await
+        }
+        ProjectCommand::Logout { server } => {
+            Box::pin(login::logout_project(
+                scoped,
+                &project.name,
+                server.as_deref(),
+            ))
+            .await
+        }
         ProjectCommand::Forward(args) => Box::pin(forward::run(project, args)).await,
         ProjectCommand::Run(args) => Box::pin(run::run(project, args)).await,
         ProjectCommand::Exec(args) => Box::pin(exec::run(project, args)).await,

@@ -13,6 +13,7 @@ use std::{
 };
 
 use shoal_api_types::wire::Map;
+use shoal_types::selection::Selection;
 
 use super::{
     PROJECT_NAME, Sources, absolute, default_file,
@@ -88,6 +89,8 @@ fn is_misspelled(entry: &Entry) -> bool {
 /// The environment that a project is loaded for.
 #[derive(Debug, Clone)]
 pub(super) struct Chosen {
+    /// The flags before the environment has added to them.
+    pub(super) given: Selection,
     name: String,
     definition: Definition,
     /// Production's files and stack, unless this is production.
@@ -374,6 +377,10 @@ impl Outline {
 
     fn extend(&self, mut sources: Sources, name: &str) -> Sources {
         let definition = self.environments.get(name).cloned().unwrap_or_default();
+        let given = Selection {
+            environment: (!is_production(name)).then(|| name.to_owned()),
+            ..sources.flags()
+        };
         let first = Path::new(&self.sources.compose_file[0]);
         let beside = |file: &String| first.with_file_name(file).to_string_lossy().into_owned();
         sources
@@ -412,6 +419,7 @@ impl Outline {
             )
         });
         sources.chosen = Some(Box::new(Chosen {
+            given,
             name: name.to_owned(),
             data: self.data_stack(name).ok().flatten(),
             definition,

@@ -1,11 +1,12 @@
 //! Fetches one commit, checks it against the limits, and unpacks the files that a project can read.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 
 use shoal_process::TOOL_USER;
 use shoal_types::{
     git::{GitError, GitErrorKind as Kind},
     object::SourceCommit,
+    selection::Selection,
     unattended::{CHECKOUT, Inputs},
 };
 use tokio::time::{Instant, sleep};
@@ -31,7 +32,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The deployment's root directory, in the workspace.
 pub(super) const ROOT: &str = "root";
 
-const COMMIT: &str = "FETCH_HEAD^{commit}";
+/// Matches `..` before any comment of its line.
+const PARENT: &str = r"^(([^#]|[^#[:space:]]#+)*[^.#])?\.\.([^.]|$)";
+
+const FETCH: &str = "fetch --quiet --keep --no-tags --no-auto-gc --no-recurse-submodules";
 const LINK: &str = "120000";
 const SUBMODULE: &str = "160000";
 
@@ -55,6 +59,7 @@ pub(super) fn workspace(parent: &Path) -> io::Result<Scratch> {
 #[derive(Debug)]
 struct Entry {
     mode: String,
+    id: String,
     size: u64,
     path: String,
 }
@@ -65,6 +70,7 @@ impl Entry {
         let mut fields = fields.split_whitespace();
         Some(Self {
             mode: fields.next()?.to_owned(),
+            id: fields.nth(1)?.to_owned(),
             size: fields.next_back()?.parse().unwrap_or(0),
             path: path.to_owned(),
         })
@@ -78,6 +84,10 @@ impl Entry {
 pub(super) struct Checkout<'a> {
     git: Git<'a>,
     work: &'a Path,
+    /// The full name of the branch or tag.
+    pub(super) reference: String,
+    /// Git's name for the commit.
+    commit: String,
     deadline: Instant,
     /// How large the workspace may be in the current step.
     max_bytes: u64,
@@ -87,12 +97,15 @@ pub(super) struct Checkout<'a> {
 }
 
 impl<'a> Checkout<'a> {
-    pub(super) async fn fetch(git: Git<'a>, work: &'a Path) -> Result<Self> {
+    /// Fetches `commit`, or else the newest one.
+    pub(super) async fn fetch(git: Git<'a>, work: &'a Path, commit: Option<&str>) -> Result<Self> {
         let (source, refs) = (git.revision.source, git.refs().await?);
         let name = refs.full_name(&source.reference)?;
         let checkout = Self {
             git,
             work,
+            reference: name.clone(),
+            commit: format!("{}^{{commit}}", commit.unwrap_or("FETCH_HEAD")),
             deadline: Instant::now() + TIMEOUT,
             max_bytes: MAX_BYTES,
             selected: &source.directory,
@@ -100,20 +113,54 @@ impl<'a> Checkout<'a> {
         };
         checkout.check_space(0).await?;
 
-        let mut init = vec!["init", "--quiet"];
-        init.extend((refs.commit(&name)?.len() == 64).then_some("--object-format=sha256"));
-        checkout.run(&init).await?;
-        let fetch =
-            "fetch --quiet --keep --depth=1 --no-tags --no-auto-gc --no-recurse-submodules --";
-        let fetch: Vec<&str> = fetch.split(' ').chain([&*source.url, &*name]).collect();
-        checkout.run(&fetch).await?;
+        let format = if refs.commit(&name)?.len() == 64 {
+            "sha256"
+        } else {
+            "sha1"
+        };
+        checkout
+            .run(&["init", "--quiet", "--object-format", format])
+            .await?;
+
+        match commit {
+            Some(hash) => checkout.download_earlier(hash).await?,
+            None => checkout.download(&["--depth=1"], &name).await?,
+        }
         checkout.check_space(0).await?;
         Ok(checkout)
     }
 
+    async fn download(&self, flags: &[&str], name: &str) -> Result<()> {
+        let command: Vec<&str> = FETCH.split(' ').collect();
+        self.run(
+            &[
+                &command,
+                flags,
+                &["--", &self.git.revision.source.url, name],
+            ]
+            .concat(),
+        )
+        .await
+        .map(drop)
+    }
+
+    /// A server with version 0 of Git's protocol sends a commit only as a part of its branch.
+    async fn download_earlier(&self, hash: &str) -> Result<()> {
+        match self
+            .download(&["--no-write-fetch-head", "--depth=1"], hash)
+            .await
+        {
+            Err(_) => {
+                self.download(&["--no-write-fetch-head", "--depth=100"], &self.reference)
+                    .await
+            }
+            done => done,
+        }
+    }
+
     pub(super) async fn commit(&self) -> Result<SourceCommit> {
         let log = self
-            .run(&["log", "-1", "--format=%H%n%ct%n%an%n%s", COMMIT, "--"])
+            .run(&["log", "-1", "--format=%H%n%ct%n%an%n%s", &self.commit, "--"])
             .await?;
         let field = |index| printable(log.lines().nth(index).unwrap_or_default(), 200);
         Ok(SourceCommit {
@@ -127,10 +174,11 @@ impl<'a> Checkout<'a> {
 
     /// Selects the project's directory, or the whole repository if the project may refer to other
     /// files. The deployment sees nothing else, so it cannot depend on anything else.
-    pub(super) async fn select(&mut self, files: &[String]) -> Result<Inputs> {
+    pub(super) async fn select(&mut self, selection: &Selection) -> Result<Inputs> {
+        let files = &[&selection.files[..], &selection.env_files].concat();
         let directory = self.selected;
         let list = self
-            .run(&["ls-tree", "-rtlz", "--full-tree", COMMIT])
+            .run(&["ls-tree", "-rtlz", "--full-tree", &self.commit])
             .await?;
         self.entries = list
             .split('\0')
@@ -145,7 +193,7 @@ impl<'a> Checkout<'a> {
             return Ok(Inputs::default());
         }
 
-        self.run(&["read-tree", COMMIT]).await?;
+        self.run(&["read-tree", &self.commit]).await?;
         let named = files.iter().map(String::as_str);
         let patterns: Vec<&str> = named
             .chain(["*.yaml", "*.yml", "*.env*", "*compose*"])
@@ -156,24 +204,35 @@ impl<'a> Checkout<'a> {
                 .entries
                 .iter()
                 .any(|entry| entry.mode == LINK && entry.is_in(directory))
-            || !self
-                .search(r"(^|[^.])\.\.([^.]|$)", &patterns)
-                .await?
-                .is_empty()
+            || !self.search(PARENT, &patterns).await?.is_empty()
         {
             self.selected = "";
         }
 
         self.entries.retain(|entry| entry.is_in(self.selected));
         let tree = self
-            .run(&["rev-parse", &format!("FETCH_HEAD:{}", self.selected)])
+            .run(&["rev-parse", &format!("{}:{}", self.commit, self.selected)])
             .await?;
         Ok(Inputs {
             digest: printable(&tree, 64),
         })
     }
 
-    pub(super) async fn unpack(mut self) -> Result<()> {
+    /// Returns the inputs of the selected directory in another commit, if the server still has that.
+    pub(super) async fn inputs_of(&self, commit: &str) -> Option<Inputs> {
+        self.download_earlier(commit).await.ok()?;
+
+        let tree = self
+            .run(&["rev-parse", &format!("{commit}:{}", self.selected)])
+            .await
+            .ok()?;
+        Some(Inputs {
+            digest: printable(&tree, 64),
+        })
+    }
+
+    /// Returns the object ID of each unpacked path.
+    pub(super) async fn unpack(mut self) -> Result<BTreeMap<String, String>> {
         let bytes = check(&self.entries, self.selected)?;
         let found = self
             .search(r"^version https://git-lfs\.github\.com/spec/v1$", &["*"])
@@ -189,7 +248,12 @@ impl<'a> Checkout<'a> {
         self.max_bytes = self.check_space(bytes).await? + MAX_BYTES;
         self.run(&["checkout", "--quiet", "--", &self.pathspec("*")])
             .await?;
-        self.check_space(0).await.map(drop)
+        self.check_space(0).await?;
+        Ok(self
+            .entries
+            .into_iter()
+            .map(|entry| (entry.path, entry.id))
+            .collect())
     }
 
     /// Lists the selected files that match one of `patterns` and contain `expression`.

@@ -34,7 +34,7 @@ const MAX_ITEMS: usize = 64;
 pub(super) async fn run(root: &Path, directory: &str, job: &Job, api: Api) -> io::Result<Report> {
     let stop = CancellationToken::new();
     tokio::spawn(api::serve(
-        shoal_engine::on_disk(|| listen(root))?,
+        shoal_engine::on_disk(|| listen(root, SOCKET))?,
         api,
         stop.clone(),
     ));
@@ -94,9 +94,9 @@ pub(super) async fn run(root: &Path, directory: &str, job: &Job, api: Api) -> io
 }
 
 /// Only root can search the parents of `root`, so no other user reaches the socket.
-fn listen(root: &Path) -> io::Result<UnixListener> {
+pub(super) fn listen(root: &Path, name: &str) -> io::Result<UnixListener> {
     let directory = File::open(root)?;
-    let path = socket_path(&directory, SOCKET);
+    let path = socket_path(&directory, name);
     let listener = UnixListener::bind(&path)?;
     fs::set_permissions(path, Permissions::from_mode(0o666))?;
     Ok(listener)

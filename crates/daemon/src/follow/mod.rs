@@ -4,8 +4,10 @@ mod checkout;
 mod child;
 pub(crate) mod confined;
 mod git;
+mod newest;
 mod poll;
 mod scratch;
+mod stored;
 
 use std::{
     io,
@@ -18,8 +20,8 @@ use shoal_engine_api::{Api, NodeRegistries};
 use shoal_manager::{FollowIo, Revision, projects::updates::Registries};
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitErrorKind, GitSource, HostKey, Refs},
-    object::Grant,
-    unattended::{Job, Outcome, Report},
+    object::{FollowedGit, Grant},
+    unattended::{CHECKOUT, GATE, Job, Outcome, Report},
 };
 
 use self::{checkout::Checkout, git::Git, poll::Poller, scratch::Scratch};
@@ -56,41 +58,83 @@ impl Runner {
         })
     }
 
+    async fn workspace(&self) -> Result<Scratch> {
+        let data = self.data.clone();
+        blocking(move || checkout::workspace(&data)).await
+    }
+
     /// Fills `report`, which also describes the commit if that cannot be deployed.
     async fn run(
         &self,
         mut job: Job,
         grant: Grant,
-        revision: Option<Revision<'_>>,
+        git: Option<&FollowedGit>,
         report: &mut Report,
     ) -> Result<()> {
         let Some(api) = self.api.get() else {
             return Err(GitErrorKind::Local.error("the manager is still starting"));
         };
-        let data = self.data.clone();
-        let work = blocking(move || checkout::workspace(&data)).await?;
+        let work = self.workspace().await?;
+        let root = work.join(checkout::ROOT);
 
-        if let Some(revision) = revision {
-            let mut checkout = Checkout::fetch(Git::new(&self.volatile, revision)?, &work).await?;
+        if let Some(git) = git {
+            let revision = Revision {
+                source: &git.source,
+                credentials: &git.credentials,
+            };
+            let named =
+                Some(job.expected.as_str()).filter(|hash| job.plan_only && !hash.is_empty());
+            let mut checkout =
+                Checkout::fetch(Git::new(&self.volatile, revision)?, &work, named).await?;
             let commit = report.commit.insert(checkout.commit().await?);
             if !job.expected.is_empty() && job.expected != commit.hash {
                 report.outcome = Outcome::Superseded;
                 return Ok(());
             }
 
-            report.inputs = Some(checkout.select(&job.files).await?);
+            report.inputs = Some(checkout.select(&git.selection).await?);
             if report.inputs == job.unless {
                 report.outcome = Outcome::Skipped;
                 return Ok(());
             }
-            checkout.unpack().await?;
-            job.reference = revision.source.familiar().reference;
+            if let Some(earlier) = job
+                .rollout
+                .as_ref()
+                .filter(|own| own.commit != job.expected)
+                && checkout.inputs_of(&earlier.commit).await != report.inputs
+            {
+                job.rollout = None;
+            }
+
+            job.reference = match git.source.familiar().reference {
+                pattern if pattern.contains('*') => {
+                    checkout.reference.replacen("refs/tags/", "", 1)
+                }
+                name => name,
+            };
+            let (ids, files) = (checkout.unpack().await?, root.join(&CHECKOUT[1..]));
+            shoal_engine::on_disk(|| stored::add(&files, &git.stored, &ids, &mut job))?;
         }
 
         job.commit.clone_from(&report.commit);
         let api = api.clone().for_follower(&job.stack, grant);
-        let directory = revision.map_or("", |revision| &revision.source.directory);
-        let result = child::run(&work.join(checkout::ROOT), directory, &job, api).await;
+        let directory = git.map_or("", |git| &git.source.directory);
+        let gate = shoal_engine::on_disk(|| child::listen(&root, GATE))
+            .map_err(failed("start the deployment"))?;
+        let replaced = async {
+            match git.filter(|_| !job.plan_only) {
+                Some(git) => self.until_replaced(git, report, gate).await,
+                None => std::future::pending().await,
+            }
+        };
+        let result = tokio::select! {
+            result = child::run(&root, directory, &job, api) => result,
+            newer = Box::pin(replaced) => {
+                *report = newer?;
+                return Ok(());
+            }
+        };
+
         *report = Report {
             commit: job.commit,
             inputs: report.inputs.take(),
@@ -135,11 +179,11 @@ impl FollowIo for Runner {
         &'a self,
         job: Job,
         grant: Grant,
-        revision: Option<Revision<'a>>,
+        git: Option<&'a FollowedGit>,
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
             let mut report = Report::default();
-            match self.run(job, grant, revision, &mut report).await {
+            match self.run(job, grant, git, &mut report).await {
                 Err(error) if error.is_in_commit() => report.error = error.message,
                 result => result?,
             }

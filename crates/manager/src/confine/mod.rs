@@ -15,6 +15,7 @@ mod rules;
 mod service;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub(crate) use self::{copies::marked_user, mark::inherit_mark};
 pub use self::{

@@ -8,6 +8,7 @@ mod following;
 pub mod forks;
 pub(crate) mod held;
 pub mod lease;
+pub mod logins;
 pub mod points;
 mod stack_record;
 pub mod stacks;

@@ -96,7 +96,7 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
     for record in state.list::<kind::Follow>() {
         (
             record.id,
-            serde_json::to_vec(&record.body.following.git).ok(),
+            serde_json::to_vec(&(&record.body.following.git, &record.body.following.logins)).ok(),
         )
             .hash(hasher);
     }

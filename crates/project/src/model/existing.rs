@@ -24,6 +24,8 @@ pub struct Existing {
     pub replaced: Replaced,
     /// The names of the one-shot services that have succeeded, and run again only if they change.
     pub completed: BTreeSet<String>,
+    /// The names of the services that have already run for this release.
+    pub settled: BTreeSet<String>,
     /// The names of the services of a stopped project. `services` has the specs that they start with.
     pub stopped: BTreeSet<String>,
 }

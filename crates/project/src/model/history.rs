@@ -4,6 +4,7 @@ use shoal_api_types::wire::{DeploymentCommit, Lease, Service, ServiceSpec, Time}
 use shoal_types::{
     fork::Fork,
     object::{Deployer, project::Activity},
+    selection::SourceRecord,
 };
 
 use super::{places::Storage, spec};
@@ -51,6 +52,11 @@ pub struct History {
 }
 
 impl History {
+    /// Describes the files of the live deployment, if its client has recorded them.
+    pub fn sources(&self) -> Option<SourceRecord> {
+        SourceRecord::parse(&self.recipe.as_ref()?.sources)
+    }
+
     /// Returns the place of `service` in the order of the last deployment. Others come last.
     pub fn position(&self, service: &str) -> usize {
         let mut recorded = self

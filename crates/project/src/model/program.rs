@@ -130,6 +130,14 @@ pub(crate) fn base_database(
     target: &str,
     arguments: &[String],
 ) -> Option<String> {
+    let (_, base) = stages(dockerfile, arguments)
+        .into_iter()
+        .rfind(|(name, _)| target.is_empty() || *name == target)?;
+    Image::parse(&base).is_database().then_some(base)
+}
+
+/// Returns the name and the base image of each stage of a Dockerfile.
+pub(crate) fn stages<'a>(dockerfile: &'a str, arguments: &[String]) -> Vec<(&'a str, String)> {
     let mut variables = arguments.to_vec();
     let mut stages: Vec<(&str, String)> = Vec::new();
     for line in dockerfile.lines() {
@@ -161,10 +169,7 @@ pub(crate) fn base_database(
         }
     }
 
-    let (_, base) = stages
-        .into_iter()
-        .rfind(|(name, _)| target.is_empty() || *name == target)?;
-    Image::parse(&base).is_database().then_some(base)
+    stages
 }
 
 #[cfg(test)]

@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::DataKind,
-    wire::{Mount, NetworkCreate, SecretSpec, Service, ServiceSpec},
+    wire::{Mount, NetworkCreate, NetworkInspect, SecretSpec, Service, ServiceSpec},
+};
+use shoal_types::{
+    unattended::{CHECKOUT_LABEL, SOURCES_LABEL},
+    variable::USES_LABEL,
 };
 
 use super::{changes, file_keys::Spelling, pre_start, spec, variables};
@@ -152,6 +156,20 @@ impl Submission {
             pre_start: Vec::new(),
             operation: Operation::Rollout,
         }
+    }
+
+    /// Returns whether the update only runs the service again, or records where its values came from.
+    pub(crate) fn is_repetition(&self, networks: &[NetworkInspect]) -> bool {
+        self.old.as_ref().is_some_and(|old| {
+            let (mut old, mut new) = (old.spec.clone(), self.spec.clone());
+            for spec in [&mut old, &mut new] {
+                spec.task_template.force_update = 0;
+                spec.labels.retain(|key, _| {
+                    ![USES_LABEL, SOURCES_LABEL, CHECKOUT_LABEL].contains(&key.as_str())
+                });
+            }
+            super::changes::is_same(&old, &new, networks)
+        })
     }
 
     /// Returns the secrets and configs that have no ID yet.

@@ -78,7 +78,7 @@ impl Proposal {
         };
 
         if let Some(settings) = &self.rehearsal {
-            // The leader lets only one of its deployments rehearse at a time.
+            // The leader starts its rehearsals one after another.
             if cx.caller.job().is_some_and(|job| !job.may_rehearse) {
                 return Err(CliError::message("the rehearsal must wait for its turn")
                     .with_outcome(Outcome::MustRehearse));
@@ -92,6 +92,7 @@ impl Proposal {
             ));
         }
 
+        cx.caller.before_change().await?;
         let result = transaction.run(next).boxed_local().await;
         match (result, survey.history.records.last()) {
             (Err(error), Some(last)) if transaction.needs_rollback.get() => {

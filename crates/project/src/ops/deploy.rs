@@ -2,8 +2,8 @@
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::DataEntry;
-use shoal_compose::{Loaded, Sources, load_with_notices};
-use shoal_types::object::project::Action;
+use shoal_compose::{Loaded, Sources, load_with_notices, selection::relative};
+use shoal_types::{object::project::Action, selection::GIT_CRYPT, unattended::Job};
 
 use crate::{
     error::{CliError, Result},
@@ -15,6 +15,7 @@ use crate::{
     },
     plan::{
         decide::{Decided, Decision, Prepared, Source, decide},
+        origin,
         proposal::Proposal,
         recipe,
         safety::Safety,
@@ -23,7 +24,7 @@ use crate::{
         completed, context::Context, expiry, git, hazards, pin, prepare, rehearsal,
         submit::Submitter, survey::FullSurvey,
     },
-    translate::{builds, variables},
+    translate::{self, builds, variables},
 };
 
 /// The project and the state of its cluster. The errors of the cluster are reported later, so that
@@ -119,7 +120,7 @@ pub fn plan<'a>(
 
 async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Prepared> {
     let Start {
-        loaded,
+        mut loaded,
         survey,
         expiry,
     } = start;
@@ -132,6 +133,20 @@ async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Pre
     }
 
     let updates = loaded.project.updates.options().cloned();
+    if let (Some(zone), Ok(survey)) = (
+        updates.as_ref().and_then(|all| all.get("timezone")),
+        &survey,
+    ) {
+        if survey.project.history.activity.is_none() {
+            return Err(CliError::message(
+                "x-updates.timezone needs release 0.6.0 on the managers: upgrade them, or remove the key",
+            ));
+        }
+        cx.check_deployment(&Default::default())
+            .query("timezone", zone)
+            .await?;
+    }
+
     let mut source = Source {
         // The user may continue to work during the build.
         commit: git::commit(&loaded.directory, cx.caller.job()).await,
@@ -142,6 +157,14 @@ async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Pre
         expiry,
         ..Source::default()
     };
+    source.files = survey.as_ref().ok().map(|survey| {
+        translate::origin::read(
+            &mut loaded,
+            &survey.project,
+            cx.caller.job(),
+            !options.services.is_empty(),
+        )
+    });
     let prepared = prepare::run(cx, options, loaded, survey, Stack(&name))
         .boxed_local()
         .await;
@@ -155,6 +178,25 @@ async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Pre
         earlier,
         !options.services.is_empty(),
     );
+    if let Some(files) = &mut source.files {
+        files.tools.extend(
+            prepared
+                .locked
+                .iter()
+                .map(|path| (relative(path, &source.directory), GIT_CRYPT)),
+        );
+        files.record.encrypted = files.tools.keys().cloned().collect();
+        if prepared.survey.history.follows_git && cx.caller.job().is_none() {
+            let stored = cx
+                .follow_status(&name)
+                .await?
+                .git
+                .unwrap_or_default()
+                .stored;
+            files.record.local = translate::origin::local_versions(&source.directory, &stored);
+        }
+        source.recipe.sources = serde_json::json!(files.record).to_string();
+    }
     Ok(Prepared { source, ..prepared })
 }
 
@@ -177,6 +219,24 @@ pub(super) async fn propose(
     };
     let (pins, completed) = tokio::try_join!(pins, completed::find(cx, existing))?;
     prepared.survey.existing.completed = completed;
+    if let Some(since) = cx.caller.job().and_then(Job::applied_since) {
+        prepared.is_resumed = true;
+        pin::check_pullable(cx, &prepared.desired, &prepared.survey.existing).await?;
+        prepared.survey.existing.settled =
+            completed::since(cx, &prepared.desired, &prepared.survey.existing, since).await?;
+    }
+    if prepared
+        .source
+        .files
+        .iter()
+        .any(|files| files.is_live_commit)
+    {
+        prepared.survey.existing.settled = prepared
+            .desired
+            .specs()
+            .map(|spec| spec.name.clone())
+            .collect();
+    }
     // The user knows that a built image is in no registry.
     cx.notes(
         pins.iter()
@@ -252,19 +312,34 @@ async fn complete(
         plan.notes.extend(lines);
     }
 
+    // A deployment with a cause keeps the live commit, and pauses no updates.
+    let only_renews = options.with_registry_auth
+        && survey.history.follows_git
+        && source.cause.is_empty()
+        && options.lifetime.is_none()
+        && survey.history.recipe.iter().any(|old| {
+            (&old.updates, &old.restore_points)
+                == (&source.recipe.updates, &source.recipe.restore_points)
+        })
+        && origin::changes(&plan, &survey.existing.networks).is_empty();
+    let origin = if only_renews {
+        Origin::caused_by("registry credentials")
+    } else {
+        Origin {
+            commit: source.commit,
+            cause: source.cause,
+            recipe: Some(source.recipe),
+            lifetime: options.lifetime.unwrap_or(0),
+            ..Origin::default()
+        }
+    };
     Ok(Proposal {
         survey,
         plan,
         hazards: decided.hazards,
         names: decided.names,
         rehearsal,
-        origin: Origin {
-            commit: source.commit,
-            cause: source.cause,
-            recipe: Some(source.recipe),
-            lifetime: options.lifetime.unwrap_or(0),
-            ..Origin::default()
-        },
+        origin,
         options: options.clone(),
         ..Proposal::default()
     })

@@ -4,6 +4,7 @@ pub mod adjust;
 pub mod adopt;
 mod apply;
 pub mod deploy;
+pub mod follow;
 pub mod images;
 pub mod preview;
 pub mod rename;

@@ -9,7 +9,7 @@ use shoal_types::object::project::Action;
 use super::{
     adjust, completed, differences,
     hazards::{self, view::View},
-    migrated,
+    migrated, origin,
     provenance::Provenance,
     recipe, rehearsal,
     safety::Safety,
@@ -27,8 +27,9 @@ use crate::{
         notes::Notes,
         options::Options,
         places::Storage,
+        pre_start,
         spec::{self, mounts},
-        step::Plan,
+        step::{Plan, Step},
         survey::Survey,
     },
     translate::{migration_record, platforms::Architectures, route_order},
@@ -49,6 +50,8 @@ pub(crate) struct Source {
     pub ignored_override: Option<String>,
     pub scope: PointScope,
     pub recipe: Recipe,
+    /// `None` without the project's files.
+    pub files: Option<origin::Files>,
     /// The specs come from the cluster, and their images are final.
     pub is_live: bool,
     /// The plan's line about the stack's expiry.
@@ -67,10 +70,14 @@ pub(crate) struct Prepared {
     /// The existing volumes that support snapshots.
     pub snapshot_volumes: Vec<String>,
     pub has_protected_data: bool,
+    /// The files that a build has read while git-crypt had them locked.
+    pub locked: Vec<PathBuf>,
     /// `None` without the project's files, or with older nodes.
     pub provenance: Option<Provenance>,
     /// The leader has started the deployment.
     pub is_unattended: bool,
+    /// An earlier run of that update has begun to change production.
+    pub is_resumed: bool,
     /// Whether the checkout has been compared with the live commit, which gave `behind`.
     pub is_compared: bool,
     pub behind: Option<Behind>,
@@ -139,6 +146,11 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
 
     let (mut plan, names) = plan(&mut desired, existing, history, options);
     adjust::resume(&mut plan, survey);
+    if prepared.is_unattended {
+        // The jobs tell a retry which migrations have finished.
+        plan.steps
+            .sort_by_key(|step| matches!(step, Step::RemoveJobs { .. }));
+    }
     snapshots::add(&mut plan, &prepared.snapshot_volumes);
     let can_capture =
         prepared.has_protected_data && (supports_changes || source.scope != PointScope::Unset);
@@ -166,6 +178,9 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         Err(lookup) => return Ok(Decision::LookUp(lookup)),
     }
 
+    if let Some(files) = &source.files {
+        hazards.extend(files.hazards(survey, &desired, &plan, safety)?);
+    }
     hazards.retain(|hazard| !recipe::is_return(hazard, &desired, history.recipe.as_ref()));
     for hazard in &mut hazards {
         hazard.carry.take_if(|entry| {
@@ -192,10 +207,20 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
     }
 
     let expires = source.expiry.is_some() && options.lifetime.is_none_or(|lifetime| lifetime > 0);
-    let rehearsal =
+    let mut rehearsal =
         options
             .rehearsal
             .decide(&desired, existing, &plan, &history.storage, expires)?;
+    // A second rehearsal would migrate data that is already migrated.
+    let has_begun = history.unfinished.is_some()
+        || !existing.settled.is_empty()
+        || existing
+            .services
+            .iter()
+            .any(|old| pre_start::is_job(&old.spec));
+    if prepared.is_resumed && has_begun && rehearsal != rehearsal::Decision::Off {
+        rehearsal = rehearsal::Decision::Skip("an earlier run has begun to deploy this revision");
+    }
     let mut decided = Decided {
         desired,
         plan,

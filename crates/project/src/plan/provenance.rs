@@ -124,7 +124,7 @@ impl Provenance {
         };
         if let Some(lost) = lost {
             notes.push(format!(
-                "{} is now built without {lost}, which Git ignores. Commit what it needs, or pass the values as variables with shoal project env set",
+                "{} is now built without {lost}, which Git ignores. Commit what it needs, or store it with shoal project follow --store PATH",
                 new.name
             ));
         }
@@ -148,7 +148,7 @@ impl Provenance {
                 .and_then(|earlier| sources.lacks(earlier, target))
             {
                 return Err(CliError::message(format!(
-                    "{name} would lose {lost}, which Git ignores; nothing was deployed. Commit each file, or deploy by hand once without it. Store a secret with shoal project env set"
+                    "{name} would lose {lost}, which Git ignores; nothing was deployed. Commit each file, or deploy by hand once without it. Store a secret with shoal project follow --store PATH"
                 )));
             }
             if sources.path.is_dir()
@@ -185,7 +185,7 @@ fn files_id(mount: &Mount) -> Option<&String> {
     mount.volume_options.as_ref()?.labels.get(IMAGE_LABEL)
 }
 
-fn recorded(spec: &ServiceSpec, place: &str) -> Option<Sources> {
+pub(crate) fn recorded(spec: &ServiceSpec, place: &str) -> Option<Sources> {
     let mut all: BTreeMap<String, Sources> =
         serde_json::from_str(spec.labels.get(SOURCES_LABEL)?).ok()?;
     all.remove(ids(spec).get(place)?)

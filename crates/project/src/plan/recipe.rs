@@ -107,7 +107,7 @@ pub(crate) fn of(
         restore_points: scope.map_or("", |(name, _)| name).to_owned(),
         services: services.collect(),
         is_partial,
-        is_confined: false,
+        ..Recipe::default()
     }
 }
 
@@ -140,10 +140,9 @@ pub(crate) fn hold_images(
         spec.labels
             .get(IMAGE)
             .is_some_and(|named| digest_of(named).is_none())
-            && spec
-                .labels
-                .get(shoal_types::spec::ServiceSpec::UPDATES_LABEL)
-                .is_none_or(|value| value == "true")
+            && spec.task_template.container_spec.iter().all(|container| {
+                shoal_types::spec::ServiceSpec::gets_updates(&spec.labels, &container.labels)
+            })
     };
     let is_pulled = |tag: &str| {
         desired

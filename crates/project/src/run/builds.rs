@@ -1,23 +1,29 @@
 //! Builds a project's images, and pins the services to them.
 
-use std::rc::Rc;
+use std::{
+    path::{Path, PathBuf},
+    rc::Rc,
+};
+
+use shoal_types::selection::GIT_CRYPT;
 
 use super::{build_recipe::Recipe, context::Context};
 use crate::{
     error::{CliError, Result},
     model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
     plan::provenance::Provenance,
-    translate::builds::Request,
+    translate::{builds::Request, origin},
 };
 
 /// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
-/// Returns those references.
+/// Returns those references, and adds the inputs that git-crypt has locked to `locked`.
 pub(crate) async fn build(
     cx: &Context,
     requests: Vec<Request>,
     stack: &Stack<'_>,
     desired: &mut Desired,
     provenance: &mut Provenance,
+    locked: &mut Vec<PathBuf>,
 ) -> Result<Vec<String>> {
     let tagged = |image: &str| {
         reference::parse(image).map(shoal_image_name::reference::Reference::with_default_tag)
@@ -42,16 +48,24 @@ pub(crate) async fn build(
         let result = cx.caller.build(cx, request.args.clone()).await;
         let (id, inputs) = result.map_err(|error| {
             let after = format!("\nfailed to build the image of {name}; nothing was deployed");
-            let hint = cx.caller.job().map_or("", |_| "\nThe cluster's build has no registry login. To use the leader's copy of a base image, follow with --allow image=REPOSITORY");
+            let hint = cx.caller.job().filter(|_| matches!(error, CliError::Stopped { .. })).map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
             error.wrap("", after + hint)
         })?;
+        if cx.caller.job().is_some()
+            || Path::new(&request.args.path)
+                .ancestors()
+                .any(|parent| parent.join(".gitattributes").exists())
+        {
+            let read = inputs.files().into_iter().flatten().map(|(.., path)| path);
+            locked.extend(read.filter(|path| origin::encryption(path) == Some(GIT_CRYPT)));
+        }
         recipe.inputs.get_or_init(|| inputs);
         let digest = id.parse().map_err(|_| {
             CliError::message(format!("the build of {name} returned no valid image ID"))
         })?;
         let tag = tagged(&request.image)?;
         let pinned = tag.clone().with_digest(digest).familiar();
-        let context = std::path::PathBuf::from(&request.args.path);
+        let context = PathBuf::from(&request.args.path);
         provenance.add(pinned.clone(), move || recipe.sources(context));
         built.push((stack.scope(name), tag.familiar(), pinned));
     }

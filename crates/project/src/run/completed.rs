@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api_types::client::{Client, Filters};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::Service,
+};
+use shoal_types::Timestamp;
 
-use super::retry::concurrently;
+use super::{context::Context, converge, retry::concurrently};
 use crate::{
-    error::Result,
-    model::{existing::Existing, spec},
+    error::{CliError, Result},
+    model::{desired::Desired, existing::Existing, spec, step::Operation},
     plan::completed::have_succeeded,
     translate::one_shot::{restarts_automatically, serves},
 };
@@ -28,4 +32,39 @@ pub async fn find(api: &Client, existing: &Existing) -> Result<BTreeSet<String>>
 
     let names = concurrently(lookups).await.into_iter();
     names.filter_map(Result::transpose).collect()
+}
+
+/// Returns the names of the migrations and jobs that have started after `time`, and succeeded.
+pub(crate) async fn since(
+    cx: &Context,
+    desired: &Desired,
+    existing: &Existing,
+    time: Timestamp,
+) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for old in &existing.services {
+        let name = &old.spec.name;
+        let is_command = desired.must_complete(name)
+            || (old.spec.runs_when_updated() && desired.has_service(name));
+        if is_command && has_run_since(cx, old, time).await? {
+            // A command that is still running must not be stopped halfway.
+            match converge::wait(cx, name, true, Operation::Completion).await {
+                Ok(()) => drop(names.insert(name.clone())),
+                Err(CliError::Message(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(names)
+}
+
+pub(crate) async fn has_run_since(
+    api: &Client,
+    service: &Service,
+    time: Timestamp,
+) -> Result<bool> {
+    let tasks = api
+        .tasks(&Filters::default().with("service", &service.id))
+        .await?;
+    Ok(tasks.iter().any(|task| task.created_at.0 > Some(time)))
 }

@@ -48,6 +48,11 @@ pub trait Caller {
         async { false }.boxed_local()
     }
 
+    /// Returns once the plan may change production, after any rehearsal.
+    fn before_change(&self) -> LocalBoxFuture<'_, Result> {
+        async { Ok(()) }.boxed_local()
+    }
+
     /// Starts to listen for a request to end work that must clean up first.
     fn cancellation(&self) -> Cancellation {
         pending().boxed_local()

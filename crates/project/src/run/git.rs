@@ -124,7 +124,7 @@ async fn has_rewritten(directory: &Path, checkout: &str, live: &str, base: &str)
     )
 }
 
-async fn git(directory: &Path, args: &[&str]) -> Option<String> {
+pub(crate) async fn git(directory: &Path, args: &[&str]) -> Option<String> {
     let mut command = Command::new("git");
     command.args(["--no-optional-locks", "-c", "core.fsmonitor=false", "-C"]);
     command

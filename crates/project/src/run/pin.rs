@@ -7,7 +7,10 @@ use shoal_api_types::{
 use shoal_image_name::reference::Reference;
 use shoal_types::unattended::Outcome;
 
-use crate::error::CliError;
+use crate::{
+    error::{CliError, Result},
+    model::{desired::Desired, existing::Existing},
+};
 
 /// Returns whether `pinned` is `name@ID`, and the name now refers to another image that is in no registry.
 pub(crate) async fn is_rebuilt(api: &Client, pinned: &str) -> bool {
@@ -86,12 +89,57 @@ pub async fn pin_image(
 /// Returns the registry's error for an image that has got no digest.
 pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> CliError {
     let error = match api.distribution(image, None).await {
-        Ok(_) => CliError::message("the registry was unavailable").with_outcome(Outcome::Transient),
+        Ok(_) => CliError::message("the registry was unavailable"),
         Err(error) => error.into(),
     };
-    let repository = shoal_types::image::repository_of(image);
-    error.wrap(
-                format!("failed to look up {image}, so nothing was deployed: "),
-                format!("\nA private repository needs one shoal deploy --with-registry-auth. An image that only the cluster has needs --allow image={repository}"),
-            )
+    lookup_failure(image, error)
+}
+
+/// Fails if a registry would refuse one of the new images. A repeated update checks that first,
+/// so that a lasting rate limit does not start a rollout at each retry.
+pub(crate) async fn check_pullable(api: &Client, desired: &Desired, existing: &Existing) -> Result {
+    for new in desired
+        .services
+        .iter()
+        .filter(|new| !new.is_built)
+        .map(|new| &new.spec)
+    {
+        if existing
+            .service(&new.name)
+            .is_none_or(|old| old.spec.image() != new.image())
+        {
+            api.image_traits(new.image(), None)
+                .await
+                .map_err(|error| lookup_failure(new.image(), error.into()))?;
+        }
+    }
+    Ok(())
+}
+
+/// CI may still publish the image, and a login may be renewed, so the update is retried.
+fn lookup_failure(image: &str, error: CliError) -> CliError {
+    let advice = match (&error, error.code()) {
+        (CliError::Refused { status: 400, .. }, _) => {
+            return error.wrap(format!("invalid image {image}: "), "");
+        }
+        (_, Some(ErrorCode::ManifestUnknown)) => {
+            "\nPublish that image, or push a commit that names another one".to_owned()
+        }
+        (
+            CliError::Refused {
+                status: 401..=404, ..
+            },
+            _,
+        ) => format!(
+            "\nFor a private repository, store or renew its login with shoal project login. An image that only the cluster has needs --allow image={}",
+            shoal_types::image::repository_of(image)
+        ),
+        _ => String::new(),
+    };
+    error
+        .wrap(
+            format!("failed to look up {image}, so nothing was deployed: "),
+            advice,
+        )
+        .with_outcome(Outcome::Transient)
 }

@@ -144,12 +144,14 @@ pub(crate) async fn run(
             )
             .await?;
     }
+    let mut locked = Vec::new();
     let built = builds::build(
         cx,
         builds,
         &deployment.stack,
         &mut deployment.desired,
         &mut provenance,
+        &mut locked,
     )
     .await?;
     // The stack may have changed during a build, unless its result came from the cache.
@@ -181,6 +183,7 @@ pub(crate) async fn run(
         survey: Survey { existing, ..survey },
         desired: deployment.desired,
         is_unattended,
+        locked,
         architectures,
         forecast,
 

@@ -9,8 +9,10 @@ use shoal_api_types::{
         SnapshotCreate, Task, TaskState, Variable,
     },
 };
+use shoal_types::unattended::{Job, SOURCES_LABEL};
 
 use super::{
+    completed,
     context::Context,
     converge,
     execute::Effects,
@@ -457,8 +459,15 @@ impl<'a> Rollout<'a> {
                 self.cx
                     .line(format!("Waiting for the earlier run of {name}"))?;
                 let label = pre_start::LABEL;
-                has_succeeded = self.job_failure(&name).await?.is_none()
-                    && job.spec.labels.get(label) == service.labels.get(label);
+                let mut is_same = job.spec.labels.get(label) == service.labels.get(label);
+                has_succeeded = self.job_failure(&name).await?.is_none();
+                // A new leader builds the same commit again, and gets another image ID.
+                if let Some(since) = self.cx.caller.job().and_then(Job::applied_since)
+                    && service.labels.contains_key(SOURCES_LABEL)
+                {
+                    is_same |= completed::has_run_since(self.cx, job, since).await?;
+                }
+                has_succeeded &= is_same;
             }
             earlier.push((job, has_succeeded));
         }

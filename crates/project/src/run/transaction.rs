@@ -13,6 +13,7 @@ use shoal_api_types::{
         MigrationOutput, Secret, Service,
     },
 };
+use shoal_types::unattended::Outcome;
 
 use super::{
     checks::Checker, context::Context, error_rate, lease::Lease, migrations::Recorder,
@@ -199,7 +200,13 @@ impl Transaction<'_> {
                 }
             }
 
-            if self.is_new() || !earlier.losses.is_empty() || !self.history.losses.is_empty() {
+            let is_unseen = self.on_loss == OnLoss::Undo
+                && earlier.services.iter().any(|own| own.is_unreachable);
+            if self.is_new()
+                || is_unseen
+                || !earlier.losses.is_empty()
+                || !self.history.losses.is_empty()
+            {
                 Box::pin(self.verify(checker, report)).await?;
             }
             Box::pin(self.watch(cx, report)).await
@@ -262,7 +269,13 @@ impl Transaction<'_> {
         let message = format!(
             "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
         );
-        Err(Failure(CliError::Message(message), outcome))
+        let failure = match error {
+            CliError::Service(cause) if cause.is_failed_pull() && cx.caller.job().is_some() => {
+                CliError::Service(cause).with_outcome(Outcome::Transient)
+            }
+            _ => CliError::Message(message),
+        };
+        Err(Failure(failure, outcome))
     }
 
     /// Fails if the deployment must be undone, because the project no longer does what it did.

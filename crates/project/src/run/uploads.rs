@@ -55,6 +55,7 @@ impl Earlier {
             is_fork: survey.project.history.fork.is_some(),
             local_node: is_local.then(|| swarm.node_id.clone()),
             supports_updates: survey.manager.features.supports_changes,
+            ..Self::default()
         }
     }
 
@@ -83,6 +84,14 @@ pub(crate) async fn read_earlier(
     survey: &FullSurvey,
 ) -> Result<Earlier> {
     let mut earlier = Earlier::of(api, survey);
+    earlier
+        .unchanged_binds
+        .clone_from(&loaded.report.unchanged_binds);
+    earlier.complete = loaded
+        .attributes
+        .keys()
+        .map(|path| path.display().to_string())
+        .collect();
     if has_binds(loaded) && survey.manager.features.supports_projects {
         earlier.read_volumes(api, survey).await?;
     }

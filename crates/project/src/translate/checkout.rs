@@ -3,23 +3,28 @@
 
 use std::path::Path;
 
-use shoal_api_types::client::DataKind;
 use shoal_compose::{
     Loaded,
     variables::{Uses, find},
 };
 use shoal_types::unattended::CHECKOUT;
 
-use crate::model::{existing::Existing, stack::Stack};
+use crate::model::existing::Existing;
 
 /// Checks the project after its relative paths have been replaced.
 pub(crate) fn project(loaded: &mut Loaded, existing: &Existing) {
-    if loaded.report.check().is_err() && loaded.stored().is_empty() && !loaded.has_env_file() {
+    if loaded.report.check().is_err_and(|error| {
+        ["env", "variable"]
+            .iter()
+            .any(|word| error.to_string().contains(word))
+    }) && loaded.stored().is_empty()
+        && !loaded.has_env_file()
+    {
         let hint = "The cluster reads only the repository. If an env file is not there, store it with: shoal project env set --from-file FILE";
         loaded.report.error(None, hint);
     }
     variables(loaded, existing);
-    data_files(loaded, existing);
+    data_files(loaded);
 
     let (project, report) = (&loaded.project, &mut loaded.report);
     let message =
@@ -76,12 +81,9 @@ fn variables(loaded: &mut Loaded, existing: &Existing) {
     }
 }
 
-fn data_files(loaded: &mut Loaded, existing: &Existing) {
+fn data_files(loaded: &mut Loaded) {
     let project = &loaded.project;
-    for (kind, section, objects) in [
-        (DataKind::Secret, "secrets", &project.secrets),
-        (DataKind::Config, "configs", &project.configs),
-    ] {
+    for (section, objects) in [("secrets", &project.secrets), ("configs", &project.configs)] {
         for (key, object) in objects {
             if object.file.is_empty()
                 || object.external.external
@@ -90,19 +92,7 @@ fn data_files(loaded: &mut Loaded, existing: &Existing) {
                 continue;
             }
 
-            let name = match object.name.as_str() {
-                "" => Stack(&loaded.name).scope(key),
-                name => name.to_owned(),
-            };
-            let keep = existing.data(kind, &name).map(|_| {
-                format!(
-                    ". To keep the deployed content instead, write {{external: true, name: {name}}}. Either change can restart its services once"
-                )
-            });
-            let message = format!(
-                "is not in the repository. Store the content with shoal project env set NAME, and write {{environment: NAME}}{}",
-                keep.unwrap_or_default()
-            );
+            let message = "is not in the repository. In a checkout that has the file, store it with: shoal project follow --store PATH";
             loaded.report.problem(&[section, key, "file"], message);
         }
     }

@@ -10,16 +10,13 @@ use shoal_api_types::{
 use shoal_compose::{FileUse, Loaded, Service};
 use shoal_types::project_files::MODES_LABEL;
 
-use super::migration_record::file_path;
-use crate::{
-    model::{
-        desired::{Desired, DesiredService},
-        existing::Existing,
-        file_reference::FileReference,
-        spec::{self, is_compose},
-        stack::Stack,
-    },
-    platform,
+use super::{migration_record::file_path, paths::content};
+use crate::model::{
+    desired::{Desired, DesiredService},
+    existing::Existing,
+    file_reference::FileReference,
+    spec::{self, is_compose},
+    stack::Stack,
 };
 
 /// Sets the modes and owners. Returns the plan's lines by the name of their service.
@@ -120,8 +117,7 @@ fn is_private(mode: u32) -> bool {
 
 /// Reads the modes and owners of the files that `service` uses without setting either.
 fn local_files(loaded: &Loaded, service: &Service) -> Vec<(DataKind, File)> {
-    let directory = loaded.directory.metadata();
-    let project_owner = directory.map_or((0, 0), |found| platform::file_owner(&found));
+    let project_owner = content::project_owner(loaded);
     let read = |(kind, used): (DataKind, &FileUse)| {
         let object = match kind {
             DataKind::Secret => loaded.project.secrets.get(&used.source)?,
@@ -133,11 +129,11 @@ fn local_files(loaded: &Loaded, service: &Service) -> Vec<(DataKind, File)> {
             return None;
         }
 
-        let mode = platform::file_info(&metadata).mode & 0o777;
-        let (uid, gid) = match platform::file_owner(&metadata) {
-            owner if owner == project_owner && !is_private(mode) => (0, 0),
-            owner => owner,
-        };
+        let stored = fs::canonicalize(&object.file)
+            .ok()
+            .and_then(|path| loaded.attributes.get(&path).copied());
+        let found = stored.unwrap_or_else(|| content::attributes(&metadata, project_owner, false));
+        let (mode, (uid, gid)) = (found.mode & 0o777, found.owner);
         let name = match used.target.as_str() {
             "" => used.source.clone(),
             target => target.to_owned(),

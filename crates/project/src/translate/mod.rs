@@ -22,6 +22,7 @@ pub mod migrated_ports;
 pub mod migration_record;
 pub mod objects;
 pub(crate) mod one_shot;
+pub(crate) mod origin;
 pub mod paths;
 pub(crate) mod platforms;
 pub mod project;

@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::Grant;
 use crate::{
     Timestamp,
+    format::{self, FeatureLevel},
     git::{DeployKey, GitCredentials, GitSource},
+    object::Sensitive,
+    selection::{Selection, StoredFile},
     unattended::Report,
 };
 
@@ -35,6 +38,9 @@ pub struct Following {
     pub last_commit: Option<Tried>,
     pub last_images: Option<Tried>,
     pub images: super::ImageWatch,
+    /// The project's logins as values of `X-Registry-Auth`, by the host of their registry.
+    #[serde(serialize_with = "needs_lifecycle")]
+    pub logins: BTreeMap<String, Sensitive>,
 }
 
 /// The choices of `shoal project follow`.
@@ -44,9 +50,11 @@ pub struct FollowedGit {
     pub credentials: GitCredentials,
     pub grant: Grant,
     pub interval: Duration,
-    pub files: Vec<String>,
-    pub profiles: Vec<String>,
-    pub environment: Option<String>,
+    #[serde(flatten)]
+    pub selection: Selection,
+    /// By their paths in the repository.
+    #[serde(default, serialize_with = "needs_lifecycle")]
+    pub stored: BTreeMap<String, StoredFile>,
 }
 
 impl FollowedGit {
@@ -100,6 +108,8 @@ pub struct Attempt {
     /// unfinished run may have changed the services.
     pub is_forced: bool,
     pub created_at: Timestamp,
+    #[serde(default)]
+    pub rollout: Option<crate::unattended::Rollout>,
     /// The runs that have started and not reported: the current one, and the interrupted ones.
     pub runs: u32,
     /// The runs that have ended with an error for which the revision is not to blame.
@@ -121,4 +131,15 @@ pub struct Tried {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
     pub report: Report,
+}
+
+/// An older leader would delete the entries with its next write.
+fn needs_lifecycle<T: Serialize, S: Serializer>(
+    map: &BTreeMap<String, T>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if !map.is_empty() {
+        format::require_level(FeatureLevel::LIFECYCLE);
+    }
+    map.serialize(serializer)
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Grant, Sensitive, Tried, kind};
 use crate::{
     Id, Timestamp,
-    spec::{Schedule, Times},
+    spec::{Schedule, Times, Zone},
     units,
 };
 
@@ -17,6 +17,9 @@ pub struct UpdatePolicy {
     /// The options as they were written.
     pub options: BTreeMap<String, String>,
     pub times: Times,
+    /// The leader sets it from the option `timezone`.
+    #[serde(default)]
+    pub zone: Zone,
     pub min_age: Duration,
     pub only_notifies: bool,
 }
@@ -40,6 +43,7 @@ impl UpdatePolicy {
                     )));
                 }
                 ("schedule", text) => schedule = text,
+                ("timezone", name) if !name.is_empty() => {}
                 ("min-age", "0") | ("mode", "deploy") => {}
                 ("min-age", text) => {
                     let age = units::interval(text).filter(|age| *age <= Self::MAX_AGE);
@@ -49,7 +53,11 @@ impl UpdatePolicy {
                 }
                 ("mode", "notify") => only_notifies = true,
                 ("mode", _) => return Err(invalid("must be deploy or notify")),
-                _ => return Err(invalid("is not an option: use schedule, min-age or mode")),
+                _ => {
+                    return Err(invalid(
+                        "is not an option: use schedule, timezone, min-age or mode",
+                    ));
+                }
             }
         }
 
@@ -57,6 +65,7 @@ impl UpdatePolicy {
         Ok(Self {
             options: options.clone(),
             times: times.map_err(|error| ("schedule", format!("is not valid: {error}")))?,
+            zone: Zone::default(),
             min_age,
             only_notifies,
         })
@@ -64,9 +73,12 @@ impl UpdatePolicy {
 
     /// Returns the first scheduled time that is later than `time`.
     pub fn next_after(&self, time: Timestamp) -> Timestamp {
-        Schedule::new(self.times)
-            .next_after(time)
-            .unwrap_or(Timestamp(i64::MAX))
+        Schedule {
+            zone: self.zone.clone(),
+            ..Schedule::new(self.times)
+        }
+        .next_after(time)
+        .unwrap_or(Timestamp(i64::MAX))
     }
 }
 
@@ -76,6 +88,8 @@ impl UpdatePolicy {
 pub struct Recipe {
     pub policy: Option<UpdatePolicy>,
     pub restore_points: String,
+    /// A [`SourceRecord`](crate::selection::SourceRecord) as JSON, or empty.
+    pub sources: String,
     pub services: BTreeMap<String, RecipeService>,
     /// The deploy grant that has written any part of the recipe. `None` stands for administrators.
     pub grant: Option<Grant>,

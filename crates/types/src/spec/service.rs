@@ -40,6 +40,25 @@ impl ServiceSpec {
     /// With `false`, the service's image is not updated automatically.
     pub const UPDATES_LABEL: &str = "shoal.updates";
 
+    /// Returns whether a service with these labels, whose containers have `container`, gets new
+    /// images. Watchtower's labels apply unless [`Self::UPDATES_LABEL`] is set.
+    pub fn gets_updates(
+        labels: &BTreeMap<String, String>,
+        container: &BTreeMap<String, String>,
+    ) -> bool {
+        if let Some(value) = labels.get(Self::UPDATES_LABEL) {
+            return value == "true";
+        }
+
+        !labels.iter().chain(container).any(|(key, value)| {
+            let option = key.strip_prefix("com.centurylinklabs.watchtower.");
+            matches!(
+                (option, value.to_lowercase().as_str()),
+                (Some("enable"), "false" | "0") | (Some("monitor-only"), "true" | "1")
+            )
+        })
+    }
+
     /// A service with Docker's defaults for everything else.
     pub fn new(name: impl Into<String>, task: TaskSpec, mode: ServiceMode) -> Self {
         Self {

@@ -83,7 +83,7 @@ fn a_repository_cannot_read_the_managers_files() {
         ),
         (
             project("secrets: [s]") + "secrets: {s: {file: link/env}}",
-            "project env set NAME",
+            "follow --store PATH",
         ),
         (
             project("configs: [c]") + &format!("configs: {{c: {{file: {up}/env}}}}"),

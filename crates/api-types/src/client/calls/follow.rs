@@ -35,6 +35,16 @@ impl Client {
             .decode()
     }
 
+    /// Stores the project's login for `registry`. `auth` is a value of `X-Registry-Auth`.
+    pub fn store_login(&self, stack: &str, registry: &str, auth: &str) -> Call<()> {
+        self.post(&["swarm", "stacks", stack, "logins", registry])
+            .registry_auth(Some(auth))
+    }
+
+    pub fn remove_login(&self, stack: &str, registry: &str) -> Call<()> {
+        self.delete(&["swarm", "stacks", stack, "logins", registry])
+    }
+
     pub fn unfollow(&self, stack: &str) -> Call<()> {
         self.delete(&["swarm", "stacks", stack, "follow"])
     }

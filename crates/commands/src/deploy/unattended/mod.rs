@@ -22,10 +22,10 @@ use shoal_types::unattended::{Job, OpenHazard, Outcome, Report, SOCKET};
 
 use crate::{
     caller::CommandLine,
+    config::Config,
     error::{CliError, Result},
     output::{self, Terminal},
     session::{self, Session},
-    stack::compose::Outline,
 };
 
 /// Prints the events, and collects the leader's report.
@@ -57,7 +57,9 @@ impl Reporter for Recorder {
 
 /// Deploys the project in the working directory, or the job's images.
 pub fn run(job: Job) -> Report {
-    let session = Session::bare(&Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack));
+    let mut session =
+        Session::bare(&Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack));
+    session.config = Config::with_logins(&job.logins);
     let recorder = Rc::new(Recorder(RefCell::default()));
     let cx = Context {
         api: session.api.clone(),
@@ -108,7 +110,7 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
     report.borrow_mut().outcome = Outcome::Unchanged;
 
     let proposal = if job.commit.is_some() {
-        let sources = &select_files(job)?;
+        let sources = &Sources::selected(&job.selection, name)?;
         let confirm: &dyn Fn() -> Result = &|| Ok(());
         if !ops::preview::start(
             cx,
@@ -158,28 +160,6 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
     )
     .boxed_local()
     .await
-}
-
-/// An environment contributes its files and variables, but neither its cluster nor its stack.
-fn select_files(job: &Job) -> Result<Sources> {
-    let mut sources = Sources::files(job.files.clone());
-    sources.profile.clone_from(&job.profiles);
-
-    let outline = Outline::read(&sources)?;
-
-    let environment = match job.environment.as_deref() {
-        None => match outline.implied(Some(&job.stack))? {
-            // The checkout's directory has another name than the user's.
-            None if outline.is_named_after_directory => outline.implied(None)?,
-            implied => implied,
-        },
-        given => given,
-    };
-    if let Some(environment) = environment {
-        outline.stack(environment, Some(&job.stack))?;
-        sources = outline.sources(environment);
-    }
-    Ok(sources)
 }
 
 fn outcome_of(error: &CliError) -> Outcome {

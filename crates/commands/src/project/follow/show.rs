@@ -60,7 +60,11 @@ pub(super) fn status(name: &str, status: &FollowStatus, format: Option<&str>) ->
         return inspect::print_formatted(&json::to_bytes(status), format, optional);
     }
     if status.phase == FollowPhase::Off {
-        return output::line(format!("{name} follows nothing"));
+        output::line(format!("{name} follows nothing"))?;
+        return status
+            .logins
+            .iter()
+            .try_for_each(|host| output::line(format!("It has a login for {host}")));
     }
 
     summary(name, status, true)?;
@@ -117,12 +121,22 @@ fn summary(name: &str, status: &FollowStatus, with_settings: bool) -> Result {
                 ),
                 ("Options", options.concat().trim().to_owned()),
                 ("Runs with", access(git)),
+                (
+                    "Stored",
+                    git.stored
+                        .iter()
+                        .filter(|file| file.has_content)
+                        .map(|file| file.path.as_str())
+                        .collect::<Vec<_>>()
+                        .join(", "),
+                ),
                 ("Deploy key", status.deploy_key.clone()),
                 ("Host key", git.host_key.clone()),
                 ("Checked", ago(status.checked_at)),
             ]
         }
     };
+    rows.extend(with_settings.then(|| ("Logins", status.logins.join(", "))));
     rows.push(("State", status.summary()));
     for result in status.results() {
         let label = if result.images.is_empty() {

@@ -209,7 +209,7 @@ pub(super) fn advice(name: &str, result: &UpdateResult) -> String {
 
     if let Some(needs) = needs(result) {
         lines.push(format!(
-            "{needs}\nTo grant that, add it to your shoal project follow command"
+            "{needs}\nTo grant that, pass it to shoal project -p {name} follow"
         ));
     } else if result.outcome == UpdateOutcome::Hazard {
         let accept = flags("--accept", result.hazards.keys());

@@ -189,6 +189,7 @@ fn deployments() -> Vec<Operation> {
                 "hostPaths",
                 "Also asks the nodes about the services' host paths.",
             )
+            .optional::<String>("timezone", "Fails unless the leader knows this time zone.")
             .accepts(json::<wire::DeploymentCheck>())
             .returns(200, json::<wire::DeploymentVerdict>()),
         Operation::new("POST /host-paths/check", "checkHostPaths")
@@ -418,6 +419,10 @@ fn following() -> Vec<Operation> {
             .returns(200, json::<wire::FollowStatus>()),
         Operation::new("GET /swarm/stacks/{name}/follow", "getFollowStatus")
             .doc("Returns what the project follows, and the results of its last updates.")
+            .optional::<bool>(
+                "access",
+                "Adds the exceptions that the running services use.",
+            )
             .returns(200, json::<wire::FollowStatus>()),
         Operation::new("POST /swarm/stacks/{name}/sync", "syncProject")
             .doc("Polls the repository now, and returns without waiting for the deployment.")
@@ -425,6 +430,17 @@ fn following() -> Vec<Operation> {
             .returns(200, json::<wire::FollowStatus>()),
         Operation::new("DELETE /swarm/stacks/{name}/follow", "unfollowRepository")
             .doc("Forgets the repository and its credentials, and cancels its deployment."),
+        Operation::new(
+            "POST /swarm/stacks/{name}/logins/{registry}",
+            "storeProjectLogin",
+        )
+        .doc("Stores a login for the project's pulls and builds.")
+        .header("X-Registry-Auth", "The login, as in Docker's API."),
+        Operation::new(
+            "DELETE /swarm/stacks/{name}/logins/{registry}",
+            "removeProjectLogin",
+        )
+        .doc("Deletes the project's login for this registry."),
     ]
 }
 

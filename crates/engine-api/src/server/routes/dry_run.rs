@@ -44,6 +44,10 @@ pub(super) async fn check(
     Json(request): Json<wire::DeploymentCheck>,
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
+    if !query.text("timezone").is_empty() {
+        super::updates::time_zone(query.text("timezone"))?;
+    }
+
     let mut run = DryRun::new(&state);
     if let Some(stack) = request
         .services

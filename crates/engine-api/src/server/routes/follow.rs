@@ -1,16 +1,23 @@
 //! Projects that follow Git or images. See [`shoal_manager::projects::follow`].
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::extract::Path;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use shoal_engine::clock::now;
 use shoal_manager::{
-    Control, State,
-    projects::follow::{self, Consent, short_id},
+    Confinement, Control, ControlError, State,
+    projects::{
+        deployments::recipe,
+        follow::{self, Consent, short_id},
+    },
 };
 use shoal_types::{
+    forge_url,
+    format::FeatureLevel,
     git::{DeployKey, GitCredentials, GitLogin, GitSource, Transport},
     object::{AccessRole, Attempt, FollowedGit, Following, Grant, Revision, Sensitive, Tried},
+    selection::{Attributes, Selection, SourceRecord, StoredFile},
     spec::check_stack_name,
     unattended::{Outcome, Report},
 };
@@ -26,6 +33,7 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
+        query::Query,
     },
     wire::{self, FollowPhase, UpdateOutcome},
 };
@@ -39,12 +47,31 @@ pub(crate) async fn status(
     backend: Backend,
     caller: Caller,
     Path(stack): Path<String>,
+    query: Query,
 ) -> ApiResult<Json<wire::FollowStatus>> {
     check_stack(&caller, "name", &stack)?;
     if !caller.sees_stack(Some(&stack)) {
         return Err(ApiError::not_found("stack", &stack));
     }
     let mut status = show(&storage(&backend)?, &stack).await?;
+
+    let state = storage(&backend)?.local_state();
+    status.logins = follow::of(&state, &stack)
+        .iter()
+        .flat_map(|own| own.logins.keys())
+        .cloned()
+        .collect();
+    if query.flag("access") && caller.is_admin() && state.supports(FeatureLevel::LIFECYCLE) {
+        let missing = Confinement {
+            stack: &stack,
+            allow: &[],
+        }
+        .missing_for_stack(&state);
+        status.access = Some(wire::ProjectAccess {
+            admin: missing.is_none(),
+            allow: missing.iter().flatten().map(ToString::to_string).collect(),
+        });
+    }
 
     // A plan shows the values of variables and options.
     if !caller.sees_secrets() {
@@ -78,8 +105,9 @@ pub(crate) async fn plan(
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::UpdateResult>> {
     let control = storage(&backend)?;
+    let commit = body.revision.clone();
     let (git, _) = settings(&control, &stack, body).await?;
-    let report = Box::pin(control.plan_follow(&stack, &git)).await?;
+    let report = Box::pin(control.plan_follow(&stack, &git, commit)).await?;
     Ok(Json(show_report(report)))
 }
 
@@ -89,8 +117,17 @@ pub(crate) async fn start(
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::FollowStatus>> {
     let control = storage(&backend)?;
+    check_count("Accept", &body.accept)?;
+    body.accept
+        .iter()
+        .try_for_each(|id| check_text("Accept", id))?;
+    let consent = Consent {
+        revision: body.revision.clone(),
+        accept: body.accept.clone(),
+        ..Consent::default()
+    };
     let (git, _) = settings(&control, &stack, body).await?;
-    Box::pin(control.follow(&stack, &git)).await?;
+    Box::pin(control.follow(&stack, &git, &consent)).await?;
     show(&control, &stack).await.map(Json)
 }
 
@@ -146,13 +183,19 @@ fn check_count(field: &str, values: &[String]) -> ApiResult<()> {
 async fn settings(
     control: &Control,
     stack: &str,
-    body: wire::FollowRequest,
+    mut body: wire::FollowRequest,
 ) -> ApiResult<(FollowedGit, String)> {
     check_stack_name(stack).map_err(|error| invalid("name", error))?;
-    let source: GitSource = body
-        .source
-        .parse()
-        .map_err(|error| invalid("Source", error))?;
+    let (source, user) =
+        forge_url::parse(&body.source).map_err(|error| invalid("Source", error))?;
+    if body.username.is_empty() && !body.password.is_empty() {
+        body.username = user;
+    }
+    if !matches!(body.revision.len(), 0 | 40 | 64)
+        || !body.revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        return Err(invalid("Revision", "pass the full hash of a commit"));
+    }
     check_text("Environment", &body.environment)?;
     for (field, values) in [("Files", &body.files), ("Profiles", &body.profiles)] {
         check_count(field, values)?;
@@ -193,17 +236,120 @@ async fn settings(
         .validate()
         .map_err(|error| invalid(error.field(), error))?;
 
+    let state = control.state().await?;
     let mut git = FollowedGit {
         credentials: credentials(&source, &body)?,
         source,
         grant,
         interval,
-        files: body.files,
-        profiles: body.profiles,
-        environment: Some(body.environment).filter(|name| !name.is_empty()),
+        stored: stored_files(&state, stack, body.stored)?,
+        selection: Selection {
+            files: body.files,
+            profiles: body.profiles,
+            environment: Some(body.environment).filter(|name| !name.is_empty()),
+            ..Selection::default()
+        },
     };
+    let recipe = recipe::of(&state, stack);
+    let live = match follow::of(&state, stack).and_then(|own| own.git.as_ref()) {
+        // A token must not choose the files that run with the repository's grant.
+        Some(old) if recipe.is_none_or(|own| own.token.is_some() || own.sources.is_empty()) => {
+            Some(SourceRecord {
+                selection: old.selection.clone(),
+                ..SourceRecord::default()
+            })
+        }
+        _ => recipe.and_then(|own| SourceRecord::parse(&own.sources)),
+    };
+    git.selection
+        .inherit(&live.unwrap_or_default(), &git.source.directory);
+
+    // An older leader would deploy without these.
+    let Selection {
+        env_files,
+        default_profiles,
+        project_directory,
+        ..
+    } = &git.selection;
+    if !(git.stored.is_empty()
+        && env_files.is_empty()
+        && default_profiles.is_empty()
+        && project_directory.is_none())
+    {
+        state
+            .admit(FeatureLevel::LIFECYCLE)
+            .map_err(ControlError::from)?;
+    }
+
     let fingerprint = Box::pin(control.complete_credentials(stack, &mut git)).await?;
     Ok((git, fingerprint))
+}
+
+/// Returns the project's stored files after the `changes`.
+fn stored_files(
+    state: &State,
+    stack: &str,
+    changes: Vec<wire::StoredFile>,
+) -> ApiResult<BTreeMap<String, StoredFile>> {
+    let git = follow::of(state, stack).and_then(|own| own.git.as_ref());
+    let mut all = git.map(|git| git.stored.clone()).unwrap_or_default();
+    for file in changes {
+        check_text("Stored.Path", &file.path)?;
+        check_text("Stored.Replaces", &file.replaces)?;
+        if file
+            .path
+            .split('/')
+            .any(|name| matches!(name, "" | "." | ".." | ".git"))
+        {
+            return Err(invalid(
+                "Stored.Path",
+                "write a path relative to the root of the repository, without . or ..",
+            ));
+        }
+        if file
+            .content
+            .iter()
+            .any(|text| BASE64_STANDARD.decode(text).is_err())
+        {
+            return Err(invalid("Stored.Content", "encode it in base64"));
+        }
+
+        let attributes = Attributes {
+            mode: file.mode & 0o7777,
+            owner: (file.uid, file.gid),
+        };
+        // A client may send the settings that it has read, which lack the content.
+        let old = all
+            .remove(&file.path)
+            .filter(|old| old.replaces == file.replaces);
+        let content = file.content.map(Sensitive).or_else(|| old?.content);
+        if !file.remove {
+            all.insert(
+                file.path,
+                StoredFile {
+                    content,
+                    is_directory: file.is_directory,
+                    replaces: file.replaces,
+                    attributes,
+                },
+            );
+        }
+    }
+
+    let sizes = all.iter().map(|(path, file)| {
+        path.len() + file.content.as_ref().map_or(0, |text| text.0.len() / 4 * 3)
+    });
+    if all.len() > StoredFile::MAX_COUNT || sizes.sum::<usize>() > StoredFile::MAX_BYTES {
+        return Err(invalid(
+            "Stored",
+            format!(
+                "a project can store {} files with {} KiB in total: commit some, or put them in a volume",
+                StoredFile::MAX_COUNT,
+                StoredFile::MAX_BYTES >> 10
+            ),
+        ));
+    }
+    Ok(all)
 }
 
 fn credentials(source: &GitSource, body: &wire::FollowRequest) -> ApiResult<GitCredentials> {
@@ -316,6 +462,7 @@ async fn show(control: &Control, stack: &str) -> ApiResult<wire::FollowStatus> {
         last_images: following.last_images.as_ref().map(show_result),
         waiting_images: waiting.collect(),
         open_images: following.images.failures.iter().map(show_result).collect(),
+        ..wire::FollowStatus::default()
     })
 }
 
@@ -349,9 +496,23 @@ fn show_settings(git: &FollowedGit) -> wire::FollowRequest {
         interval: i64::try_from(git.interval.as_nanos()).unwrap_or(i64::MAX),
         allow: git.grant.allow.iter().map(ToString::to_string).collect(),
         admin: git.grant.role == AccessRole::Admin,
-        files: git.files.clone(),
-        profiles: git.profiles.clone(),
-        environment: git.environment.clone().unwrap_or_default(),
+        stored: git
+            .stored
+            .iter()
+            .map(|(path, file)| wire::StoredFile {
+                path: path.clone(),
+                has_content: file.content.is_some(),
+                is_directory: file.is_directory,
+                replaces: file.replaces.clone(),
+                mode: file.attributes.mode,
+                uid: file.attributes.owner.0,
+                gid: file.attributes.owner.1,
+                ..wire::StoredFile::default()
+            })
+            .collect(),
+        files: git.selection.files.clone(),
+        profiles: git.selection.profiles.clone(),
+        environment: git.selection.environment.clone().unwrap_or_default(),
         host_key: git.credentials.host_key.clone().unwrap_or_default(),
         ..wire::FollowRequest::default()
     }

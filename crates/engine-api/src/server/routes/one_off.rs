@@ -91,6 +91,7 @@ pub(crate) async fn create(
         let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
         set_origin(&state, &headers, None, &mut spec);
         check_runnable(&spec)?;
+        super::registry_auth::add_login(&state, &headers, None, &mut spec);
         if let Some(confinement) = caller.confinement() {
             confinement.service(&state, &spec)?;
         }

@@ -1,13 +1,17 @@
-//! `POST /services/{id}/registry-auth`, an extension of Docker's API: replaces a service's registry
-//! credentials. Unlike an update, it runs no job again and keeps the previous spec.
+//! Replaces the registry credentials of a service or a project, which Docker's API cannot do. Unlike
+//! an update, that runs no job again and keeps the previous spec.
 
 use axum::{Extension, extract::Path, response::Response};
 use http::HeaderMap;
 use shoal_engine::image::RegistryAuth;
-use shoal_manager::ControlError;
-use shoal_types::{format::FeatureLevel, object::Kind};
+use shoal_manager::{ControlError, State, projects::logins};
+use shoal_types::{
+    format::FeatureLevel,
+    object::Kind,
+    spec::{ServiceSpec, check_stack_name, stack_of},
+};
 
-use super::feature_gate;
+use super::{feature_gate, volume_snapshots::storage};
 use crate::{
     server::{
         access::auth::Caller,
@@ -22,6 +26,7 @@ use crate::{
 };
 
 const MAX_BYTES: usize = 64 << 10;
+const MAX_LOGIN: usize = 8 << 10;
 
 pub(super) async fn forward(
     backend: Backend,
@@ -46,28 +51,99 @@ pub(super) async fn set(
         confinement.task(&state, &service.spec.task)?;
     }
     let version = query.version("service")?;
-    if version != service.meta.version {
+    // The renewal for another service of the project may have included this one.
+    let is_renewed =
+        caller.is_admin() && service.spec.task.container.registry_auth == registry_auth(&headers);
+    if version != service.meta.version && !is_renewed {
         let (kind, id) = (Kind::Service, service.id.to_string());
         return Err(ControlError::OutOfSequence { kind, id }.into());
     }
 
+    let (auth, has_login) = read(&headers)?;
+
+    // A client that is not logged in must not erase the credentials that another one has sent.
+    let spec = &service.spec.task;
+    let changed = has_login
+        && spec.cluster_image().is_none()
+        && spec.container.registry_auth.as_ref() != Some(&auth);
+    if changed {
+        // The next deployment would otherwise return to the project's older login.
+        let place = stack_of(&service.spec.labels).zip(logins::only_registry(&service.spec));
+        let place = place.filter(|(stack, registry)| {
+            caller.is_admin()
+                && logins::find(&state, stack, registry).is_some_and(|old| is_same_user(old, &auth))
+        });
+        match place {
+            Some((stack, registry)) => {
+                Box::pin(storage(&backend)?.set_login(stack, &registry, Some(&auth))).await?;
+            }
+            None => drop(manager.set_registry_auth(service.id, version, auth).await?),
+        }
+    }
+    Ok(Json(wire::RegistryAuthSet { changed }))
+}
+
+/// Returns the header `X-Registry-Auth`, and whether it has credentials.
+fn read(headers: &HeaderMap) -> ApiResult<(String, bool)> {
     let invalid = || {
         ApiError::bad_request(
             "the header X-Registry-Auth must have at most 64 KiB of JSON in base64",
         )
     };
-    let auth = registry_auth(&headers)
+    let auth = registry_auth(headers)
         .filter(|auth| auth.len() <= MAX_BYTES)
         .ok_or_else(invalid)?;
     let login = RegistryAuth::from_header(&auth).map_err(|_malformed| invalid())?;
+    Ok((auth, login.is_some()))
+}
 
-    // A client that is not logged in must not erase the credentials that another one has sent.
-    let spec = &service.spec.task;
-    let changed = login.is_some()
-        && spec.cluster_image().is_none()
-        && spec.container.registry_auth.as_ref() != Some(&auth);
-    if changed {
-        manager.set_registry_auth(service.id, version, auth).await?;
+/// Gives `spec` the login of its project, unless the request has credentials.
+pub(super) fn add_login(
+    state: &State,
+    headers: &HeaderMap,
+    stored: Option<&ServiceSpec>,
+    spec: &mut ServiceSpec,
+) {
+    if !matches!(read(headers), Ok((_, true))) {
+        logins::apply(state, stored, spec);
     }
-    Ok(Json(wire::RegistryAuthSet { changed }))
+}
+
+pub(super) async fn log_in(
+    backend: Backend,
+    Path((stack, registry)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> ApiResult<()> {
+    check_stack_name(&stack).map_err(|error| {
+        ApiError::bad_request(format!("invalid name: {error}")).with_field("name")
+    })?;
+    if logins::registry_of(&format!("{registry}/image")).as_ref() != Some(&registry) {
+        return Err(ApiError::bad_request(
+            "invalid registry: pass a host such as registry.example.com or docker.io",
+        )
+        .with_field("registry"));
+    }
+    let (auth, has_login) = read(&headers)?;
+    if !has_login || auth.len() > MAX_LOGIN {
+        return Err(ApiError::bad_request(
+            "the header X-Registry-Auth must have a login of at most 8 KiB",
+        ));
+    }
+
+    Ok(Box::pin(storage(&backend)?.set_login(&stack, &registry, Some(&auth))).await?)
+}
+
+pub(super) async fn log_out(
+    backend: Backend,
+    Path((stack, registry)): Path<(String, String)>,
+) -> ApiResult<()> {
+    Ok(Box::pin(storage(&backend)?.set_login(&stack, &registry, None)).await?)
+}
+
+/// A personal login must not replace the project's, which may have fewer rights.
+fn is_same_user(one: &str, other: &str) -> bool {
+    let user = |header| {
+        Some(RegistryAuth::from_header(header).ok()??.username).filter(|name| !name.is_empty())
+    };
+    user(one).is_some() && user(one) == user(other)
 }

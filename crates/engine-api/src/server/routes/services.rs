@@ -19,6 +19,7 @@ use shoal_types::{
 use super::{
     deployment_record,
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
+    registry_auth::add_login,
     route_labels,
 };
 use crate::{
@@ -219,6 +220,7 @@ pub(crate) async fn create(
         inherit_from_service(&state, &mut spec, caller.is_admin());
     }
     caller.complete(&state, None, &mut spec);
+    add_login(&state, &headers, None, &mut spec);
     super::stacks::admit(&backend, &caller, &state, &spec).await?;
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
@@ -341,6 +343,7 @@ pub(crate) async fn update(
             inherit_from_service(&state, &mut spec, caller.is_admin());
         }
         caller.complete(&state, Some(&service.spec), &mut spec);
+        add_login(&state, &headers, Some(&service.spec), &mut spec);
         manager.update_service(service.id, version, spec).await?;
     }
     Ok(Json(wire::ServiceUpdated { warnings }))

@@ -189,6 +189,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/swarm/stacks/{name}/follow"  both(points::gate),            Admin            => follow::end;
         POST   "/swarm/stacks/{name}/follow/keys" both(points::gate),        Admin            => follow::keys;
         POST   "/swarm/stacks/{name}/follow/plan" both(points::gate),        Admin            => follow::plan;
+        POST   "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_in;
+        DELETE "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_out;
         POST   "/swarm/stacks/{name}/sync"    both(points::gate),            Admin            => follow::sync;
         GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
         POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;

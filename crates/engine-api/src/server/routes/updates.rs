@@ -32,6 +32,7 @@ use crate::{
 
 /// The largest list of services in a recipe. It shares an entry of the Raft log with its record.
 const MAX_RECIPE: usize = 256 << 10;
+const MAX_SOURCES: usize = 64 << 10;
 
 /// The registry client of this node, with its mirrors and certificates.
 pub struct NodeRegistries(pub ImageStore);
@@ -125,7 +126,7 @@ pub(super) fn sent_recipe(
         return Ok(None);
     };
     check_text("Recipe.RestorePoints", &sent.restore_points)?;
-    let policy = sent
+    let mut policy = sent
         .updates
         .as_ref()
         .map(UpdatePolicy::parse)
@@ -134,6 +135,12 @@ pub(super) fn sent_recipe(
             ApiError::bad_request(format!("invalid Recipe.Updates: {key:.100} {fix}"))
                 .with_field("Recipe.Updates")
         })?;
+
+    if let Some(policy) = &mut policy
+        && let Some(name) = policy.options.get("timezone")
+    {
+        policy.zone = time_zone(name)?;
+    }
 
     // The services are deployed by now. Without their settings, only an image update is refused.
     let fits = json::to_bytes(&sent.services).len() <= MAX_RECIPE;
@@ -148,6 +155,9 @@ pub(super) fn sent_recipe(
     let mut recipe = Recipe {
         policy,
         restore_points: sent.restore_points,
+        sources: Some(sent.sources)
+            .filter(|text| text.len() <= MAX_SOURCES)
+            .unwrap_or_default(),
         services: services.collect(),
         ..Recipe::default()
     };
@@ -180,8 +190,17 @@ pub(super) fn show_recipe(state: &State, caller: &Caller, stack: &str) -> Option
     Some(wire::Recipe {
         updates: stored.policy.as_ref().map(|policy| policy.options.clone()),
         restore_points: stored.restore_points.clone(),
+        sources: stored.sources.clone(),
         services: services.collect(),
         is_partial: false,
         is_confined: stored.grant.is_some(),
+    })
+}
+
+pub(super) fn time_zone(name: &str) -> ApiResult<shoal_types::spec::Zone> {
+    shoal_manager::time_zone::find(name).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "invalid x-updates.timezone {name:.100}: use a name such as Europe/Berlin"
+        ))
     })
 }

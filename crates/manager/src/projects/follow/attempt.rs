@@ -47,6 +47,7 @@ pub(super) fn new(revision: Revision, now: Timestamp) -> Attempt {
         skips_rehearsal: false,
         is_forced: false,
         created_at: now,
+        rollout: None,
         runs: 0,
         errors: 0,
         error: String::new(),
@@ -72,6 +73,7 @@ pub fn next(state: &State, stack: &str, following: &Following, now: Timestamp) -
                 return Some(Attempt {
                     is_forced: open.is_forced || open.runs > 0,
                     created_at: open.created_at,
+                    rollout: open.rollout.clone(),
                     errors: open.errors,
                     error: open.error.clone(),
                     ..head
@@ -93,12 +95,12 @@ pub fn next(state: &State, stack: &str, following: &Following, now: Timestamp) -
 }
 
 /// Returns a job that deploys the files that `git` selects.
-pub(super) fn checkout_job(stack: &str, git: &FollowedGit) -> Job {
+pub(super) fn checkout_job(stack: &str, git: &FollowedGit, following: Option<&Following>) -> Job {
     Job {
         stack: stack.to_owned(),
-        files: git.files.clone(),
-        profiles: git.profiles.clone(),
-        environment: git.environment.clone(),
+        selection: git.selection.clone(),
+        logins: following.map(|own| own.logins.clone()).unwrap_or_default(),
+        is_first: following.is_none_or(|own| own.last_commit.is_none()),
         ..Job::default()
     }
 }
@@ -113,7 +115,7 @@ pub(super) fn job(stack: &str, following: &Following, attempt: &Attempt) -> Opti
             Job {
                 expected: hash.clone(),
                 unless: last.and_then(|last| last.report.inputs.clone()),
-                ..checkout_job(stack, following.git.as_ref()?)
+                ..checkout_job(stack, following.git.as_ref()?, Some(following))
             }
         }
         Revision::Images(images) => Job {
@@ -127,6 +129,7 @@ pub(super) fn job(stack: &str, following: &Following, attempt: &Attempt) -> Opti
         accept: attempt.accept.clone(),
         carry_data: attempt.carry_data,
         skips_rehearsal: attempt.skips_rehearsal,
+        rollout: attempt.rollout.clone(),
         ..job
     })
 }
@@ -141,6 +144,18 @@ pub(super) fn finish(
     let outcome = report.outcome;
     match outcome {
         Outcome::Interrupted | Outcome::MustRehearse => {}
+        // Each of these retries restarts services, so they must end.
+        Outcome::Transient if attempt.rollout.iter().any(|own| own.runs >= MAX_RUNS) => {
+            return conclude(
+                following,
+                attempt,
+                Report {
+                    outcome: Outcome::Failed,
+                    ..report
+                },
+                now,
+            );
+        }
         Outcome::Transient => {
             // The checkout has succeeded, so the child may have changed services.
             attempt.is_forced |= report.commit.is_some();
@@ -148,6 +163,8 @@ pub(super) fn finish(
             attempt.error = report.error;
         }
         Outcome::Superseded => {
+            // The run was cancelled, so its successor reports a result even if it is a revert.
+            attempt.is_forced |= !report.error.is_empty();
             if let Some(commit) = report.commit
                 && attempt.revision == Revision::Commit(following.head.clone())
             {

@@ -5,7 +5,7 @@ use shoal_types::{
     ServiceId, Timestamp,
     object::{Attempt, Deployer, FollowedGit, Following, HistoryEntry, Pause, Revision},
     spec::stack_of,
-    unattended::{Outcome, caller_name},
+    unattended::{Outcome, Rollout, caller_name},
 };
 
 use super::attempt::{self, is_success, results, short_id};
@@ -48,7 +48,28 @@ pub(crate) fn before_lease(
     if holder.token == caller_name(stack) {
         let is_wanted =
             following.is_some_and(|own| own.attempt.is_some() && pause_of(state, own).is_none());
-        return is_wanted.then(Vec::new).ok_or_else(|| {
+        let begin = |own: &mut Following| {
+            if let Some(attempt) = own
+                .attempt
+                .as_mut()
+                .filter(|_| entry.is_none_or(|entry| !entry.is_rehearsal))
+            {
+                let commit = match &attempt.revision {
+                    Revision::Commit(hash) => hash.clone(),
+                    Revision::Images(_) => String::new(),
+                };
+                attempt.rollout.take_if(|own| own.commit != commit);
+                attempt
+                    .rollout
+                    .get_or_insert_with(|| Rollout {
+                        since: state.clock(),
+                        commit,
+                        runs: 0,
+                    })
+                    .runs += 1;
+            }
+        };
+        return is_wanted.then(|| edit(state, stack, begin)).ok_or_else(|| {
             ControlError::precondition(format!("the automatic update of {stack} was cancelled"))
         });
     }
@@ -87,11 +108,22 @@ pub(crate) fn before_removal(state: &State, id: ServiceId) -> Vec<Change> {
     }
 }
 
-pub(super) fn follow(state: &State, stack: &str, git: &FollowedGit, head: &str) -> Vec<Change> {
+/// The hazards of `consent` are accepted only if it names `head`.
+pub(super) fn follow(
+    state: &State,
+    stack: &str,
+    git: &FollowedGit,
+    head: &str,
+    consent: &Consent,
+) -> Vec<Change> {
     edit(state, stack, |following| {
         resume(state, following);
         (following.git, following.poll_error) = (Some(git.clone()), None);
         head.clone_into(&mut following.head);
+        following.attempt = (consent.revision == head).then(|| Attempt {
+            accept: consent.accept.clone(),
+            ..attempt::new(Revision::Commit(head.to_owned()), state.clock())
+        });
     })
 }
 
@@ -99,6 +131,7 @@ pub(super) fn unfollow(state: &State, stack: &str) -> Vec<Change> {
     edit(state, stack, |following| {
         let old = std::mem::take(following);
         following.epoch = epoch(state);
+        following.logins.clone_from(&old.logins);
         if updates::is_followed(state, stack) {
             following.pause = pause_of(state, &old).filter(|pause| *pause != Pause::Deployment);
             following.attempt = old

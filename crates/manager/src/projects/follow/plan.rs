@@ -8,7 +8,9 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     git::{GitError, Refs},
-    object::{Attempt, Follow, FollowedGit, Following, Grant, Kind, Pause, Revision, kind},
+    object::{
+        Attempt, Follow, FollowedGit, Following, ForkPurpose, Grant, Kind, Pause, Revision, kind,
+    },
     unattended::{Job, Outcome, Report, caller_name},
 };
 
@@ -23,7 +25,12 @@ use crate::{
     volumes::nodes::is_drained,
 };
 
-pub(super) const MAX_DEPLOYMENTS: usize = 4;
+/// The limit for all deployments, and for those that have started within [`TURN`].
+pub(super) const MAX_DEPLOYMENTS: usize = 16;
+const MAX_NEW_DEPLOYMENTS: usize = 4;
+
+/// How long a deployment or rehearsal keeps others waiting. After that, it may be hanging.
+const TURN: Duration = Duration::from_secs(30);
 /// Limits the polls that have started within [`BURST`], so hanging ones block no others.
 const MAX_NEW_POLLS: usize = 4;
 const BURST: Duration = Duration::from_secs(2);
@@ -79,6 +86,7 @@ struct Remote {
 #[derive(Debug, Default)]
 struct Project {
     running: Option<Attempt>,
+    started_at: Timestamp,
     ended_at: Timestamp,
     rehearses: bool,
 }
@@ -246,25 +254,32 @@ impl Planner {
             return Some(Action::Commit(edit(state, stack, give_up)));
         }
 
-        let mut running = self.projects.values().filter(|own| own.running.is_some());
-        let is_full = running.clone().count() >= MAX_DEPLOYMENTS;
-        let is_rehearsing = running.any(|own| own.rehearses);
+        let running = self.projects.values().filter(|own| own.running.is_some());
+        let mut new = running
+            .clone()
+            .filter(|own| now.steady.since(own.started_at) < TURN);
+        let is_full =
+            running.count() >= MAX_DEPLOYMENTS || new.clone().count() >= MAX_NEW_DEPLOYMENTS;
+        let is_rehearsing = new.any(|own| own.rehearses);
         let project = self.projects.entry(stack.to_owned()).or_default();
         let interval = following
             .git
             .as_ref()
             .map_or(FIRST_RETRY, |git| git.interval);
         let retry_at = project.ended_at.after(delay(interval, run.attempt.errors));
-        if is_full
-            || (project.rehearses && is_rehearsing)
-            || (run.attempt.errors > 0 && now.steady < retry_at)
-        {
+        // A newer commit may be the fix, so it does not wait for the backoff of its predecessor.
+        let is_retry = run.attempt.errors > 0
+            && following
+                .attempt
+                .iter()
+                .any(|old| old.revision == run.attempt.revision);
+        if is_full || (project.rehearses && is_rehearsing) || (is_retry && now.steady < retry_at) {
             return None;
         }
 
         run.attempt.runs += 1;
         run.job.may_rehearse = project.rehearses;
-        project.running = Some(run.attempt.clone());
+        (project.running, project.started_at) = (Some(run.attempt.clone()), now.steady);
         let changes = edit(state, stack, |own| own.attempt = Some(run.attempt.clone()));
         Some(Action::Deploy(changes, Box::new(run)))
     }
@@ -376,8 +391,12 @@ pub(super) fn store_report(
 
     // A node that was lost, returned or drained during the rehearsal is the likely cause. So is
     // the fault that has interrupted an earlier run, because nodes need time to reconnect.
+    // Another project's rehearsal may have taken the memory or the disk space.
     let is_disturbed = run.attempt.errors < MAX_QUIET_ERRORS
         && (run.attempt.runs > 1
+            || state
+                .forks()
+                .any(|(_, fork)| fork.purpose == ForkPurpose::Rehearsal && fork.source != *stack)
             || state.nodes().any(|node| {
                 node.status.since > run.started_at
                     || (is_drained(node) && node.meta.updated_at > run.started_at)

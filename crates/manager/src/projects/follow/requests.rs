@@ -4,7 +4,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
     git::{DeployKey, Transport},
-    object::{FollowedGit, kind},
+    object::{FollowedGit, Following, kind},
     unattended::{Job, Report},
 };
 
@@ -66,7 +66,15 @@ impl Control {
 
     /// The key is stored at once, because the user authorizes it between two commands.
     async fn deploy_key(&self, stack: &str) -> Result<Option<DeployKey>, ControlError> {
-        let stored = || of(&self.store.state(), stack)?.deploy_key.clone();
+        // A forge may accept a key for only one repository, so a project that moves gets a new one.
+        let unused = |own: &Following| {
+            own.deploy_key.clone().filter(|key| {
+                own.git
+                    .iter()
+                    .all(|git| git.credentials.key.as_ref() != Some(key))
+            })
+        };
+        let stored = || unused(of(&self.store.state(), stack)?);
         if stored().is_none() {
             let key = self
                 .follow_io()?
@@ -75,7 +83,7 @@ impl Control {
                 .map_err(ControlError::precondition)?;
             commit(&self.store, &|state| {
                 Ok(edit(state, stack, |own| {
-                    own.deploy_key.get_or_insert_with(|| key.clone());
+                    own.deploy_key = unused(own).or_else(|| Some(key.clone()));
                 }))
             })
             .await?;
@@ -83,20 +91,28 @@ impl Control {
         Ok(stored())
     }
 
-    /// Plans the deployment of the newest commit, and changes nothing.
+    /// Plans the deployment of `commit`, or of the newest one if that is empty, and changes nothing.
     pub async fn plan_follow(
         &self,
         stack: &str,
         git: &FollowedGit,
+        commit: String,
     ) -> Result<Report, ControlError> {
         let job = Job {
             plan_only: true,
-            ..attempt::checkout_job(stack, git)
+            expected: commit,
+            is_first: true,
+            ..attempt::checkout_job(stack, git, of(&self.store.state(), stack))
         };
         Ok(run::deploy(self.follow_io()?, job, &git.grant, Some(git)).await)
     }
 
-    pub async fn follow(&self, stack: &str, git: &FollowedGit) -> Result<(), ControlError> {
+    pub async fn follow(
+        &self,
+        stack: &str,
+        git: &FollowedGit,
+        consent: &Consent,
+    ) -> Result<(), ControlError> {
         let refs = self.follow_io()?.refs(&git.source, &git.credentials).await;
         let found = refs.and_then(|refs| {
             Ok((
@@ -112,7 +128,7 @@ impl Control {
 
         commit(&self.store, &|state| {
             check_may_update(state, stack)?;
-            Ok(manual::follow(state, stack, git, &head))
+            Ok(manual::follow(state, stack, git, &head, consent))
         })
         .await
     }

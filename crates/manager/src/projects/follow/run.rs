@@ -22,7 +22,7 @@ use super::{
     attempt::short_id,
     plan::{Action, Now, Planner, Poll, Run, store_poll, store_report},
 };
-use crate::{ControlError, FollowIo, Revision, backups::commit, hub::Hub, propose};
+use crate::{ControlError, FollowIo, backups::commit, hub::Hub, propose};
 
 /// The longest time between two passes.
 const TICK: Duration = Duration::from_secs(1);
@@ -133,11 +133,7 @@ pub(super) async fn deploy(
     grant: &Grant,
     git: Option<&FollowedGit>,
 ) -> Report {
-    let revision = git.map(|git| Revision {
-        source: &git.source,
-        credentials: &git.credentials,
-    });
-    io.deploy(job, grant.clone(), revision)
+    io.deploy(job, grant.clone(), git)
         .await
         .unwrap_or_else(|error| Report {
             outcome: if error.is_in_commit() {

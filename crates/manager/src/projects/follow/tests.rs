@@ -57,11 +57,16 @@ impl World {
             credentials: GitCredentials::default(),
             grant: Grant::ADMIN,
             interval: Duration::from_secs(1),
-            files: Vec::new(),
-            profiles: Vec::new(),
-            environment: None,
+            selection: Default::default(),
+            stored: BTreeMap::new(),
         };
-        self.apply(manual::follow(&self.state, stack, &git, &self.head()));
+        self.apply(manual::follow(
+            &self.state,
+            stack,
+            &git,
+            &self.head(),
+            &Consent::default(),
+        ));
     }
 
     fn now(&self) -> Now {
@@ -113,7 +118,7 @@ impl World {
         }
 
         assert!(self.runs.len() <= MAX_DEPLOYMENTS);
-        assert!(self.runs.iter().filter(|run| run.job.may_rehearse).count() <= 1);
+
         for run in &self.runs {
             assert_eq!(
                 pause_of(&self.state, of(&self.state, &run.job.stack).unwrap()),
@@ -538,4 +543,43 @@ fn an_inconclusive_rehearsal_is_repeated_after_an_election() {
 
     world.settle();
     assert_eq!(world.live, world.files);
+}
+
+#[test]
+fn hanging_rehearsals_only_delay_the_others() {
+    let stacks = [1, 2, 3, 4, 5, 6].map(|number| format!("rehearsed{number}"));
+    let mut world = World::new(&stacks.each_ref().map(String::as_str));
+    for stack in &stacks {
+        world.push(stack, "good");
+    }
+
+    world.start_run();
+    assert_eq!(world.runs.len(), 1);
+
+    for _ in 0..180 {
+        world.tick();
+    }
+    assert_eq!(world.runs.len(), stacks.len());
+}
+
+#[test]
+fn retries_that_reach_production_are_limited() {
+    let mut world = World::new(&["shop"]);
+    let child = Deployer {
+        token: caller_name("shop"),
+        ..Deployer::default()
+    };
+    let commit = world.push("shop", "good");
+
+    for run in 0..MAX_RUNS {
+        world.seconds += 60;
+        world.start_run();
+        assert_eq!(world.runs[0].job.applied_since().is_some(), run > 0);
+        world.apply(manual::before_lease(&world.state, "shop", &child, false, None).unwrap());
+        world.end_run(0, Some(Outcome::Transient));
+    }
+    assert_eq!(
+        world.problems(),
+        [format!("update_failed/shop@{commit:.7}")]
+    );
 }

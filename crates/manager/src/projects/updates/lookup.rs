@@ -124,10 +124,7 @@ pub(super) fn questions(state: &State, stack: &str) -> Questions {
         let check = Check {
             service: spec.name.clone(),
             image: image.to_owned(),
-            is_excluded: spec
-                .labels
-                .get(ServiceSpec::UPDATES_LABEL)
-                .is_some_and(|value| value != "true"),
+            is_excluded: !ServiceSpec::gets_updates(&spec.labels, &spec.task.container.labels),
             found,
         };
         questions.push((check, question));

@@ -160,6 +160,7 @@ fn a_withdrawn_or_unverified_image_is_not_deployed() {
         assert_eq!(is_withdrawn(&world.following, &due), !version.is_empty());
 
         world.following.attempt = Some(Attempt {
+            rollout: None,
             skips_rehearsal: false,
             revision: Revision::Images(due),
             accept: Vec::new(),

@@ -196,6 +196,18 @@ impl<'a> Planner<'a> {
         let (name, existing) = (&service.spec.name, self.existing);
         let old = existing.service(name);
         let submission = Box::new(self.submission(service, old));
+        if let Some(old) = old
+            && existing.settled.contains(name)
+            && submission.is_repetition(&existing.networks)
+        {
+            if self.desired.must_complete(name) || old.spec.runs_when_updated() || has_stopped(old)
+            {
+                self.awaited.insert(name, Until::Completed);
+            } else {
+                self.unwatched.insert(name, old);
+            }
+            return;
+        }
 
         let revision = old.and_then(|old| old.spec.labels.get(pre_start::LABEL));
         let runs_steps = !service.pre_start.is_empty()

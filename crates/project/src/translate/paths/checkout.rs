@@ -6,7 +6,7 @@ use super::{
     decide::{KEY, Kind},
     earlier::Earlier,
     guess::Local,
-    source::{Setting, Source},
+    source::{NodePath, Setting, Source},
 };
 
 /// Returns the end of a sentence about the source's path.
@@ -23,13 +23,23 @@ pub(crate) fn problem(source: &Source, kind: &Kind, earlier: &Earlier) -> Option
         Kind::Bind(node) if node.path == source.absolute => {
             Some("has no meaning on a node, because the checkout is temporary: write the node's absolute path".to_owned())
         }
-        Kind::Bind(node) if source.setting != Some(Setting::Node) && source.local.has_content() => Some(format!(
+        Kind::Bind(node) if source.setting != Some(Setting::Node) && source.local.has_content() && !earlier.unchanged_binds.contains(&source.absolute) => Some(format!(
             "is mounted from {} on the node, which gets no commits. To send the repository's files, which restarts the service once, set the top-level key {KEY}: {{{path}: files}}. Files that only the node has then stay behind, so if the service writes there, use the value node, which keeps the mount",
             node.path
         )),
         Kind::Shipped if source.local == Local::Missing && !may_be_missing => Some(
-            "is not in the repository, and would be empty: commit it, create it in a build, or store it as a secret with shoal project env set".to_owned(),
+            "is not in the repository, and would be empty: commit it, create it in a build, or store it with shoal project follow --store PATH".to_owned(),
         ),
         _ => None,
     }
+}
+
+/// Returns whether the repository's files can replace the bind mount without hiding a file.
+pub(super) fn can_ship(source: &Source, bind: &NodePath, earlier: &Earlier) -> bool {
+    !bind.is_written && (source.is_file() || earlier.complete.contains(&source.absolute))
+}
+
+/// Describes what a commit that changes a bind mount needs, if anything.
+pub(super) fn outlook(source: &Source, bind: &NodePath, earlier: &Earlier) -> Option<String> {
+    (source.local.has_content() && !can_ship(source, bind, earlier)).then(|| format!("stays mounted from {} on the node. A commit that changes {} must also set {KEY} for it: files sends them, and node keeps the mount", bind.path, source.path))
 }

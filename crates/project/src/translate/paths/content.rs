@@ -1,15 +1,16 @@
 //! Reads a path of the project, and uploads it as an archive.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     fs::{self, Metadata},
     io::{self, Read as _, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
+use shoal_compose::Loaded;
 use shoal_image_name::digest::{Digest, HashingWriter};
-use shoal_types::project_files::SINGLE_FILE;
+use shoal_types::{project_files::SINGLE_FILE, selection::Attributes};
 use tar::{EntryType, Header};
 
 use super::guess::Local;
@@ -77,6 +78,7 @@ pub fn fingerprint(path: &Path) -> Option<Fingerprint> {
         max_bytes: DEFAULT_MAX_BYTES,
         excluded: &[],
         owner: (0, 0),
+        attributes: &BTreeMap::new(),
     };
     fingerprint_of(&Content::read(path, &options).ok()?)
 }
@@ -171,6 +173,7 @@ pub(crate) struct Options<'a> {
     pub excluded: &'a [&'a Path],
     /// The user and group that own the project's directory.
     pub owner: (u32, u32),
+    pub attributes: &'a BTreeMap<PathBuf, Attributes>,
 }
 
 #[derive(Debug)]
@@ -206,7 +209,7 @@ impl Content {
         while let Some((source, name)) = pending.pop() {
             let failed = |error| ReadError::Io(source.clone(), error);
             let metadata = fs::symlink_metadata(&source).map_err(failed)?;
-            let Some(header) = header(&metadata, options) else {
+            let Some(header) = header(&source, &metadata, options) else {
                 continue;
             };
             if metadata.is_dir() {
@@ -310,7 +313,7 @@ impl Content {
 ///
 /// Another checkout of the same shipped files should replace no task. So they have no times, and
 /// the project's owner becomes root unless access to the file depends on its owner.
-fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
+fn header(path: &Path, metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
     let (kind, size) = match metadata.file_type() {
         kind if kind.is_dir() => (EntryType::Directory, 0),
         kind if kind.is_symlink() => (EntryType::Symlink, 0),
@@ -318,15 +321,16 @@ fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
         _ => return None,
     };
     let info = platform::file_info(metadata);
-    let is_private = !options.is_data && info.mode & 0o004 == 0;
-    let owner = Some(platform::file_owner(metadata));
-    let owner = owner.filter(|owner| is_private || *owner != options.owner);
-    let (user, group) = owner.unwrap_or_default();
+    let stored = options.attributes.get(path).copied();
+    let Attributes {
+        mode,
+        owner: (user, group),
+    } = stored.unwrap_or_else(|| attributes(metadata, options.owner, options.is_data));
 
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(size);
-    header.set_mode(info.mode & 0o7777);
+    header.set_mode(mode);
     header.set_uid(user.into());
     header.set_gid(group.into());
     if options.is_sent_once {
@@ -337,3 +341,29 @@ fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
 
 /// The size limits of a path without and with a setting.
 pub(crate) const DEFAULT_MAX_BYTES: u64 = 100_000_000;
+
+/// Returns the mode and owner with which a file is deployed, if `project` owns the project's directory.
+pub(crate) fn attributes(metadata: &Metadata, project: (u32, u32), is_data: bool) -> Attributes {
+    let (mode, owner) = (
+        platform::file_info(metadata).mode & 0o7777,
+        platform::file_owner(metadata),
+    );
+    let is_private = !is_data && mode & 0o004 == 0;
+    Attributes {
+        mode,
+        owner: if is_private || owner != project {
+            owner
+        } else {
+            (0, 0)
+        },
+    }
+}
+
+/// Returns the owner of the project's directory. In a checkout, stored paths have another one.
+pub(crate) fn project_owner(loaded: &Loaded) -> (u32, u32) {
+    let mut directories = loaded.directory.ancestors();
+    let found = directories
+        .find(|path| !loaded.attributes.contains_key(*path))
+        .and_then(|path| path.metadata().ok());
+    found.map_or((0, 0), |found| platform::file_owner(&found))
+}

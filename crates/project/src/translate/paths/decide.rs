@@ -89,7 +89,10 @@ fn kind(
     let is_local = earlier.local_node.is_some();
     if let Some(bind) = bind {
         let is_here = is_local && Path::new(&bind.path) == Path::new(&source.absolute);
-        if bind.is_written || is_here || earlier.is_checkout || !source.local.has_content() {
+        let stays = earlier.is_checkout
+            && (earlier.unchanged_binds.contains(&source.absolute)
+                || !super::checkout::can_ship(source, &bind, earlier));
+        if bind.is_written || is_here || stays || !source.local.has_content() {
             return Kind::Bind(bind);
         }
     }

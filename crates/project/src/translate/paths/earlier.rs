@@ -23,6 +23,10 @@ pub struct Earlier {
     pub supports_updates: bool,
     /// The project's directory is the cluster's temporary checkout.
     pub is_checkout: bool,
+    /// See [`shoal_compose::Report::unchanged_binds`].
+    pub unchanged_binds: BTreeSet<String>,
+    /// The directories that had only the repository's files when the project was followed.
+    pub complete: BTreeSet<String>,
     /// The stack is a fork, which has volumes in place of the paths of a node.
     pub is_fork: bool,
 }

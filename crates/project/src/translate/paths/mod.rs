@@ -29,10 +29,7 @@ use self::{
     source::{NodePath, Setting, Source},
 };
 use super::{adapt, migrated};
-use crate::{
-    model::{desired::Desired, stack::Stack},
-    platform,
-};
+use crate::model::{desired::Desired, stack::Stack};
 
 #[cfg(target_os = "linux")]
 pub use self::sources::relative;
@@ -92,8 +89,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
     let (sources, host_paths) = sources::collect(loaded, stack, earlier);
     rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
     let kinds = decide::decide(stack, &sources, &host_paths, earlier);
-    let directory = loaded.directory.metadata();
-    let owner = directory.map_or((0, 0), |found| platform::file_owner(&found));
+    let owner = content::project_owner(loaded);
 
     let (mut uploads, mut rules) = (Uploads::default(), BTreeMap::new());
     for (source, kind) in sources.iter().zip(&kinds) {
@@ -124,6 +120,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
             excluded: &excluded,
             owner,
+            attributes: &loaded.attributes,
         };
         let report = &mut loaded.report;
         if matches!(kind, Kind::Bind(node) if node.path == source.absolute)
@@ -315,6 +312,11 @@ fn plan_line(
 fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
     let path = &source.path;
     let place = match kind {
+        Kind::Bind(node)
+            if source.setting.is_none() && earlier.unchanged_binds.contains(&source.absolute) =>
+        {
+            return checkout::outlook(source, node, earlier);
+        }
         Kind::Shipped if source.local == guess::Local::Missing => {
             if earlier.written_copy(&source.id).is_some() {
                 return Some(format!(

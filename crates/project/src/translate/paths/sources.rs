@@ -164,15 +164,9 @@ fn is_local_state(source: &Source, all: &[Source]) -> bool {
 
 /// Returns the value of [`Source::path`].
 pub fn relative(path: &Path, directory: &Path) -> String {
-    let common = path
-        .iter()
-        .zip(directory)
-        .take_while(|(a, b)| a == b)
-        .count();
-    let mut names = match directory.iter().count() - common {
-        0 => vec![".".into()],
-        levels => vec!["..".into(); levels],
-    };
-    names.extend(path.iter().skip(common).map(|name| name.to_string_lossy()));
-    names.join("/")
+    match shoal_compose::selection::relative(path, directory) {
+        own if own.is_empty() => ".".to_owned(),
+        inner if path.starts_with(directory) => format!("./{inner}"),
+        outer => outer,
+    }
 }

@@ -227,6 +227,14 @@ fn following(host: &Host, api: &mut Client<'_>) {
     api.send_json("syncProject", &name, json!({}));
     api.call("getFollowStatus", &name);
     api.call("unfollowRepository", &name);
+
+    let login = [
+        name[0],
+        ("registry", "registry.test"),
+        ("X-Registry-Auth", "eyJ1c2VybmFtZSI6Im1lIn0="),
+    ];
+    api.call("storeProjectLogin", &login);
+    api.call("removeProjectLogin", &login[..2]);
 }
 
 fn volume_homes(host: &Host, api: &mut Client<'_>) {

@@ -3,6 +3,7 @@
 use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
+use shoal_manager::projects::logins;
 use shoal_types::{behavior::ImageTraits, text::error_chain};
 
 use super::{
@@ -248,8 +249,26 @@ fn lookup_credentials(
 ) -> Option<RegistryAuth> {
     credentials(headers).or_else(|| {
         let state = backend.membership.control()?.local_state();
-        let source = &caller.credential_source(&state, name)?.spec.task.container;
-        RegistryAuth::from_header(source.registry_auth.as_ref()?).ok()?
+        let selected = headers
+            .get(wire::STACK_HEADER)
+            .filter(|_| caller.is_admin());
+        let stack = caller
+            .grant()
+            .stack
+            .as_deref()
+            .or_else(|| selected?.to_str().ok());
+        let login =
+            stack.and_then(|stack| logins::find(&state, stack, &logins::registry_of(name)?));
+        let of_service = || {
+            caller
+                .credential_source(&state, name)?
+                .spec
+                .task
+                .container
+                .registry_auth
+                .as_ref()
+        };
+        RegistryAuth::from_header(login.or_else(of_service)?).ok()?
     })
 }
 

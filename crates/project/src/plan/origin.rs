@@ -1,0 +1,254 @@
+//! Compares the files of a deployment with those of the live one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_api_types::wire::NetworkInspect;
+use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
+
+use super::safety::Safety;
+use crate::{
+    error::{CliError, Result},
+    model::{
+        desired::Desired,
+        hazard::{Hazard, Kind},
+        spec::{has_stopped, runs_once},
+        step::{Content, Plan, Step},
+        survey::Survey,
+    },
+};
+
+/// The facts about a deployment's files. Paths are relative to the project's directory.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    pub record: SourceRecord,
+    /// The tool that has encrypted each of [`SourceRecord::encrypted`].
+    pub tools: BTreeMap<String, &'static str>,
+    /// The file of each secret and config, by its name in the cluster.
+    pub data: BTreeMap<String, String>,
+    /// The names of those whose file the cluster has added to its checkout.
+    pub stored: BTreeSet<String>,
+    /// The live deployment's Compose files and env files that are missing here.
+    pub missing: BTreeSet<String>,
+    /// The stored files of which a manual deployment has used other versions.
+    pub stale: Vec<String>,
+    /// The plan decides whether a deployed project starts to follow its repository.
+    pub is_takeover: bool,
+    /// The cluster's first commit is the one that is already live.
+    pub is_live_commit: bool,
+}
+
+impl Files {
+    /// Fails if ciphertext would replace a secret or config without `consent`.
+    pub(crate) fn hazards(
+        &self,
+        survey: &Survey,
+        desired: &Desired,
+        plan: &Plan,
+        consent: &Safety,
+    ) -> Result<Vec<Hazard>> {
+        let live = survey.history.sources();
+        let changes = changes(plan, &survey.existing.networks);
+        let mut idle = desired
+            .spared
+            .iter()
+            .filter_map(|name| survey.existing.service(name));
+        let left_behind = idle
+            .find(|old| !runs_once(&old.spec) && !has_stopped(old))
+            .map(|old| &old.spec.name);
+
+        let mut hazards = self.ciphertext(live.as_ref(), plan, consent)?;
+        if let Some(live) = &live {
+            hazards.extend(self.forgotten(&live.selection, !changes.is_empty(), left_behind));
+        }
+        for path in &self.stale {
+            let text = format!(
+                "the stored {path} differs from the one that was deployed manually. To keep that one, run in its checkout: shoal project follow --store {path} --yes"
+            );
+            hazards.push(Hazard::new(Kind::Secret, path, "", &text));
+        }
+        if !self.is_takeover {
+            return Ok(hazards);
+        }
+
+        if let Some(name) = left_behind.filter(|_| hazards.is_empty()) {
+            hazards.push(setting(
+                name,
+                &format!("{name} is running, but would get no updates: enable it with --profile"),
+            ));
+        }
+        let is_dirty = survey.history.commit.iter().any(|commit| commit.is_dirty);
+        for (name, step) in changes {
+            let cause = match step {
+                _ if self.stored.contains(name) => {
+                    "This machine's file differs from the deployed one"
+                }
+                Step::Remove(_) if live.is_none() => {
+                    "If it comes from another Compose file, pass all files with -f"
+                }
+                _ if !self.is_live_commit => continue,
+                _ if is_dirty => {
+                    "The live deployment had uncommitted changes: commit, push and deploy them first"
+                }
+                Step::Remove(_) => "The Compose files do not have it",
+                _ if live.is_none() => {
+                    "Pass the -f and --profile flags of its deployment, or deploy it once with this release"
+                }
+                _ => {
+                    "It was changed without a commit, or a file or variable that Git lacks is missing or different here. Use the checkout as it was deployed"
+                }
+            };
+            let lines = step
+                .write()
+                .map_or_else(|| step.lines(), |new| new.lines(false));
+            let lines: Vec<_> = lines.iter().map(|line| line.trim()).collect();
+            hazards.push(setting(
+                name,
+                &format!(
+                    "following changes {name} ({:.400}). {cause}",
+                    lines.join("; ")
+                ),
+            ));
+        }
+        Ok(hazards)
+    }
+
+    /// Names the flags of the live deployment that this one lacks, if that has an effect.
+    fn forgotten(
+        &self,
+        old: &Selection,
+        has_changes: bool,
+        left_behind: Option<&String>,
+    ) -> Vec<Hazard> {
+        let (new, mut flags) = (&self.record.selection, Vec::new());
+        if has_changes {
+            let has_default_name = new
+                .files
+                .iter()
+                .all(|name| DEFAULT_FILES.contains(&name.as_str()));
+            for (flag, old, new, is_default) in [
+                ("-f", &old.files, &new.files, has_default_name),
+                ("--env-file", &old.env_files, &new.env_files, false),
+            ] {
+                // A file that was renamed, or that another one replaces, is not forgotten.
+                let is_forgotten = |name: &&String| {
+                    !new.contains(name)
+                        && (new.len() < old.len() || (is_default && !self.missing.contains(*name)))
+                };
+                flags.extend(old.iter().filter(is_forgotten).map(|name| (flag, name)));
+            }
+            flags.extend(
+                old.environment
+                    .iter()
+                    .filter(|_| old.environment != new.environment)
+                    .map(|name| ("--env", name)),
+            );
+        }
+
+        let lacks = |flag: &str, name: &str| {
+            format!("the live deployment was made with {flag} {name}, which this one lacks")
+        };
+        let mut hazards: Vec<_> = flags
+            .into_iter()
+            .map(|(flag, name)| setting(name, &lacks(flag, name)))
+            .collect();
+        if let Some(service) = left_behind {
+            for name in &profiles(old) - &profiles(new) {
+                hazards.push(setting(
+                    name,
+                    &format!(
+                        "{}, so {service} keeps its old release",
+                        lacks("--profile", name)
+                    ),
+                ));
+            }
+        }
+        hazards
+    }
+
+    /// An application may decrypt its own files, so ciphertext that was deployed before is accepted.
+    fn ciphertext(
+        &self,
+        live: Option<&SourceRecord>,
+        plan: &Plan,
+        consent: &Safety,
+    ) -> Result<Vec<Hazard>> {
+        let mut hazards = Vec::new();
+        for (path, tool) in &self.tools {
+            let replaces = plan.steps.iter().any(|step| matches!(step, Step::Store(_, spec, Content::Replaced) if self.data.get(&spec.name) == Some(path)));
+            let is_first = !plan.steps.iter().any(|step| {
+                matches!(step, Step::Keep(_)) || step.write().is_some_and(|new| new.old.is_some())
+            });
+            let is_new = match live {
+                Some(live) => !live.encrypted.contains(path),
+                None => {
+                    *tool == GIT_CRYPT
+                        || replaces
+                        || self.is_takeover
+                        || (self.record.is_checkout && is_first)
+                }
+            };
+            if !is_new {
+                continue;
+            }
+
+            let fix = if self.record.is_checkout {
+                format!(
+                    "In a checkout that has the plain file, run: shoal project follow --store {path}"
+                )
+            } else {
+                "Decrypt it first".to_owned()
+            };
+            let hazard = Hazard::new(
+                Kind::Secret,
+                path,
+                "",
+                &format!(
+                    "{path} is encrypted with {tool}, so the services would get its ciphertext. {fix}"
+                ),
+            );
+            // Unlike other hazards, this one is not covered by `--yes`.
+            if replaces
+                && !self.record.is_checkout
+                && (live.is_some() || *tool == GIT_CRYPT)
+                && !consent.accepts(&hazard)
+            {
+                return Err(CliError::message(format!(
+                    "{}, or pass {}. Nothing was deployed",
+                    hazard.text,
+                    super::safety::flag(&hazard)
+                )));
+            }
+            hazards.push(hazard);
+        }
+        Ok(hazards)
+    }
+}
+
+fn setting(subject: &str, text: &str) -> Hazard {
+    Hazard::new(Kind::Setting, subject, "", text)
+}
+
+fn profiles(selection: &Selection) -> BTreeSet<&str> {
+    let lists = selection.profiles.iter().chain(&selection.default_profiles);
+    lists
+        .flat_map(|list| list.split(','))
+        .filter(|name| !name.is_empty())
+        .collect()
+}
+
+/// Returns the steps that make the project a different one, each with the name of its object.
+pub(crate) fn changes<'a>(
+    plan: &'a Plan,
+    networks: &[NetworkInspect],
+) -> Vec<(&'a String, &'a Step)> {
+    let name = |step: &'a Step| match step {
+        Step::Remove(old) => Some(&old.spec.name),
+        Step::Store(_, spec, Content::Replaced) => Some(&spec.name),
+        Step::Submit(new) if !new.is_repetition(networks) => Some(&new.spec.name),
+        _ => None,
+    };
+    plan.steps
+        .iter()
+        .filter_map(|step| Some((name(step)?, step)))
+        .collect()
+}

@@ -116,6 +116,12 @@ grpc_programs() {
     [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
 }
 
+# For tests/cluster/tests/project/teams_slow.rs.
+gitea_program() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/gitea
+    [ -x "$prefix/bin/gitea" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge gitea
+}
+
 # For tests/cluster/tests/access/discover_slow.rs.
 traefik_program() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
@@ -181,7 +187,7 @@ slow_dependencies() {
 
     # A missing program fails only the tests that use it.
     local step
-    for step in "tests/images.sh "{systems,django,stores,node} tests/databases.sh grpc_programs traefik_program ansible_program \
+    for step in "tests/images.sh "{systems,django,stores,node} tests/databases.sh grpc_programs gitea_program traefik_program ansible_program \
         newer_docker_daemons oauth2_proxy newest_clients; do
         $step || echo "failed to prepare the slow tests: $step" >&2
     done

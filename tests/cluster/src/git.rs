@@ -64,7 +64,8 @@ impl GitServer {
         fs::create_dir(server.work()).expect("a working copy");
         server.git(&["init", "--bare", "-b", "main", "../apps.git"]);
         server.git(&["init", "-b", "main"]);
-        server.git(&["remote", "add", "origin", "../apps.git"]);
+        server.git(&["remote", "add", "origin", &server.url]);
+        server.git(&["config", "remote.origin.pushurl", "../apps.git"]);
 
         wait_for(
             "sshd to listen",
@@ -101,6 +102,27 @@ impl GitServer {
             .success(&format!("git {args:?}"))
             .trim()
             .to_owned()
+    }
+
+    /// Runs a script in the working copy, with `shoal` connected to `host`, and the URL in `$REPOSITORY`.
+    pub fn shell(&self, host: &Host, script: &str) -> Output {
+        let mut path = crate::binary()
+            .parent()
+            .expect("a directory")
+            .as_os_str()
+            .to_owned();
+        path.push(":/usr/sbin:/usr/bin:/sbin:/bin");
+
+        let mut shell = host.in_network("sh");
+        shell
+            .args(["-euc", script])
+            .current_dir(self.work())
+            .env("PATH", path)
+            .env("SHOAL_HOST", host.socket())
+            .env("DOCKER_CONFIG", host.path("docker-config"))
+            .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .env("REPOSITORY", &self.url);
+        run(&mut shell)
     }
 
     /// Commits all files, pushes the current branch with force, and returns the commit's hash.

@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "reports each project when it ends")]
 
 mod cases;
+mod followed_slow;
 mod host_paths;
 mod run;
 mod target;

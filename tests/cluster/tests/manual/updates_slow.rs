@@ -1,9 +1,9 @@
 //! Follows `docs/updates.md` with the Django example, and then publishes faulty and good releases.
 
-use std::{collections::BTreeSet, env, fs, time::Duration};
+use std::{collections::BTreeSet, fs, time::Duration};
 
 use cluster_tests::{
-    GitServer, Host, Output, REGISTRY, Registry, Runbook, Webhook, binary, debian_tar,
+    GitServer, Host, Output, REGISTRY, Registry, Runbook, Webhook, debian_tar,
     line::{contains_all, refused, shoal},
     wait_for, wait_up_to,
 };
@@ -131,10 +131,10 @@ impl Notes {
     fn follow_the_guide(&self) {
         let page = Runbook::read("docs/updates.md").unwrap();
         let block = |heading| page.block(heading, "in the project's directory");
-        assert_eq!(page.len(), 6);
+        assert_eq!(page.len(), 5);
 
         self.run_ok(block("Get alerts"));
-        self.run_ok(block("Store the variables"));
+
         let tasks = self.tasks();
         contains_all(
             &self.run_ok(block("Try a rehearsal")),
@@ -143,12 +143,12 @@ impl Notes {
                 "Current version on the copy: ready\nNew version on the copy: ready",
             ],
         );
-        self.run_ok(block("Rehearse every update"));
 
         let first = self.run(block("Follow the repository"));
         refused(&first, "key");
         self.git.authorize(&first.stdout);
         self.run_ok(block("Follow the repository"));
+        self.run_ok(block("Rehearse every update"));
         assert_eq!(self.tasks(), tasks, "the takeover has replaced a task");
 
         contains_all(
@@ -216,25 +216,10 @@ impl Notes {
 
     /// Runs a script in the working copy.
     fn run(&self, script: &str) -> Output {
-        let program = binary();
-        let directory = program.parent().unwrap().display();
-        let webhook = format!("http://127.0.0.1:{}/hook", self.webhook.port());
-
-        let mut shell = self.host.in_network("sh");
-        let output = shell
-            .args(["-euc", script])
-            .current_dir(self.git.work())
-            .env("PATH", format!("{directory}:{}", env::var("PATH").unwrap()))
-            .env("SHOAL_HOST", self.host.socket())
-            .env("GIT_CONFIG_GLOBAL", "/dev/null")
-            .env("REPOSITORY", self.git.url())
-            .env("WEBHOOK", webhook)
-            .output()
-            .unwrap();
-        Output {
-            status: output.status,
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+        let port = self.webhook.port();
+        self.git.shell(
+            &self.host,
+            &format!("WEBHOOK=http://127.0.0.1:{port}/hook\n{script}"),
+        )
     }
 }

@@ -28,5 +28,7 @@ mod preview_removal;
 mod previews;
 mod random;
 mod rename;
+mod takeover;
+mod teams_slow;
 mod variable_lifetime;
 mod variables;

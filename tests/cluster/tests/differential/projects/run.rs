@@ -32,8 +32,12 @@ struct Container {
 
 impl<'a> Run<'a> {
     pub(super) fn new(target: &'a Target, project: &'a Project) -> Self {
-        let directory = PathBuf::from("/mnt/projects").join(&project.name);
-        fs::create_dir(&directory).unwrap();
+        Self::below(target, project, "/mnt/projects")
+    }
+
+    pub(super) fn below(target: &'a Target, project: &'a Project, parent: &str) -> Self {
+        let directory = PathBuf::from(parent).join(&project.name);
+        fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("compose.yaml"), &project.compose).unwrap();
         Self {
             target,
@@ -53,6 +57,11 @@ impl<'a> Run<'a> {
     }
 
     fn deploy(&mut self, version: &str, directive: &str) {
+        self.prepare(version, directive);
+        self.apply(version);
+    }
+
+    pub(super) fn prepare(&self, version: &str, directive: &str) {
         for script in self.project.arguments(&[directive, "both"]) {
             let script = format!("umask 022; {script}");
             let output = self.run(Command::new("sh").args(["-ec", &script]), version);
@@ -61,7 +70,9 @@ impl<'a> Run<'a> {
         if self.project.compose.contains("$REGISTRY") {
             self.target.push(&self.project.name, version);
         }
+    }
 
+    pub(super) fn apply(&mut self, version: &str) {
         let arguments = match self.target.dockerd {
             Some(_) => ["up", "--detach", "--build", "--remove-orphans"],
             None => ["deploy", "--yes", "--no-check", "--prune"],
@@ -71,7 +82,7 @@ impl<'a> Run<'a> {
         self.output += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
     }
 
-    fn run(&self, command: &mut Command, version: &str) -> Output {
+    pub(super) fn run(&self, command: &mut Command, version: &str) -> Output {
         command
             .current_dir(&self.directory)
             .env("PWD", &self.directory)

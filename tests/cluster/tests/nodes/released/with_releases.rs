@@ -5,6 +5,7 @@ mod checks;
 mod daily_slow;
 mod deployments;
 mod elections;
+mod following;
 mod project_data;
 mod projects;
 mod projects_slow;

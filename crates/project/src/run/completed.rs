@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::Service,
+    wire::{Service, Task, TaskState},
 };
 use shoal_types::Timestamp;
 
-use super::{context::Context, converge, retry::concurrently};
+use super::{context::Context, converge, retry::concurrently, watch::last_lines};
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, ServiceFailure},
     model::{desired::Desired, existing::Existing, spec, step::Operation},
     plan::completed::have_succeeded,
     translate::one_shot::{restarts_automatically, serves},
@@ -50,7 +50,7 @@ pub(crate) async fn since(
             // A command that is still running must not be stopped halfway.
             match converge::wait(cx, name, true, Operation::Completion).await {
                 Ok(()) => drop(names.insert(name.clone())),
-                Err(CliError::Message(_)) => {}
+                Err(CliError::Message(_)) => check_not_failed(cx, old, time).await?,
                 Err(error) => return Err(error),
             }
         }
@@ -63,8 +63,35 @@ pub(crate) async fn has_run_since(
     service: &Service,
     time: Timestamp,
 ) -> Result<bool> {
-    let tasks = api
+    Ok(!tasks_since(api, service, time).await?.is_empty())
+}
+
+/// Fails if the command has ended with an error of its own after `time`. It may have changed data,
+/// so only one that was killed or lost runs again.
+pub(crate) async fn check_not_failed(cx: &Context, service: &Service, time: Timestamp) -> Result {
+    for task in tasks_since(cx, service, time).await? {
+        if task.status.state == TaskState::Failed
+            && task
+                .status
+                .container_status
+                .iter()
+                .any(|own| (1..128).contains(&own.exit_code))
+        {
+            return Err(CliError::Service(Box::new(ServiceFailure {
+                service: service.spec.name.clone(),
+                details: last_lines(cx, &task).await,
+                cause: task.status.err,
+                task: Some(task.id),
+            })));
+        }
+    }
+    Ok(())
+}
+
+async fn tasks_since(api: &Client, service: &Service, time: Timestamp) -> Result<Vec<Task>> {
+    let mut tasks = api
         .tasks(&Filters::default().with("service", &service.id))
         .await?;
-    Ok(tasks.iter().any(|task| task.created_at.0 > Some(time)))
+    tasks.retain(|task| task.created_at.0 > Some(time));
+    Ok(tasks)
 }

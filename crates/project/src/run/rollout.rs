@@ -461,11 +461,11 @@ impl<'a> Rollout<'a> {
                 let label = pre_start::LABEL;
                 let mut is_same = job.spec.labels.get(label) == service.labels.get(label);
                 has_succeeded = self.job_failure(&name).await?.is_none();
-                // A new leader builds the same commit again, and gets another image ID.
-                if let Some(since) = self.cx.caller.job().and_then(Job::applied_since)
-                    && service.labels.contains_key(SOURCES_LABEL)
-                {
-                    is_same |= completed::has_run_since(self.cx, job, since).await?;
+                if let Some(since) = self.cx.caller.job().and_then(Job::applied_since) {
+                    completed::check_not_failed(self.cx, job, since).await?;
+                    // A new leader builds the same commit again, and gets another image ID.
+                    is_same |= service.labels.contains_key(SOURCES_LABEL)
+                        && completed::has_run_since(self.cx, job, since).await?;
                 }
                 has_succeeded &= is_same;
             }

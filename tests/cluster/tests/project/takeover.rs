@@ -352,3 +352,36 @@ fn a_build_keeps_its_ignored_files_and_modes_although_the_branch_is_ahead() {
     git.push("Add an encrypted file");
     fails_with(&try_shoal(&host, SYNC), &["--accept secret:b.crypt"]);
 }
+
+#[test]
+fn a_migration_that_ends_during_an_interruption_does_not_run_again() {
+    let (mut host, git) = start();
+    let release = |command: &str| {
+        let web = project(
+            "volumes: ['data:/data'], depends_on: {migrate: {condition: service_completed_successfully}}",
+        );
+        git.write("compose.yaml", &format!("{web}  migrate: {{image: 'busybox:1', restart: 'no', volumes: ['data:/data'], command: [sh, -c, '{command}']}}\nvolumes: {{data: }}"));
+        git.push(command);
+    };
+    let runs = |host: &Host| try_shoal(host, "exec shop_web cat /data/runs").stdout;
+    release("true");
+    git.follow(&host, "shop", "", &BUSYBOX).success("follow");
+
+    for (code, phase, expected) in [(0, "current", "0\n"), (3, "failed", "0\n3\n")] {
+        release(&format!(
+            "echo {code} >>/data/runs; until test -e /data/go{code}; do sleep 0.2; done; exit {code}"
+        ));
+        wait_for("the migration", || runs(&host), |all| all == expected);
+        host.kill_daemon();
+        host.start();
+
+        let finish = || try_shoal(&host, &format!("exec shop_web touch /data/go{code}"));
+        wait_for("the task", finish, |output| output.status.success());
+        wait_for(
+            "the result",
+            || super::follow::status(&host),
+            |now| now["Phase"] == phase,
+        );
+        assert_eq!(runs(&host), expected);
+    }
+}

@@ -38,6 +38,8 @@ use crate::{
     translate::rehearse::is_included,
 };
 
+const ISOLATED: &str = "\nThe copy cannot reach other projects or the internet. See the options include, exclude and environment of x-rehearse.";
+
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 impl Trial<'_> {
@@ -49,7 +51,9 @@ impl Trial<'_> {
         let (before, baseline, _) = match self.phase(Phase::Current, None, start).await {
             Ok(ready) => ready,
             Err(mut setback) => {
-                setback.cause.extend(self.left_out().await);
+                setback
+                    .cause
+                    .push_str(self.left_out().await.as_deref().unwrap_or(ISOLATED));
                 return Err(setback);
             }
         };
@@ -73,9 +77,13 @@ impl Trial<'_> {
             self.execute(&plan).await?;
             self.settle(&mut watch, &new_routes).await
         };
-        let (after, pages, ready_at) = self
+        let mut result = self
             .phase(Phase::New, Some(&plan), update.boxed_local())
-            .await?;
+            .await;
+        if let Err(setback) = &mut result {
+            setback.cause.extend(self.left_out().await);
+        }
+        let (after, pages, ready_at) = result?;
         let (migrations, time) = self.migrations(&before, &after).await;
         let mut timing = verdict::timing(time, ready_at - started);
         let lasting = after
@@ -221,13 +229,9 @@ impl Trial<'_> {
             .take(10)
             .map(|other| other.spec.name.as_str())
             .collect();
-        Some(match &names[..] {
-            [] => "\nThe copy cannot reach other projects or the internet. See the options include, exclude and environment of x-rehearse.".to_owned(),
-            _ => format!(
+        (!names.is_empty()).then(|| format!(
                 "\nThe copy lacks these services of other projects: {}. To copy their projects too, list them in x-rehearse.include.",
-                names.join(", ")
-            ),
-        })
+                names.join(", ")))
     }
 
     /// Waits until all services work, and have the ports and data that they have in production. Also

@@ -44,6 +44,16 @@ impl Trial<'_> {
             .collect();
 
         let undo = steps::rollback(before, after, &names, &applications);
+        if undo.steps.is_empty()
+            && undo.notes.is_empty()
+            && self.settings.check.is_empty()
+            && self.current_check().is_none()
+        {
+            return Ok(format!(
+                "{label}: not tried, because the update replaces no running service"
+            ));
+        }
+
         let is_allowed = self.execute(&undo).map(|result| match result {
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(false),
             result => result.map(|()| true),

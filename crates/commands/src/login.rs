@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use clap::Args;
 use shoal_api_types::wire::{RegistryAuth, json};
-use shoal_project::error::unsupported;
+use shoal_project::{error::unsupported, model::stack::Stack};
 
 use crate::{
     credentials,
@@ -140,8 +140,16 @@ pub(crate) async fn for_project(session: &Session, stack: &str, args: LoginArgs)
         .store_login(stack, host, &header)
         .await
         .map_err(unsupported("the logins of projects"))?;
+    if session
+        .api
+        .services(&Stack(stack).filters(), false)
+        .await?
+        .is_empty()
+    {
+        output::note(format!("{stack} is not deployed yet"));
+    }
     output::line(format!(
-        "{stack} now pulls and builds with this login for {host}"
+        "Stored the login of {stack} for {host}. A build that you start still needs your own shoal login"
     ))
 }
 

@@ -8,7 +8,13 @@ use shoal_api_types::{
 use super::{context::Context, pin, retry::concurrently};
 use crate::{
     error::{CliError, Result, failed},
-    model::{desired::Desired, existing::Existing, options::Options, order, spec::IMAGE},
+    model::{
+        desired::Desired,
+        existing::Existing,
+        options::Options,
+        order,
+        spec::{IMAGE, has_stopped, is_compose},
+    },
 };
 
 #[derive(Clone, Copy)]
@@ -101,9 +107,18 @@ impl<'a> Submitter<'a> {
             .is_some_and(|image| image == spec.image());
         let is_stale =
             is_same && !spec.image().contains('@') && pin::is_rebuilt(self.cx, old.image()).await;
+        // The last lookup may have lacked a login, and the tasks then wait for their next attempt.
+        let is_unresolved = is_compose(old)
+            && !old.image().contains('@')
+            && !old.mode.is_job()
+            && !has_stopped(service)
+            && service
+                .service_status
+                .iter()
+                .any(|own| own.running_tasks == 0 && own.desired_tasks > 0);
         let ask = match self.resolve_image {
             "always" => true,
-            "changed" => !is_same || is_stale,
+            "changed" => !is_same || is_stale || is_unresolved,
             _ => is_stale,
         };
         if is_same && !ask {

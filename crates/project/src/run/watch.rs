@@ -352,7 +352,7 @@ pub(super) async fn last_lines(cx: &Context, task: &Task) -> String {
         return String::new();
     }
     if task.status.state == TaskState::Rejected {
-        return "\nCheck the service's image, command and mounts. A private image needs shoal login and --with-registry-auth.".to_owned();
+        return "\nCheck the service's image, command and mounts. A private image needs shoal project login, or shoal login and --with-registry-auth.".to_owned();
     }
     let options = LogOptions {
         stdout: true,

@@ -7,6 +7,7 @@ pub mod event;
 pub mod existing;
 pub(crate) mod file_keys;
 pub mod file_reference;
+pub(crate) mod files;
 pub(crate) mod forecast;
 pub mod hazard;
 pub mod held;

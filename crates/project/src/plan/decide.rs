@@ -9,7 +9,7 @@ use shoal_types::object::project::Action;
 use super::{
     adjust, completed, differences,
     hazards::{self, view::View},
-    migrated, origin,
+    migrated,
     provenance::Provenance,
     recipe, rehearsal,
     safety::Safety,
@@ -21,8 +21,9 @@ use crate::{
     model::{
         desired::Desired,
         existing::Existing,
+        files::Files,
         forecast::Forecast,
-        hazard::{Behind, Hazard},
+        hazard::{Behind, Hazard, Kind},
         history::History,
         notes::Notes,
         options::Options,
@@ -51,7 +52,7 @@ pub(crate) struct Source {
     pub scope: PointScope,
     pub recipe: Recipe,
     /// `None` without the project's files.
-    pub files: Option<origin::Files>,
+    pub files: Option<Files>,
     /// The specs come from the cluster, and their images are final.
     pub is_live: bool,
     /// The plan's line about the stack's expiry.
@@ -183,6 +184,12 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
     }
     hazards.retain(|hazard| !recipe::is_return(hazard, &desired, history.recipe.as_ref()));
     for hazard in &mut hazards {
+        if hazard.kind == Kind::Behind && prepared.is_unattended {
+            hazard.text = format!(
+                "the followed branch or tag lacks the live commit {:.7}, so it would revert that release. Push that commit, or restore its tag",
+                hazard.id.trim_start_matches(&Kind::Behind.id(""))
+            );
+        }
         hazard.carry.take_if(|entry| {
             !supports_changes
                 || options

@@ -1,6 +1,6 @@
 //! Compares the files of a deployment with those of the live one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_api_types::wire::NetworkInspect;
 use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
@@ -10,32 +10,13 @@ use crate::{
     error::{CliError, Result},
     model::{
         desired::Desired,
+        files::Files,
         hazard::{Hazard, Kind},
         spec::{has_stopped, runs_once},
         step::{Content, Plan, Step},
         survey::Survey,
     },
 };
-
-/// The facts about a deployment's files. Paths are relative to the project's directory.
-#[derive(Debug, Default)]
-pub(crate) struct Files {
-    pub record: SourceRecord,
-    /// The tool that has encrypted each of [`SourceRecord::encrypted`].
-    pub tools: BTreeMap<String, &'static str>,
-    /// The file of each secret and config, by its name in the cluster.
-    pub data: BTreeMap<String, String>,
-    /// The names of those whose file the cluster has added to its checkout.
-    pub stored: BTreeSet<String>,
-    /// The live deployment's Compose files and env files that are missing here.
-    pub missing: BTreeSet<String>,
-    /// The stored files of which a manual deployment has used other versions.
-    pub stale: Vec<String>,
-    /// The plan decides whether a deployed project starts to follow its repository.
-    pub is_takeover: bool,
-    /// The cluster's first commit is the one that is already live.
-    pub is_live_commit: bool,
-}
 
 impl Files {
     /// Fails if ciphertext would replace a secret or config without `consent`.

@@ -16,8 +16,7 @@ use shoal_types::{
 
 use super::paths::{content, guess::Local};
 use crate::{
-    model::{spec::mounts, stack::Stack, survey::Survey},
-    plan::origin::Files,
+    model::{files::Files, spec::mounts, stack::Stack, survey::Survey},
     platform,
 };
 

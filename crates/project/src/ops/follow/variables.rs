@@ -11,11 +11,11 @@ use shoal_compose::{
 };
 use shoal_types::object::Sensitive;
 
-use super::Repository;
+use super::repository::Repository;
 use crate::{
     error::{CliError, Result},
     model::{options::Options, step::Step, survey::Survey},
-    ops,
+    ops::variables,
     plan::{
         rehearsal::starts_tasks,
         safety::Safety,
@@ -129,7 +129,7 @@ pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result 
         quiet: true,
         ..Options::default()
     };
-    let Some(proposal) = Box::pin(ops::variables::plan(cx, survey, update, false, options)).await?
+    let Some(proposal) = Box::pin(variables::plan(cx, survey, update, false, options)).await?
     else {
         return Ok(());
     };

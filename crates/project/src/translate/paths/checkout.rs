@@ -3,7 +3,7 @@
 use shoal_types::project_files::IMAGE_LABEL;
 
 use super::{
-    decide::{KEY, Kind},
+    decide::{KEY, Kind, can_ship},
     earlier::Earlier,
     guess::Local,
     source::{NodePath, Setting, Source},
@@ -32,11 +32,6 @@ pub(crate) fn problem(source: &Source, kind: &Kind, earlier: &Earlier) -> Option
         ),
         _ => None,
     }
-}
-
-/// Returns whether the repository's files can replace the bind mount without hiding a file.
-pub(super) fn can_ship(source: &Source, bind: &NodePath, earlier: &Earlier) -> bool {
-    !bind.is_written && (source.is_file() || earlier.complete.contains(&source.absolute))
 }
 
 /// Describes what a commit that changes a bind mount needs, if anything.

@@ -91,7 +91,7 @@ fn kind(
         let is_here = is_local && Path::new(&bind.path) == Path::new(&source.absolute);
         let stays = earlier.is_checkout
             && (earlier.unchanged_binds.contains(&source.absolute)
-                || !super::checkout::can_ship(source, &bind, earlier));
+                || !can_ship(source, &bind, earlier));
         if bind.is_written || is_here || stays || !source.local.has_content() {
             return Kind::Bind(bind);
         }
@@ -177,3 +177,8 @@ pub fn is_data_file(path: &str, target: &str) -> bool {
 
 /// The top-level key that sets the kind of a path.
 pub(crate) const KEY: &str = "x-shoal-mounts";
+
+/// Returns whether the repository's files can replace the bind mount without hiding a file.
+pub(super) fn can_ship(source: &Source, bind: &NodePath, earlier: &Earlier) -> bool {
+    !bind.is_written && (source.is_file() || earlier.complete.contains(&source.absolute))
+}

@@ -1,0 +1,25 @@
+//! The files that a deployment comes from.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_types::selection::SourceRecord;
+
+/// The facts about a deployment's files. Paths are relative to the project's directory.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    pub record: SourceRecord,
+    /// The tool that has encrypted each of [`SourceRecord::encrypted`].
+    pub tools: BTreeMap<String, &'static str>,
+    /// The file of each secret and config, by its name in the cluster.
+    pub data: BTreeMap<String, String>,
+    /// The names of those whose file the cluster has added to its checkout.
+    pub stored: BTreeSet<String>,
+    /// The live deployment's Compose files and env files that are missing here.
+    pub missing: BTreeSet<String>,
+    /// The stored files of which a manual deployment has used other versions.
+    pub stale: Vec<String>,
+    /// The plan decides whether a deployed project starts to follow its repository.
+    pub is_takeover: bool,
+    /// The cluster's first commit is the one that is already live.
+    pub is_live_commit: bool,
+}

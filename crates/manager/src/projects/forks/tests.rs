@@ -493,10 +493,10 @@ fn concurrent_forks_must_fit_together() {
 fn a_node_is_asked_for_the_anonymous_volume_that_it_has_not_reported() {
     let mut world = World::new();
     world.run(1, 2, |task| task.extensions.keeps_anonymous = true);
-    let names = sources::unreported(&world.state, "shop");
+    let names = sources::unreported(&world.state, &debugging("copy"));
 
     world.report(&[&names[&node_id(2)][0]]);
-    assert!(sources::unreported(&world.state, "shop").is_empty());
+    assert!(sources::unreported(&world.state, &debugging("copy")).is_empty());
 }
 
 #[test]

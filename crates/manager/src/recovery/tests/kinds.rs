@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{apply, import, lost_cluster, new_cluster, remaining_of};
 use crate::{
-    FollowIo, Founding, InitOptions, Manager, ManagerConfig, Revision, Tuning,
+    FollowIo, Founding, InitOptions, Manager, ManagerConfig, Tuning,
     projects::{follow, updates::Registries},
     propose,
     testing::{node, node_id},
@@ -215,7 +215,7 @@ impl FollowIo for Silent {
         &'a self,
         _: Job,
         _: Grant,
-        _: Option<Revision<'a>>,
+        _: Option<&'a shoal_types::object::FollowedGit>,
     ) -> BoxFuture<'a, Result<Report, GitError>> {
         Box::pin(pending())
     }

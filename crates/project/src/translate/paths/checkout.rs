@@ -34,7 +34,7 @@ pub(crate) fn problem(source: &Source, kind: &Kind, earlier: &Earlier) -> Option
     }
 }
 
-/// Describes what a commit that changes a bind mount needs, if anything.
+/// Returns a warning if a commit that changes this bind mount will need a setting.
 pub(super) fn outlook(source: &Source, bind: &NodePath, earlier: &Earlier) -> Option<String> {
     (source.local.has_content() && !can_ship(source, bind, earlier)).then(|| format!("stays mounted from {} on the node. A commit that changes {} must also set {KEY} for it: files sends them, and node keeps the mount", bind.path, source.path))
 }

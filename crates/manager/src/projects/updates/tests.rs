@@ -131,12 +131,14 @@ impl World {
 fn an_image_waits_for_its_age_and_the_schedule_without_writes() {
     let mut world = World::new(&[("min-age", "1d")]);
     world.publish(2, "web", "b");
+    // A new index of the same image keeps the age.
+    world.publish(5, "web", "b2");
     let stored = world.following.clone();
-    for hour in 3..28 {
+    for hour in 6..28 {
         assert_eq!(world.publish(hour, "web", "b2"), "");
         assert_eq!(world.following, stored);
     }
-    assert_eq!(world.poll(28), "web:1@b");
+    assert_eq!(world.poll(28), "web:1@b2");
 }
 
 #[test]

@@ -155,10 +155,10 @@ fn the_image_goes_live_after_the_daemon_or_the_child_is_killed_at_any_step() {
     }
     wait_output(&host, "status", "No problems");
 
-    // The copy of a half-updated project says nothing about the old version.
+    // A second rehearsal would migrate data that is already migrated.
     contains_all(
-        &shoal(&host, "project -p shop history"),
-        &["Rollback on the copy: not tried"],
+        &shoal(&host, "project -p shop follow --format json"),
+        &["Not rehearsed: an earlier run has begun"],
     );
 }
 

@@ -52,8 +52,8 @@ fn the_right_release_goes_live_without_a_manual_step() {
     let mut cluster = Cluster::with_hosts(3, |_, host| {
         Ok(host.with_args(&["--insecure-registry", "0.0.0.0/0"]))
     });
-    cluster.form(3);
     cluster.keep_default_bridges();
+    cluster.form(3);
     let (address, host, home) = (
         cluster.addr(0),
         cluster.host(0),
@@ -176,6 +176,9 @@ fn the_right_release_goes_live_without_a_manual_step() {
             &["VERSION=5"],
         );
     }
+
+    // A restarted daemon has removed its default bridge, which the leak check expects.
+    cluster.create_default_bridges();
 }
 
 const INFRA: &str = r"

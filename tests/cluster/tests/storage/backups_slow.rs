@@ -76,7 +76,7 @@ fn users_can_back_up_and_restore_volumes_as_documented() {
     );
 
     sh("shoal exec shop_db rm /data/rows");
-    contains_all(&follow("Rehearse a recovery"), &["The drill succeeded"]);
+    contains_all(&follow("Run a drill"), &["The drill succeeded"]);
     let files = sh("shoal --context drill exec shop_db cat /data/rows /anonymous/log");
     assert_eq!(files, "order\nstart\nstart\n");
 

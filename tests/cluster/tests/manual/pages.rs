@@ -308,7 +308,7 @@ fn offline(host: &mut Host) {
     fs::copy(app, host.desk().join("app.tar")).unwrap();
     let files = busybox_tar(host.dir()).unwrap();
     fs::copy(files, host.desk().join("rootfs.tar")).unwrap();
-    let mut page = Reading::open("docs/offline.md");
+    let mut page = Reading::open("docs/images.md");
     let steps: &[Step] = &[
         (
             "on a manager: load the image",
@@ -419,11 +419,11 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/containers.md",
         "docs/deploy.md",
         "docs/from-swarm.md",
+        "docs/images.md",
         "docs/keys.md",
         "docs/logs.md",
         "docs/monitoring.md",
         "docs/networks.md",
-        "docs/offline.md",
         // `operations` runs the next page, which needs its cluster.
         "docs/operations.md",
         "docs/postgres-upgrade.md",

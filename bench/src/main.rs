@@ -56,7 +56,7 @@ struct Options {
     #[arg(long)]
     shoal: Option<PathBuf>,
     /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
-    /// Among the multi-node cases, only `router`, `storage`, `creates` and `deploy` have a baseline.
+    /// Among the multi-node cases, only `router`, `storage`, `creates`, `deploy`, `failover` and `writes` have a baseline.
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -184,16 +184,11 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let options = Options::parse();
-    let compares_builds = matches!(
-        options.case[..],
-        [cluster::Case::Router
-            | cluster::Case::Storage
-            | cluster::Case::Creates
-            | cluster::Case::Deploy]
-    );
+    let compares_builds =
+        !options.case.is_empty() && options.case.iter().all(|case| case.accepts_baseline());
     ensure!(
         !options.cluster || options.baseline.is_none() || compares_builds,
-        "--cluster with --baseline needs --case router, storage, creates or deploy"
+        "--cluster with --baseline needs --case router, storage, creates, deploy, failover or writes"
     );
     ensure!(
         nix::unistd::geteuid().is_root(),

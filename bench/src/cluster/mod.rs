@@ -109,12 +109,26 @@ pub(crate) enum Case {
     Agents,
 }
 
+impl Case {
+    pub(crate) fn accepts_baseline(self) -> bool {
+        matches!(
+            self,
+            Self::Router
+                | Self::Storage
+                | Self::Creates
+                | Self::Deploy
+                | Self::Failover
+                | Self::Writes
+        )
+    }
+}
+
 /// The cases to run and the number of samples to take.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) shoal: PathBuf,
-    /// Another `shoal` binary, which replaces the peers of the router, storage, creates and deploy cases.
+    /// Another `shoal` binary, which replaces the peers of the cases that accept it.
     pub(crate) baseline: Option<PathBuf>,
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,
@@ -160,12 +174,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         },
     };
     let mut sides = Vec::new();
-    for side in [&peer, &ours] {
+    let peer_name = plan.baseline.as_ref().map_or("dockerd", |_| "baseline");
+    for (name, side) in [(peer_name, &peer), ("shoal", &ours)] {
         let mut taken = Taken::default();
         for (managers, workers) in [(3, 0), (3, 2)] {
-            let result = one_swarm(plan, side, (managers, workers), &mut taken).await;
+            let result = one_swarm(plan, (name, side), (managers, workers), &mut taken).await;
             if let Err(error) = result {
-                let name = side.name();
                 taken
                     .failed
                     .push(format!("{name}, {managers} + {workers} nodes: {error:#}"));
@@ -210,7 +224,7 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         many.extend(series);
     }
     let mut etcd = Vec::new();
-    if plan.wants(Case::Writes) {
+    if plan.wants(Case::Writes) && plan.baseline.is_none() {
         eprintln!("bench: etcd");
         let dir = plan.dir.join("etcd");
         let (result, series) = etcd::measure(&dir, &plan.tools, plan.effort()).await;
@@ -223,7 +237,6 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     let [theirs, ours] = &mut sides[..] else {
         return;
     };
-    let peer_name = plan.baseline.as_ref().map_or("dockerd", |_| "baseline");
     report.compare(peer_name, &ours.series, &theirs.series);
     let written = |series: &&Series| etcd.iter().any(|other| other.case == series.case);
     let ours_written: Vec<Series> = ours.series.iter().filter(written).cloned().collect();
@@ -313,7 +326,7 @@ async fn creates_in_turns(
 /// Runs the cases that need a swarm of this size. If there are none, no swarm is created.
 async fn one_swarm(
     plan: &Plan,
-    side: &Side,
+    (name, side): (&str, &Side),
     size: (usize, usize),
     taken: &mut Taken,
 ) -> Result<()> {
@@ -335,16 +348,12 @@ async fn one_swarm(
         return Ok(());
     }
     let (managers, workers) = size;
-    eprintln!(
-        "bench: {}, {managers} managers and {workers} workers",
-        side.name()
-    );
-    let name = format!("{}-{managers}-{workers}", side.name());
-    let dir = plan.dir.join(name);
+    eprintln!("bench: {name}, {managers} managers and {workers} workers");
+    let dir = plan.dir.join(format!("{name}-{managers}-{workers}"));
     let mut machines = Machines::form(side, &dir, managers, workers, &plan.image).await?;
     taken.learn_version(side, &mut machines).await?;
     for case in cases.iter().filter(|case| plan.wants(**case)) {
-        eprintln!("bench: {}: {case:?}", side.name());
+        eprintln!("bench: {name}: {case:?}");
         let (result, series) = match case {
             Case::Failover => {
                 let trials = plan.trials(side, 20, 4);
@@ -404,9 +413,7 @@ async fn one_swarm(
             }
         };
         if let Err(error) = result {
-            taken
-                .failed
-                .push(format!("{}: {case:?}: {error:#}", side.name()));
+            taken.failed.push(format!("{name}: {case:?}: {error:#}"));
         }
         taken.series.extend(series);
     }

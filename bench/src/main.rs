@@ -56,7 +56,7 @@ struct Options {
     #[arg(long)]
     shoal: Option<PathBuf>,
     /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
-    /// Among the multi-node cases, only `router`, `storage`, `creates`, `deploy`, `failover` and `writes` have a baseline.
+    /// Among the multi-node cases, only `router`, `storage`, `creates`, `deploy`, `failover`, `writes` and `projects` have a baseline.
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -77,6 +77,8 @@ struct Options {
     /// Also write every sample to this file.
     #[arg(long)]
     json: Option<PathBuf>,
+    #[command(flatten)]
+    projects: cluster::projects::Options,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -188,7 +190,7 @@ fn main() -> Result<ExitCode> {
         !options.case.is_empty() && options.case.iter().all(|case| case.accepts_baseline());
     ensure!(
         !options.cluster || options.baseline.is_none() || compares_builds,
-        "--cluster with --baseline needs --case router, storage, creates, deploy, failover or writes"
+        "--cluster with --baseline needs --case router, storage, creates, deploy, failover, writes or projects"
     );
     ensure!(
         nix::unistd::geteuid().is_root(),
@@ -389,6 +391,7 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
         cgroup: options.cgroup()?.to_owned(),
         cases: options.case.clone(),
         quick: options.quick,
+        projects: options.projects.clone(),
         tools,
     };
     cluster::measure(&plan, report).await;

@@ -121,6 +121,18 @@ pub(crate) fn thread_time(pids: &[u32]) -> Duration {
     times.map(Duration::from_nanos).sum()
 }
 
+/// Returns the MiB that these processes, and the children that they have waited for, have read.
+pub(crate) fn read_mebibytes(pids: &[u32]) -> f64 {
+    let bytes = pids.iter().filter_map(|pid| {
+        let counters = fs::read_to_string(proc(*pid, "io")).ok()?;
+        let count = counters
+            .lines()
+            .find_map(|line| line.strip_prefix("rchar: "));
+        count?.parse::<f64>().ok()
+    });
+    bytes.sum::<f64>() / f64::from(1 << 20)
+}
+
 /// Returns the descendants of `init` whose first argument starts with `prefix`.
 pub(crate) fn with_argument(init: u32, prefix: &str) -> Vec<u32> {
     let matches = |pid: &u32| {

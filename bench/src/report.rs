@@ -158,7 +158,7 @@ fn cell(summary: Option<Summary>, unit: Unit) -> String {
 }
 
 /// Formats with three significant digits, and without a fraction from 100 upwards.
-fn digits(value: f64) -> String {
+pub(crate) fn digits(value: f64) -> String {
     match value.abs() {
         v if v >= 100.0 => format!("{value:.0}"),
         v if v >= 10.0 => format!("{value:.1}"),

@@ -27,7 +27,7 @@ use crate::process;
 ///
 /// With `SANDBOX_NAME`, the sandbox has its own host name and waits for `eth0` to get an address before it starts the daemon;
 /// otherwise it has only `lo`. With `SANDBOX_NICE`, it runs at a lower priority (nice(1)). Writing a line to the FIFO `again`
-/// restarts a daemon that has exited.
+/// restarts a daemon that has exited. `SANDBOX_SETUP` is a script that runs once, before the daemon.
 ///
 /// `/run` is an empty tmpfs, as after a boot. `/sys` is remounted to show the new network namespace's links, and the host's
 /// cgroups are mounted below it again.
@@ -48,6 +48,7 @@ if [ -n "${SANDBOX_NAME-}" ]; then
     hostname "$SANDBOX_NAME"
     until ip -4 -o address show dev eth0 2>/dev/null | grep -q inet; do sleep 0.01; done
 fi
+eval "${SANDBOX_SETUP-}"
 mkfifo "$dir/again"
 while true; do
     nice -n "${SANDBOX_NICE:-0}" "$@" &
@@ -135,10 +136,15 @@ impl Sandbox {
 
     /// Returns the last lines of the daemon's log.
     pub(crate) fn log_tail(&self) -> String {
+        self.log_lines(8)
+    }
+
+    /// Returns the last `count` lines of the daemon's log.
+    pub(crate) fn log_lines(&self, count: usize) -> String {
         let log = fs::read(self.dir.join("daemon.log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(8)..].join("\n")
+        lines[lines.len().saturating_sub(count)..].join("\n")
     }
 
     /// Runs a program inside the sandbox and waits for it.

@@ -29,6 +29,12 @@ pub(crate) enum Unit {
     Requests,
     #[serde(rename = "entries")]
     Entries,
+    /// A number of things that the case names.
+    #[serde(rename = "in all")]
+    Count,
+    /// A multiple of a reference that the case names.
+    #[serde(rename = "times")]
+    Times,
     /// Percent of one CPU.
     #[serde(rename = "%")]
     Percent,
@@ -48,6 +54,8 @@ impl Unit {
             Self::Nodes => "nodes",
             Self::Requests => "requests",
             Self::Entries => "entries",
+            Self::Count => "in all",
+            Self::Times => "times",
             Self::Percent => "%",
         }
     }

@@ -20,6 +20,13 @@ const SERVER: &str = "volumes: {data: }
 services:
   web: {build: ., command: busybox httpd -f, stop_signal: SIGKILL, ports: ['8080:80'], volumes: ['data:/data']}";
 
+/// A project with two builds, a route and a volume.
+const SITE: &str = "volumes: {data: }
+x-common: &common {command: busybox httpd -f, stop_signal: SIGKILL, restart: always}
+services:
+  db: {<<: *common, build: db, volumes: ['data:/data']}
+  web: {<<: *common, build: web, x-routes: ['site.test:80']}";
+
 const KEPT_OPEN: (&str, &str) = (
     "second status, connection kept open",
     "SHOAL_SSH_PERSIST=5s shoal status",
@@ -95,6 +102,52 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
             }
         }
     }
+    Ok(())
+}
+
+/// Derives the round trips of an unchanged deployment from the time that the delay adds.
+pub(super) async fn measure_round_trips(
+    plan: &Plan,
+    side: &Side,
+    report: &mut Report,
+) -> Result<()> {
+    let dir = plan.dir.join("round-trips");
+    let mut machines = Machines::form(side, &dir, 1, 1, &plan.image).await?;
+    ssh::start(plan, &mut machines, &dir)?;
+    let [_, token] = transports(&mut machines, &dir)?;
+
+    let project = dir.join("project");
+    let dockerfile = format!("FROM {}\nCOPY version /index.html\n", machines.image);
+    for context in ["db", "web"].map(|service| project.join(service)) {
+        fs::create_dir_all(&context)?;
+        fs::write(context.join("Dockerfile"), &dockerfile)?;
+        ssh::run(&mut machines, &context, CHANGE)?;
+    }
+    fs::write(project.join("compose.yaml"), SITE)?;
+
+    let mut deploy = |link: usize| {
+        let script = format!("export {}\n{DEPLOY}", token.variables[link]);
+        let began = Instant::now();
+        ssh::run(&mut machines, &project, &script).map(|()| began.elapsed().as_secs_f64())
+    };
+    deploy(1)?;
+
+    let case = "deploy with two builds, a route and a volume, no change, token";
+    let mut times = [0, 1].map(|_| Series::new(case, Unit::Seconds));
+    let mut trips = Series::new(format!("{case}: round trips"), Unit::Count);
+    for round in 0..plan.trials(side, 7, 0) {
+        for link in order(round, 2) {
+            times[link].samples.push(deploy(link)?);
+        }
+
+        let added = times[0].samples[round] - times[1].samples[round];
+        let count = added / (2 * link::ONE_WAY).as_secs_f64();
+        eprintln!("bench: {case}: {count:.1} round trips");
+        trips.samples.push(count);
+    }
+
+    report.compare_paired("no delay", &times[..1], &times[1..]);
+    report.compare("", &[trips], &[]);
     Ok(())
 }
 

@@ -104,6 +104,11 @@ impl Hub {
         self.ip(&format!("link del port{node}"))
     }
 
+    /// Forgets the nodes' MAC addresses, which change with each boot.
+    pub(crate) fn flush_neighbours(&self) -> Result<()> {
+        self.ip(&format!("neighbour flush dev {WHOLE}"))
+    }
+
     /// Partitions these nodes from all others. Their links stay up.
     pub(crate) fn cut_off(&self, nodes: &[usize]) -> Result<()> {
         self.lead_to(ISLAND, nodes)

@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 
 use super::hub::within;
 
-const ONE_WAY: Duration = Duration::from_millis(50);
+pub(super) const ONE_WAY: Duration = Duration::from_millis(50);
 /// The link's bytes per second. Linux's largest default send buffer allows this at 100 ms.
 const RATE: u32 = 40 << 20;
 

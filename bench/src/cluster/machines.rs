@@ -25,7 +25,7 @@ const JOIN_TOGETHER: usize = 20;
 
 /// The network that services are attached to.
 pub(crate) const NETWORK: &str = "shoal-bench";
-const IMAGE: &str = "shoal-bench:busybox";
+pub(crate) const IMAGE: &str = "shoal-bench:busybox";
 
 /// A swarm; the first nodes are its managers.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Machines {
         workers: usize,
         image: &[u8],
     ) -> Result<Self> {
-        let mut machines = Self::joined(side, dir, managers, workers).await?;
+        let mut machines = Self::joined(side, dir, managers, workers, "").await?;
         machines.settled().await?;
         machines
             .spread(image)
@@ -68,7 +68,17 @@ impl Machines {
 
     /// Creates a swarm of managers without an image or a network.
     pub(crate) async fn managers_only(side: &Side, dir: &Path, managers: usize) -> Result<Self> {
-        let mut machines = Self::joined(side, dir, managers, 0).await?;
+        Self::managers_with_setup(side, dir, managers, "").await
+    }
+
+    /// Like [`Machines::managers_only`], with a shell script that each node runs when it boots.
+    pub(crate) async fn managers_with_setup(
+        side: &Side,
+        dir: &Path,
+        managers: usize,
+        setup: &str,
+    ) -> Result<Self> {
+        let mut machines = Self::joined(side, dir, managers, 0, setup).await?;
         machines.settled().await?;
         Ok(machines)
     }
@@ -111,7 +121,13 @@ impl Machines {
     }
 
     /// Starts the nodes and joins them into one swarm.
-    async fn joined(side: &Side, dir: &Path, managers: usize, workers: usize) -> Result<Self> {
+    async fn joined(
+        side: &Side,
+        dir: &Path,
+        managers: usize,
+        workers: usize,
+        setup: &str,
+    ) -> Result<Self> {
         let hub = Hub::new()?;
         let mut machines = Self {
             side: side.clone(),
@@ -122,6 +138,7 @@ impl Machines {
         };
         for number in 0..managers + workers {
             let mut node = Node::new(side, number, &dir.join(number.to_string()))?;
+            setup.clone_into(&mut node.setup);
             node.boot(&machines.hub)?;
             machines.nodes.push(node);
         }
@@ -154,7 +171,7 @@ impl Machines {
     }
 
     /// Loads the image on every node. For dockerd, it has the same ID on all nodes.
-    async fn spread(&mut self, tar: &[u8]) -> Result<()> {
+    pub(crate) async fn spread(&mut self, tar: &[u8]) -> Result<()> {
         let import = "/images/create?fromSrc=-&repo=shoal-bench&tag=busybox";
         if self.side.is_shoal() {
             for node in &mut self.nodes {

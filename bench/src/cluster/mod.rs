@@ -24,6 +24,7 @@ mod machines;
 mod node;
 mod overview;
 mod pauses;
+pub(crate) mod projects;
 mod rehearsal;
 mod router;
 mod scale;
@@ -107,6 +108,10 @@ pub(crate) enum Case {
     Overview,
     /// Hundreds of agents on three managers.
     Agents,
+    /// The round trips of an unchanged deployment with a token.
+    RoundTrips,
+    /// Many complete projects on three managers; see --rows. It runs only if it is named.
+    Projects,
 }
 
 impl Case {
@@ -119,6 +124,7 @@ impl Case {
                 | Self::Deploy
                 | Self::Failover
                 | Self::Writes
+                | Self::Projects
         )
     }
 }
@@ -133,14 +139,15 @@ pub(crate) struct Plan {
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,
     pub(crate) image: Vec<u8>,
-    /// If empty, all cases run.
+    /// If empty, all cases except [`Case::Projects`] run.
     pub(crate) cases: Vec<Case>,
     pub(crate) quick: bool,
+    pub(crate) projects: projects::Options,
 }
 
 impl Plan {
     fn wants(&self, case: Case) -> bool {
-        self.cases.is_empty() || self.cases.contains(&case)
+        (self.cases.is_empty() && case != Case::Projects) || self.cases.contains(&case)
     }
 
     fn effort(&self) -> Effort {
@@ -281,6 +288,8 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::Latency => router::latency::measure(plan, side, report).boxed_local(),
         Case::Bodies => router::measure_bodies(plan, side, report).boxed_local(),
         Case::Deploy => deploy::measure(plan, side, report).boxed_local(),
+        Case::RoundTrips => deploy::measure_round_trips(plan, side, report).boxed_local(),
+        Case::Projects => projects::measure(plan, side, report).boxed_local(),
         Case::Distance => distance::measure(plan, side, report).boxed_local(),
         Case::Scale => scale::measure(plan, side, report).boxed_local(),
         Case::Forward => forward::measure(plan, side, report).boxed_local(),
@@ -385,6 +394,8 @@ async fn one_swarm(
             Case::Agents
             | Case::Creates
             | Case::Deploy
+            | Case::RoundTrips
+            | Case::Projects
             | Case::Distance
             | Case::Scale
             | Case::Forward

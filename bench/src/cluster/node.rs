@@ -90,6 +90,8 @@ pub(crate) struct Node {
     pub(crate) engine: Engine,
     /// The node's ID, once it has joined a swarm.
     pub(crate) id: String,
+    /// A shell script that runs at each boot, before the daemon.
+    pub(crate) setup: String,
     side: Side,
     /// Whether the node only simulates its tasks in memory.
     is_load: bool,
@@ -106,6 +108,7 @@ impl Node {
             number,
             engine: Engine::new(&dir.join("sock")),
             id: String::new(),
+            setup: String::new(),
             side: side.clone(),
             is_load: false,
             dir: dir.to_owned(),
@@ -136,6 +139,7 @@ impl Node {
         }
         let mut environment = self.side.environment();
         environment.push(("SANDBOX_NAME".into(), Self::hostname(self.number).into()));
+        environment.push(("SANDBOX_SETUP".into(), self.setup.clone().into()));
         let mut args = self.side.args(&self.dir, self.number);
         if self.is_load {
             args.push("--null-runtime".into());

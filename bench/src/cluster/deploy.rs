@@ -125,6 +125,13 @@ pub(super) async fn measure_round_trips(
     }
     fs::write(project.join("compose.yaml"), SITE)?;
 
+    // The deployment requests its URL. That request bypasses the relay.
+    fs::write(
+        dir.join("hosts"),
+        format!("{} site.test\n", Hub::address(0)),
+    )?;
+    ssh::run(&mut machines, &dir, "mount --bind hosts /etc/hosts")?;
+
     let mut deploy = |link: usize| {
         let script = format!("export {}\n{DEPLOY}", token.variables[link]);
         let began = Instant::now();

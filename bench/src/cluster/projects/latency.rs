@@ -110,6 +110,10 @@ async fn during(
     let summary = times
         .summary()
         .context("curl sent no request; it must be 7.84 or newer")?;
+    eprintln!(
+        "bench: {} requests, median {:.1} ms",
+        summary.n, summary.median
+    );
     Ok(Responses {
         p99: summary.p99,
         failed,
@@ -120,16 +124,22 @@ async fn during(
 async fn one_second(cluster: &Cluster<'_>, site: &Project, times: &mut Vec<f64>) -> Result<usize> {
     let mut curl = sites::curl(cluster, &[site])?;
     curl.args(["--rate", &format!("{RATE}/s"), "--max-time", "10"])
-        .args(["--write-out", "|%{time_appconnect}|%{time_total}\x1e"])
+        .args(["--write-out", "|%{time_total}\x1e"])
         .args(vec![format!("https://{}.test/", site.name); RATE]);
     let output = curl.output().await?.stdout;
 
     let mut failed = RATE;
-    for response in String::from_utf8_lossy(&output).split_terminator('\x1e') {
-        let (rest, total) = response.rsplit_once('|').context("no total time")?;
-        let (page, handshake) = rest.rsplit_once('|').context("no handshake time")?;
-        times.push((total.parse::<f64>()? - handshake.parse::<f64>()?) * 1e3);
+    for (index, response) in String::from_utf8_lossy(&output)
+        .split_terminator('\x1e')
+        .enumerate()
+    {
+        let (page, total) = response.rsplit_once('|').context("no total time")?;
         failed -= usize::from(page == site.page());
+
+        // The first request opens the connection, which would determine the 99th percentile.
+        if index > 0 {
+            times.push(total.parse::<f64>()? * 1e3);
+        }
     }
     Ok(failed)
 }

@@ -6,12 +6,16 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
-use super::{cluster::Cluster, figures::Figures, placement, sites};
+use super::{backups, cluster::Cluster, figures::Figures, placement, sites};
 
 /// The time in which the kernel removes the old namespaces, which a real boot would not wait for.
 const OFF_PER_PROJECT: Duration = Duration::from_millis(100);
 
 pub(super) async fn measure(cluster: &mut Cluster<'_>, figures: &mut Figures) -> Result<()> {
+    if cluster.is_shoal() {
+        backups::wait_idle(cluster).await?;
+    }
+
     // Killing a node takes a while, and the others must not react to its loss.
     let machines = &mut cluster.machines;
     for node in &mut machines.nodes {

@@ -51,7 +51,10 @@ async fn deploy(cluster: &Cluster<'_>, project: &Project) -> Result<()> {
     project.write_for_shoal()?;
     let [title, key] = project.variables();
     cluster
-        .cli(&project.dir, &["project", "env", "set", &title, &key])
+        .cli(
+            &project.dir,
+            &["project", "-p", &project.name, "env", "set", &title, &key],
+        )
         .await?;
     cluster.deploy(project).await
 }

@@ -105,6 +105,8 @@ async fn wrong_pages<'a>(
 
     let mut command = curl(cluster, projects)?;
     command.args(["--parallel", "--parallel-immediate", "--max-time", "2"]);
+    // More requests would delay each other beyond the timeout.
+    command.args(["--parallel-max", "8"]);
     for project in projects {
         for (index, url) in urls(cluster, project, request).iter().enumerate() {
             command.args([url, "--output"]).arg(file(project, index));

@@ -36,6 +36,8 @@ pub struct RaftTuning {
     /// Also the length of the leader's lease, and the timeout for one message with entries. It must be well above the
     /// disk's flush time, which can reach 90 ms under load.
     pub election_max: Duration,
+    /// After stalls, a follower waits up to this long for a silent leader. Zero keeps the timeouts fixed.
+    pub election_limit: Duration,
     /// The number of entries between snapshots in a busy group.
     pub snapshot_after: u64,
     /// After this time, fewer entries suffice, which leaves less to replay at a start.
@@ -65,6 +67,7 @@ impl Default for RaftTuning {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(150),
             election_max: Duration::from_millis(450),
+            election_limit: Duration::from_secs(4),
             snapshot_after: 10_000,
             snapshot_pause: Duration::from_secs(10),
             keep_entries: 1_000,

@@ -30,6 +30,7 @@ mod record;
 mod router;
 mod seal;
 mod snapshot;
+mod stalls;
 mod store;
 mod stored;
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub use shoal_state::{
     VolumeChange, specs_of,
 };
 
+pub use stalls::STALL_WINDOW;
 pub use store::{
     AnswerError, BootstrapError, Leadership, Member, MemberHealth, MembershipError, OpenError,
     ProposeError, ReadError, SnapshotRequestError, StorageError, Store, StoreStats,

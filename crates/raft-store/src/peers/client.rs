@@ -13,6 +13,7 @@ use openraft::{
 use parking_lot::Mutex;
 use shoal_transport::codec;
 use shoal_types::RaftId;
+use tokio::time::Instant;
 
 use super::{
     message::{Envelope, Request, Response},
@@ -21,6 +22,7 @@ use super::{
 use crate::{
     config::RaftTuning,
     raft::{LogId, TypeConfig},
+    stalls::{SharedStalls, Stalls},
     wal::Wal,
 };
 
@@ -36,8 +38,8 @@ pub(crate) struct Network {
     /// The log, from which the number that identifies the Raft group is read.
     wal: Wal,
     pub(super) peers: Arc<dyn Peers>,
-    /// The timeout for a message with entries, which the peer must flush before it responds.
-    pub(super) append_limit: Duration,
+    min_timeout: Duration,
+    pub(crate) stalls: SharedStalls,
     pub(super) snapshot_idle: Duration,
 }
 
@@ -48,9 +50,17 @@ impl Network {
             address_lookup: Arc::default(),
             wal,
             peers,
-            append_limit: tuning.election_max,
+            min_timeout: tuning.election_max,
+            stalls: Arc::new(Mutex::new(Stalls::new(tuning))),
             snapshot_idle: tuning.snapshot_idle,
         }
+    }
+
+    /// Returns the timeout for a message. Giving up on a slow peer closes the connection, and each
+    /// new TLS handshake adds to its load.
+    pub(super) fn timeout(&self) -> Duration {
+        self.min_timeout
+            .max(self.stalls.lock().timeout(Instant::now()))
     }
 
     /// Sets the function that looks up a member's address. Only the first call has an effect.
@@ -179,11 +189,13 @@ impl Client {
         option: &RPCOption,
     ) -> Result<Response, CallError> {
         self.find_peer();
-        // The timeout that openraft passes is one heartbeat interval. A slow disk needs longer to store entries, so with that
-        // timeout they would be resent forever.
-        let limit = match (&request, self.peer.lane) {
-            (Request::Append(_), Lane::Log) => self.network.append_limit,
-            _ => option.soft_ttl(),
+        // openraft passes one heartbeat interval, which is too short for a slow disk or a throttled
+        // CPU. It still accepts a later response.
+        let limit = match &request {
+            Request::Append(_) => self.network.timeout(),
+            _ => option
+                .soft_ttl()
+                .max(self.network.stalls.lock().timeout(Instant::now()) / 4),
         };
         let request = self.envelope(request)?;
         let answer = self.network.peers.call(&self.peer, request, limit).await?;
@@ -196,7 +208,7 @@ impl Client {
         if let Some(line) = line.take() {
             return Ok(line);
         }
-        let limit = self.network.append_limit;
+        let limit = self.network.timeout();
         let opened = self.network.peers.open(&self.peer, limit).await;
         let was_missed = std::mem::replace(&mut self.is_missed, opened.is_err());
         let Peer { id, addr, .. } = &self.peer;

@@ -42,7 +42,7 @@ pub(crate) enum Request {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Append {
-    vote: Ballot,
+    pub(crate) vote: Ballot,
     previous: Option<Point>,
     items: Vec<Item>,
     committed: Option<Point>,

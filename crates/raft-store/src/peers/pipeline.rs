@@ -145,7 +145,7 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
         let previous = request.prev_log_id;
         let last = request.last_log_id();
         let message = self.client.envelope(Request::Append(request.into()))?;
-        let due = Instant::now() + self.client.network.append_limit;
+        let due = Instant::now() + self.client.network.timeout();
         self.unanswered.push_back(Sent {
             previous,
             last,

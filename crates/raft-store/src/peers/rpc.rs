@@ -6,14 +6,14 @@ use futures_util::{Stream, future::BoxFuture};
 use openraft::{
     OptionalSend,
     base::BoxStream,
-    errors::{RPCError, ReplicationClosed, StreamingError},
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, stream_append_sequential, v2::RaftNetworkV2},
     raft::{
         AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     client::{CallError, Client},
@@ -81,6 +81,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if rpc.leadership_transfer_from.is_none() {
+            self.network.stalls.lock().record_vote(Instant::now());
+        }
+
         match self.call(Request::Vote(rpc.into()), &option).await? {
             Response::Vote(answer) => Ok(answer.into()),
             _ => Err(self.mismatch()),
@@ -92,6 +96,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if rpc.leadership_transfer_from.is_none()
+            && self.network.stalls.lock().awaits_leader(Instant::now())
+        {
+            let reason = std::io::Error::other("the leader may only be stalled");
+            return Err(RPCError::Unreachable(Unreachable::new(&reason)));
+        }
+
         match self.call(Request::PreVote(rpc.into()), &option).await? {
             Response::Vote(answer) => Ok(answer.into()),
             _ => Err(self.mismatch()),

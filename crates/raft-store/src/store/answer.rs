@@ -10,7 +10,10 @@ use openraft::{
 };
 use shoal_transport::codec::{self, DecodeError, EncodeError};
 use shoal_types::RaftId;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    time::Instant,
+};
 
 use super::handle::Store;
 use crate::{
@@ -60,12 +63,20 @@ impl Store {
 
             let response = match self.open_envelope(request).await? {
                 Request::Append(append) => {
+                    self.0
+                        .stalls
+                        .lock()
+                        .record_message(append.vote.term, Instant::now());
                     let answer = raft.append_entries(append.into()).await;
                     Response::Append(answer.map_err(|e| stopped(e.unwrap_fatal()))?.into())
                 }
                 Request::Vote(mut ask) => {
                     // Ignore the lease of a leader that has exited.
                     ask.transfer |= self.leader_is_gone();
+                    if !ask.transfer {
+                        self.0.stalls.lock().record_vote(Instant::now());
+                    }
+
                     let answer = raft.vote(ask.into_request(self.vote())).await;
                     Response::Vote(answer.map_err(|e| stopped(e.unwrap_fatal()))?.into())
                 }
@@ -80,6 +91,7 @@ impl Store {
                     Response::Vote(answer.into())
                 }
                 Request::Transfer(transfer) => {
+                    self.0.stalls.lock().forget_leader();
                     let answer = raft.handle_transfer_leader(transfer.into()).await;
                     Response::Transfer(answer.map_err(stopped)?.into())
                 }

@@ -9,7 +9,10 @@ use futures_util::future::BoxFuture;
 use openraft::{async_runtime::WatchReceiver, errors::Fatal};
 use shoal_state::State;
 use shoal_types::{RaftId, Version};
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::{
+    sync::{Mutex, Semaphore, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -24,6 +27,7 @@ use crate::{
     machine::Raft,
     raft::TypeConfig,
     snapshot::Snapshots,
+    stalls::SharedStalls,
     wal::Wal,
 };
 
@@ -61,6 +65,7 @@ pub(super) struct Inner {
     pub(super) feed: Feed,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) leader_exit: LeaderExit,
+    pub(super) stalls: SharedStalls,
     pub(super) in_flight: Semaphore,
     pub(super) changing_members: Mutex<()>,
     /// The number that identifies the last other Raft group whose leader contacted this member, or zero if there was none.
@@ -103,6 +108,11 @@ impl Store {
     /// Returns a receiver that is notified when this member gains or loses leadership, or learns of another leader.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
+    }
+
+    /// Returns how often a silent leader has caused an election within [`crate::STALL_WINDOW`].
+    pub fn recent_elections(&self) -> usize {
+        self.0.stalls.lock().elections(Instant::now())
     }
 
     pub fn stats(&self) -> StoreStats {

@@ -7,13 +7,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use openraft::{
-    ChangeMembers, Instant, ReadPolicy, async_runtime::WatchReceiver, impls::BasicNode,
+    ChangeMembers, Instant as _, ReadPolicy, async_runtime::WatchReceiver, impls::BasicNode,
 };
 use shoal_types::RaftId;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::machine::Raft;
+use crate::{machine::Raft, stalls::SharedStalls};
 
 /// This member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +86,7 @@ pub(super) async fn follow(
     raft: Raft,
     mut gone: watch::Receiver<u64>,
     timeout: Duration,
+    stalls: SharedStalls,
     announced: watch::Sender<Leadership>,
     stopped: CancellationToken,
 ) {
@@ -105,7 +106,8 @@ pub(super) async fn follow(
                 } else {
                     IDLE_POLL
                 };
-                let say = match decide(now, said, timeout) {
+                let tolerated = timeout.max(stalls.lock().timeout(Instant::now()));
+                let say = match decide(now, said, tolerated) {
                     Step::Say(say) => say,
                     Step::Confirm { term } => {
                         // Announce the end of the previous leadership before a new one begins.
@@ -131,6 +133,8 @@ pub(super) async fn follow(
                     }
                 };
                 show(&announced, say);
+
+                let due = Instant::now() + pause;
                 // All branches are cancel safe.
                 is_news = tokio::select! {
                     changed = server.changed() => {
@@ -140,8 +144,10 @@ pub(super) async fn follow(
                         true
                     }
                     _ = gone.changed() => true,
-                    () = tokio::time::sleep(pause) => false,
+                    () = tokio::time::sleep_until(due) => false,
                 };
+                // A leader receives no heartbeats, so only a late timer shows that it was stalled.
+                stalls.lock().record_stall(due.elapsed(), Instant::now());
             }
         })
         .await;

@@ -113,11 +113,12 @@ impl Store {
         // This timeout decides when a silent leader counts as lost. A shorter one would not speed up failover, because a new
         // leader announces itself. It would only make all clients reconnect when this member is briefly short of CPU time.
         let timeout = 4 * tuning.election_max;
-        let leader_exit = LeaderExit::default();
+        let (leader_exit, stalls) = (LeaderExit::default(), network.stalls.clone());
         tokio::spawn(leadership::follow(
             raft.clone(),
             leader_exit.gone.subscribe(),
             timeout,
+            stalls.clone(),
             announced,
             stopped.clone(),
         ));
@@ -146,6 +147,7 @@ impl Store {
             feed,
             leadership,
             leader_exit,
+            stalls,
             in_flight,
             changing_members: Mutex::new(()),
             rival: AtomicU64::new(0),

@@ -89,6 +89,7 @@ impl Succession {
             raft.leader = current.id,
             "the leader's process has exited"
         );
+        self.network.stalls.lock().forget_leader();
         self.leader_exit.gone.send_replace(current.term);
         let Some(turn) = current.turn else { return };
         // Take turns, because simultaneous candidates would split the vote.

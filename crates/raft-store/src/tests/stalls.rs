@@ -62,8 +62,8 @@ impl Drop for Freezable {
 }
 
 /// Two ordinary voters and a third that can be frozen.
-async fn group_with_freezable() -> (Group, Freezable) {
-    let mut group = Group::new(2, tuning()).await;
+async fn group_with_freezable(tuning: RaftTuning) -> (Group, Freezable) {
+    let mut group = Group::new(2, tuning).await;
     let third = Freezable::start(&mut group, RaftId(3)).await;
     let leader = group.leader().await;
     let added = leader.add_member(RaftId(3), "member-3".to_owned()).await;
@@ -84,7 +84,7 @@ fn term(store: &Store) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_leader_resumes_as_a_follower() {
-    let (group, frozen) = group_with_freezable().await;
+    let (group, frozen) = group_with_freezable(tuning()).await;
     let leader = group.leader().await;
     leader
         .transfer_leader(RaftId(3))
@@ -130,7 +130,7 @@ async fn a_frozen_leader_resumes_as_a_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_follower_does_not_cause_an_election() {
-    let (group, frozen) = group_with_freezable().await;
+    let (group, frozen) = group_with_freezable(tuning()).await;
     let leader = group.leader().await;
     assert_ne!(leader.id(), RaftId(3));
     let before = term(&leader);
@@ -356,5 +356,49 @@ async fn a_dead_leader_is_replaced_within_two_seconds_by_default() {
         group.router.heal();
         group.start(id).await;
     }
+    group.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_keeps_its_term_through_a_stall_like_earlier_ones() {
+    let election_limit = Duration::from_secs(20);
+    let (group, frozen) = group_with_freezable(RaftTuning {
+        election_limit,
+        ..tuning()
+    })
+    .await;
+    group
+        .leader()
+        .await
+        .transfer_leader(RaftId(3))
+        .await
+        .expect("transfer leadership");
+    let mut leadership = frozen.store.leadership();
+    let gained = timeout(TIMEOUT, leadership.wait_for(|now| now.is_leader())).await;
+    gained.expect("no timeout").expect("it runs");
+    let before = term(&frozen.store);
+
+    // Alone, a follower cannot win an election, so each observes a gap within this term.
+    for follower in [1, 2] {
+        group.settled().await;
+        group.router.isolate(RaftId(follower));
+        sleep(Duration::from_secs(2)).await;
+        group.router.heal();
+        frozen
+            .store
+            .propose(create(follower))
+            .await
+            .expect("the store is the leader");
+    }
+    group.settled().await;
+
+    frozen.freeze(tuning().election_max * 4);
+    sleep(tuning().election_max * 5).await;
+    frozen
+        .store
+        .propose(create(3))
+        .await
+        .expect("the store is still the leader");
+    assert_eq!(frozen.store.stats().term, before);
     group.end().await;
 }

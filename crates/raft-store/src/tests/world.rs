@@ -68,6 +68,7 @@ pub(crate) fn tuning() -> RaftTuning {
         heartbeat: Duration::from_millis(60),
         election_min: Duration::from_millis(300),
         election_max: Duration::from_millis(600),
+        election_limit: Duration::ZERO,
         snapshot_pause: Duration::MAX,
         segment_bytes: 64 << 10,
         cache_bytes: 64 << 10,

@@ -18,7 +18,7 @@ use crate::coverage::rules::{has_target, saved_paths, written_paths};
 
 pub(crate) fn all(state: &State) -> impl Iterator<Item = (&Volume, &Path)> {
     state
-        .volumes()
+        .directory_volumes()
         .filter_map(|volume| Some((&**volume, volume.extensions.host_path.as_deref()?)))
 }
 

@@ -123,7 +123,7 @@ pub(crate) fn tasks_using<'a>(
     node: NodeId,
     name: &'a str,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
-    state.tasks_on(node).filter(move |task| {
-        !task.status.state.is_terminal() && mounts::used(task).any(|mounted| mounted == name)
+    state.possible_volume_tasks(name).filter(move |task| {
+        task.node == Some(node) && mounts::used(task).any(|mounted| mounted == name)
     })
 }

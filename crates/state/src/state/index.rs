@@ -2,11 +2,11 @@
 
 use shoal_types::{
     image::KEEP_LABEL,
-    object::Kind,
+    object::{AnyNamed, Kind},
     spec::{PortConfig, PublishMode, stack_of},
 };
 
-use super::{AddressOwner, State, images::has_tracked_image};
+use super::{AddressOwner, State, images::has_tracked_image, mounts};
 use crate::{ObjectChange, Table};
 
 impl State {
@@ -38,6 +38,10 @@ impl State {
                 });
                 reindex(&mut self.stack_objects, before, after, |o| {
                     stack_of(o.labels()).map(|stack| ((o.kind(), stack.to_owned(), o.id()), ()))
+                });
+                reindex(&mut self.directories, before, after, |o| {
+                    matches!(o, AnyNamed::Volume(volume) if volume.extensions.host_path.is_some())
+                        .then(|| (o.id(), ()))
                 });
                 reindex(&mut self.image_lists, before, after, |o| {
                     let is_list = o.kind() == Kind::Config && o.labels().contains_key(KEEP_LABEL);
@@ -87,12 +91,18 @@ impl State {
                 reindex(&mut self.image_trackers, before, after, |s| {
                     has_tracked_image(s).then_some((s.id, ()))
                 });
+                reindex(&mut self.volume_services, before, after, |s| {
+                    mounts::service_keys(s).map(|key| ((key, s.id), ()))
+                });
                 self.count_image_uses(before.as_deref(), after.as_deref());
             }
             ObjectChange::Task { before, after } => {
                 replace(&mut self.tasks, before, after, |t| (t.service, t.id));
                 reindex(&mut self.task_services, before, after, |t| {
                     [(t.id, t.service)]
+                });
+                reindex(&mut self.volume_tasks, before, after, |t| {
+                    mounts::task_keys(t).map(|key| ((key, t.id), t.service))
                 });
                 reindex(&mut self.node_tasks, before, after, |t| {
                     t.node.map(|node| ((node, t.id), t.service))
@@ -131,8 +141,7 @@ fn replace<K: Ord + Clone, V: Clone>(
     }
 }
 
-/// Removes the index rows that only `before` has, and inserts those that only `after` has. This is quadratic, but an
-/// object has few rows.
+/// Removes the index rows that only `before` has, and inserts those that only `after` has.
 fn reindex<'a, K: Ord + Clone, V: Clone, T, R: IntoIterator<Item = (K, V)>>(
     index: &mut Table<K, V>,
     before: &'a Option<T>,
@@ -141,14 +150,20 @@ fn reindex<'a, K: Ord + Clone, V: Clone, T, R: IntoIterator<Item = (K, V)>>(
 ) {
     let old = || before.iter().flat_map(&rows);
     let new = || after.iter().flat_map(&rows);
-    for (key, _) in old() {
-        if !new().any(|(k, _)| k == key) {
-            index.remove(&key);
+    if old().map(|(key, _)| key).eq(new().map(|(key, _)| key)) {
+        return;
+    }
+
+    // A node has a row for each routed network, so the comparison must not be quadratic.
+    let mut is_kept: std::collections::BTreeMap<K, bool> =
+        old().map(|(key, _)| (key, false)).collect();
+    for (key, value) in new() {
+        match is_kept.get_mut(&key) {
+            Some(is_kept) => *is_kept = true,
+            None => drop(index.insert(key, value)),
         }
     }
-    for (key, value) in new() {
-        if !old().any(|(k, _)| k == key) {
-            index.insert(key, value);
-        }
+    for (key, _) in is_kept.iter().filter(|(_, is_kept)| !**is_kept) {
+        index.remove(key);
     }
 }

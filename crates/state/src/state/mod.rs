@@ -5,6 +5,7 @@ mod feature_level;
 mod forks;
 mod images;
 mod index;
+mod mounts;
 mod points;
 mod preconditions;
 mod recovery;
@@ -62,6 +63,11 @@ pub struct State {
     image_lists: Table<ObjectId, ()>,
     /// The services that publish a port on certain host addresses only.
     address_binders: Table<ServiceId, ()>,
+    /// The services and the unfinished tasks by the keys of `mount_keys`.
+    volume_services: Table<(String, ServiceId), ()>,
+    volume_tasks: Table<(String, TaskId), ServiceId>,
+    /// The volumes that stand for host directories.
+    directories: Table<ObjectId, ()>,
 }
 
 /// The holder of an address in a network.
@@ -139,6 +145,10 @@ impl State {
     /// Returns all tasks, ordered by service and then by id.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks.values()
+    }
+
+    pub fn service_count(&self) -> usize {
+        self.services.len()
     }
 
     pub fn task_count(&self) -> usize {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_types::{
-    NodeId,
-    object::{BackupConfig, BackupRecord, Node, Volume, VolumeClaim, VolumeCopy, kind},
+    Id, NodeId,
+    object::{BackupConfig, BackupRecord, Kind, Node, Volume, VolumeClaim, VolumeCopy, kind},
     spec::{Mount, MountKind, Protect, ServiceSpec, VolumePolicy},
 };
 
@@ -20,6 +20,23 @@ impl State {
     /// Returns the record of a claimed volume. The name is case-sensitive.
     pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
         self.get_by_name::<kind::Volume>(name)
+    }
+
+    /// Returns the records whose names start with `prefix`, by name.
+    pub fn volumes_with_prefix<'a>(
+        &'a self,
+        prefix: &str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
+        let rows = self.named_ids.range((Kind::Volume, prefix.to_owned())..);
+        rows.take_while(move |((kind, name), _)| *kind == Kind::Volume && name.starts_with(prefix))
+            .filter_map(|(_, id)| self.get(Id::<kind::Volume>::from(*id)))
+    }
+
+    /// Returns the records of the saved host directories, by id.
+    pub fn directory_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.directories
+            .iter()
+            .filter_map(|(id, ())| self.get(Id::<kind::Volume>::from(*id)))
     }
 
     /// Returns the backup settings, if backups were ever set up.

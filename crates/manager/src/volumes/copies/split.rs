@@ -1,6 +1,9 @@
 //! Finds split volumes: names under which tasks use different data on several nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -23,13 +26,13 @@ pub(crate) struct Use<'a> {
 /// Returns the uses of all volumes, by name. It omits the services that expect a volume on each
 /// node, and the tasks that are being replaced because their volume has another home.
 pub(crate) fn uses(state: &State) -> BTreeMap<String, Vec<Use<'_>>> {
-    uses_where(state, |_| true)
+    uses_where(state, state.services(), |_| true)
 }
 
 /// Like [`uses`], for one volume.
 pub(crate) fn uses_of<'a>(state: &'a State, volume: &str) -> Vec<Use<'a>> {
     let may_expand_to = |name: &str| name == volume || is_template_of(name, volume);
-    uses_where(state, may_expand_to)
+    uses_where(state, state.possible_volume_services(volume), may_expand_to)
         .remove(volume)
         .unwrap_or_default()
 }
@@ -42,9 +45,13 @@ pub(crate) fn is_template_of(template: &str, volume: &str) -> bool {
 }
 
 /// Returns the uses by the services that mount a volume whose unexpanded name is selected.
-fn uses_where(state: &State, is_selected: impl Fn(&str) -> bool) -> BTreeMap<String, Vec<Use<'_>>> {
+fn uses_where<'a>(
+    state: &'a State,
+    services: impl Iterator<Item = &'a Arc<Service>>,
+    is_selected: impl Fn(&str) -> bool,
+) -> BTreeMap<String, Vec<Use<'a>>> {
     let mut uses: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
-    let services = state.services().filter(|service| {
+    let services = services.filter(|service| {
         let mut mounted = service.spec.task.container.mounts.iter();
         mounted
             .any(|mount| matches!(&mount.kind, MountKind::Volume { name, .. } if is_selected(name)))

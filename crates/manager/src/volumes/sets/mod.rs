@@ -18,8 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    anonymous::generation,
-    host_path,
     object::{Service, Volume},
     spec::{MountKind, stack_of},
 };
@@ -28,7 +26,7 @@ use self::{
     linked::VolumeSet,
     members::{Member, ServiceGroup},
 };
-use super::{directories, mounts, nodes::copy_on};
+use super::{directories, mounts, nodes::copy_on, users::tasks_using};
 use crate::projects::held;
 
 /// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
@@ -50,14 +48,12 @@ pub(crate) fn of_group<'a>(
 
 /// Like [`of_tasks`], from the tasks that are on `home` now instead of the specs.
 pub(crate) fn of_running_tasks(state: &State, home: NodeId, name: &str) -> BTreeSet<String> {
-    let tasks = state
-        .tasks_on(home)
-        .filter(|task| !task.status.state.is_terminal());
-    let mut mounted: Vec<BTreeSet<_>> = tasks.map(|task| mounts::used(task).collect()).collect();
-
-    let mut set = BTreeSet::from([name.to_owned()]);
-    while let Some(index) = mounted.iter().position(|names| !names.is_disjoint(&set)) {
-        set.extend(mounted.swap_remove(index));
+    let (mut set, mut unvisited) = (BTreeSet::new(), vec![name.to_owned()]);
+    while let Some(name) = unvisited.pop() {
+        if !set.contains(&name) {
+            unvisited.extend(tasks_using(state, home, &name).flat_map(|task| mounts::used(task)));
+            set.insert(name);
+        }
     }
     set
 }
@@ -74,9 +70,15 @@ pub(crate) fn of_project(state: &State, stack: &str) -> BTreeSet<String> {
 /// and then the one that declares it or writes to it.
 pub(crate) fn project_of(state: &State, volume: &str) -> Option<String> {
     let is_named = |stack: &str| volume.starts_with(&format!("{stack}_"));
-    state
-        .services()
-        .filter(|service| may_use(service, volume) && of_service(state, service).contains(volume))
+    let directory = state
+        .volume(volume)
+        .filter(|own| own.extensions.host_path.is_some());
+    let writers = directory.into_iter().flat_map(|own| own.body.users.keys());
+
+    writers
+        .filter_map(|name| state.service_named(name))
+        .chain(state.possible_volume_services(volume))
+        .filter(|service| of_service(state, service).contains(volume))
         .filter_map(|service| {
             let stack = stack_of(&service.spec.labels)?;
             Some((is_named(stack), ownership(service, volume), stack))
@@ -97,19 +99,6 @@ fn ownership(service: &Service, volume: &str) -> Option<(bool, bool)> {
     uses.max()
 }
 
-/// Rules out most services without expanding their templates.
-fn may_use(service: &Service, volume: &str) -> bool {
-    let mut mounts = service.spec.task.container.mounts.iter();
-    mounts.any(|mount| match &mount.kind {
-        MountKind::Volume { name, .. } => name == volume || name.contains("{{"),
-        _ => false,
-    }) || held::stopped_mounts(&service.spec, "volume")
-        .iter()
-        .any(|name| name == volume)
-        || host_path::is_reserved(volume)
-        || (generation(volume).is_some() && volume.starts_with(&service.anonymous_prefix()))
-}
-
 fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
     if service.spec.is_one_off() {
         return BTreeSet::new();
@@ -127,11 +116,10 @@ fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
 /// Returns each slot's newest generation of anonymous volumes. No task uses an earlier one again.
 fn newest_anonymous(state: &State, service: &Service) -> Vec<String> {
     let prefix = service.anonymous_prefix();
-    let names = state.volumes().map(|volume| &volume.name);
-    let sorted: BTreeSet<_> = names.filter(|name| name.starts_with(&prefix)).collect();
-
-    let by_slot: BTreeMap<_, _> = sorted
-        .into_iter()
+    let names = state
+        .volumes_with_prefix(&prefix)
+        .map(|volume| &volume.name);
+    let by_slot: BTreeMap<_, _> = names
         .filter_map(|name| Some((name.rsplit_once('.')?.0, name)))
         .collect();
     by_slot.into_values().cloned().collect()

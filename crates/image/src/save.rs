@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -54,7 +55,7 @@ impl ImageStore {
                 .and_then(Reference::into_tag_key);
             tags.extend(key.filter(|key| self.inner.catalog().tag(key).is_some()));
         }
-        self.write(wanted, writer).await
+        self.write(wanted, Blobs::Inside, writer).await.map(drop)
     }
 
     /// Writes one image to an archive under `names`, which need not be its local names.
@@ -68,14 +69,29 @@ impl ImageStore {
         let references = names.iter().filter_map(|name| Reference::parse(name).ok());
         let tags = references.filter_map(|name| name.with_default_tag().tag_key());
         let wanted = BTreeMap::from([(id.to_string(), (image, tags.collect()))]);
-        self.write(wanted, writer).await
+        self.write(wanted, Blobs::Inside, writer).await.map(drop)
+    }
+
+    /// Writes an archive without the files of the layers and configs, and returns their paths. The
+    /// caller must hold leases on the images for as long as it uses those paths.
+    pub async fn save_without_blobs(
+        &self,
+        ids: &[String],
+        writer: impl AsyncWrite + Send + Unpin,
+    ) -> Result<Vec<PathBuf>, SaveError> {
+        let mut wanted = BTreeMap::new();
+        for id in ids {
+            wanted.insert(id.clone(), (self.get(id)?, BTreeSet::new()));
+        }
+        self.write(wanted, Blobs::Outside, writer).await
     }
 
     async fn write(
         &self,
         wanted: BTreeMap<String, (Arc<Image>, BTreeSet<String>)>,
+        blobs: Blobs,
         mut writer: impl AsyncWrite + Send + Unpin,
-    ) -> Result<(), SaveError> {
+    ) -> Result<Vec<PathBuf>, SaveError> {
         let operation = Operation::new(&self.inner);
         operation.skip_sweep();
         for (image, _) in wanted.values() {
@@ -91,8 +107,14 @@ impl ImageStore {
                 128 * 1024,
                 ChannelWriter(sender),
             ));
-            write_archive(inner, &operation.pins, wanted.into_values(), &mut out)?;
-            out.into_inner()?.flush()
+            let omitted = write_archive(
+                inner,
+                &operation.pins,
+                wanted.into_values(),
+                blobs,
+                &mut out,
+            )?;
+            out.into_inner()?.flush().map(|()| omitted)
         });
         // Owns the receiver, so that the writer fails immediately when the client disconnects.
         let pump = async move {
@@ -104,17 +126,25 @@ impl ImageStore {
         };
         let (written, pumped) = tokio::join!(work, pump);
         pumped?;
-        written?;
-        Ok(())
+        Ok(written?)
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Blobs {
+    Inside,
+    Outside,
+}
+
+/// Returns the files of the blobs that stay outside.
 fn write_archive(
     inner: &Inner,
     pins: &PinSet,
     images: impl Iterator<Item = (Arc<Image>, BTreeSet<String>)>,
+    blobs: Blobs,
     out: &mut tar::Builder<impl Write>,
-) -> io::Result<()> {
+) -> io::Result<Vec<PathBuf>> {
+    let mut omitted = Vec::new();
     let mut done = BTreeSet::new();
     let mut docker: Vec<Value> = Vec::new();
     let mut index: Vec<Value> = Vec::new();
@@ -128,7 +158,12 @@ fn write_archive(
         let own = view.single();
         let plan = view.whole().unwrap_or_else(|| own.clone());
         for blob in &plan.blobs {
-            if done.insert(blob.digest.clone()) {
+            if !done.insert(blob.digest.clone()) {
+                continue;
+            }
+            if blobs == Blobs::Outside {
+                omitted.push(inner.blobs.path(&blob.digest));
+            } else {
                 let mut file = inner.blobs.open_blob(&blob.digest)?;
                 let size = file.metadata()?.len();
                 append(out, &path(&blob.digest), size, &mut file)?;
@@ -173,7 +208,8 @@ fn write_archive(
         out,
         "manifest.json",
         Value::Array(docker).to_string().as_bytes(),
-    )
+    )?;
+    Ok(omitted)
 }
 
 fn add(out: &mut tar::Builder<impl Write>, path: &str, content: &[u8]) -> io::Result<()> {

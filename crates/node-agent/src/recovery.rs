@@ -1,11 +1,11 @@
 //! Writes and reads the backup of the cluster or of a project, for the leader on this node.
 //!
 //! The backup is one tar archive: the leader's files, followed by the entries of an image archive.
-//! It passes through restic's standard input and output, so no secret is written to a disk.
+//! It stays in memory, so no secret is written to a disk. The images' blobs are separate files
+//! beside it, which restic reads only once. Releases up to 0.5.0 stored them inside the archive.
 
 use std::{error::Error, io};
 
-use futures_util::TryFutureExt as _;
 use shoal_engine::{Engine, image::ProgressSink};
 use shoal_storage::restic::{Restic, Tags};
 use shoal_transport::{
@@ -21,12 +21,19 @@ use shoal_types::{
         recovery::{Part, Request},
     },
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
+    sync::Semaphore,
+};
 use tracing::{debug, warn};
 
 use crate::{backups, images::ClusterImages};
 
-const ARCHIVE: &str = "cluster.tar";
+const ARCHIVE: &str = "/cluster.tar";
+/// An empty entry that marks an archive whose blobs are in the backup's directory `/blobs`.
+const SEPARATE_BLOBS: &str = "separate-blobs";
+/// The leader's node saves the restore points of all projects, and each restic needs about 100 MiB.
+static SAVES: Semaphore = Semaphore::const_new(3);
 /// The first entry of an image archive.
 const IMAGES_START: &[u8] = b"oci-layout";
 /// The name under which the backup uses its images.
@@ -78,7 +85,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
                 run,
                 time,
             };
-            let work = save(engine, peers, &restic, &tags, &files, images);
+            let work = save(engine, peers, &restic, &tags, files, images);
             let saved = until_closed(stream, work).await;
             drop(leases);
             saved
@@ -88,7 +95,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
             let (mut writer, mut reader) = duplex(PIPE_BYTES);
             // The images are not needed, so restic is stopped when the files have arrived.
             let (files, _) = tokio::select! {
-                Err(error) = dump(&restic, &id, &mut writer) => return Err(error),
+                Err(error) = dump(&restic, &id, ARCHIVE, &mut writer) => return Err(error),
                 read = read_files(&mut reader) => read?,
             };
             for file in files {
@@ -128,13 +135,17 @@ async fn receive_files(stream: &mut Stream) -> Result<Vec<u8>> {
             _ => return Err(Failed("the leader did not send all files".into())),
         };
 
-        let mut header = tar::Header::new_gnu();
-        header.set_mode(0o600);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_size(u64::try_from(file.data.len())?);
-        builder.append_data(&mut header, path, file.data.as_slice())?;
+        append(&mut builder, &path, &file.data)?;
     }
+}
+
+fn append(builder: &mut tar::Builder<Vec<u8>>, path: &str, data: &[u8]) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(data.len() as u64);
+    builder.append_data(&mut header, path, data)
 }
 
 async fn save(
@@ -142,7 +153,7 @@ async fn save(
     peers: &ClusterImages,
     restic: &Restic,
     tags: &Tags,
-    files: &[u8],
+    files: Vec<u8>,
     images: Vec<String>,
 ) -> Result<Part> {
     let (mut leases, mut missing) = (Vec::new(), Vec::new());
@@ -170,16 +181,23 @@ async fn save(
 
     let ids: Vec<String> = leases.iter().map(|image| image.id.to_string()).collect();
 
-    // After an error, the pipe stays open until restic has been stopped. Otherwise restic would
-    // store the truncated archive as a complete backup.
-    let (mut writer, reader) = duplex(PIPE_BYTES);
-    let write = async {
-        writer.write_all(files).await?;
-        engine.images().save(&ids, &mut writer).await?;
-        Ok::<(), Failed>(writer.shutdown().await?)
-    };
-    let upload = restic.backup_stream(ARCHIVE, tags, reader);
-    let (backup, ()) = tokio::try_join!(upload.err_into::<Failed>(), write)?;
+    let mut manifests = Vec::new();
+    let blobs = engine
+        .images()
+        .save_without_blobs(&ids, &mut manifests)
+        .await?;
+
+    let mut builder = tar::Builder::new(files);
+    if !blobs.is_empty() {
+        append(&mut builder, SEPARATE_BLOBS, &[])?;
+    }
+    let mut archive = std::mem::take(builder.get_mut());
+    archive.append(&mut manifests);
+
+    let _turn = SAVES.acquire().await?;
+    let backup = restic
+        .backup_archive((ARCHIVE, archive), blobs, tags)
+        .await?;
 
     Ok(Part::Saved {
         id: backup.id,
@@ -188,9 +206,9 @@ async fn save(
     })
 }
 
-/// Writes the archive to `pipe`, and closes the pipe only if the archive is complete.
-async fn dump(restic: &Restic, id: &str, pipe: &mut DuplexStream) -> Result<()> {
-    restic.dump(id, ARCHIVE, &mut *pipe).await?;
+/// Writes an archive to `pipe`, and closes the pipe only if the archive is complete.
+async fn dump(restic: &Restic, id: &str, path: &str, pipe: &mut DuplexStream) -> Result<()> {
+    restic.dump(id, path, &mut *pipe).await?;
     Ok(pipe.shutdown().await?)
 }
 
@@ -228,16 +246,26 @@ async fn load_images(
     let store = engine.images();
     let (mut writer, mut reader) = duplex(PIPE_BYTES);
     let load = async move {
-        let (_, first) = read_files(&mut reader).await?;
-        let archive = io::Cursor::new(first).chain(reader);
-        Ok::<_, Failed>(store.load(archive, None, ProgressSink::default()).await?)
+        let (files, first) = read_files(&mut reader).await?;
+        let mut start = first.to_vec();
+        if !files
+            .iter()
+            .any(|file| matches!(file, Part::File(path, _) if path == SEPARATE_BLOBS))
+        {
+            return load_archive(engine, start, reader).await;
+        }
+
+        // The blobs replace the two empty blocks that end the first archive.
+        reader.read_to_end(&mut start).await?;
+        start.truncate(start.len().saturating_sub(2 * BLOCK));
+        let (mut writer, reader) = duplex(PIPE_BYTES);
+        consume(
+            load_archive(engine, start, reader),
+            dump(restic, id, "/blobs", &mut writer),
+        )
+        .await
     };
-    // An error of the store, such as a full disk, also breaks restic's pipe, so it comes first.
-    tokio::select! {
-        biased;
-        loaded = load => drop(loaded?),
-        Err(error) = dump(restic, id, &mut writer) => return Err(error),
-    }
+    Box::pin(consume(load, dump(restic, id, ARCHIVE, &mut writer))).await?;
 
     for reference in references {
         if let Some((name, id)) = reference.split_once('@')
@@ -248,4 +276,26 @@ async fn load_images(
         }
     }
     Ok(Part::End)
+}
+
+async fn load_archive(engine: &Engine, start: Vec<u8>, rest: DuplexStream) -> Result<()> {
+    let archive = io::Cursor::new(start).chain(rest);
+    engine
+        .images()
+        .load(archive, None, ProgressSink::default())
+        .await?;
+    Ok(())
+}
+
+/// Runs the reader and the writer of a pipe. An error of the reader, such as a full disk, also
+/// breaks the pipe, so it comes first.
+async fn consume(
+    reader: impl Future<Output = Result<()>>,
+    writer: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    tokio::select! {
+        biased;
+        result = reader => result,
+        Err(error) = writer => Err(error),
+    }
 }

@@ -224,7 +224,12 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
 
     let manifest = Manifest {
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: state.feature_level(),
+        // Earlier releases look for the layers inside the archive.
+        feature_level: if images(state).is_empty() {
+            state.feature_level()
+        } else {
+            state.feature_level().max(FeatureLevel::LIFECYCLE)
+        },
         objects: objects.len(),
         volumes_without_home: volumes_without_home(state),
         inventory: inventory(state),

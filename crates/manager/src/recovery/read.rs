@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use shoal_raft_store::State;
 use shoal_types::{
     ClusterId,
@@ -31,8 +31,8 @@ use crate::{
     volumes::sets,
 };
 
-/// The number of repositories that a node lists at once.
-const CONCURRENT_LISTS: usize = 2;
+/// The number of repositories that a node reads at once.
+const CONCURRENT_LISTS: usize = 3;
 
 /// The cluster to recover.
 pub(super) struct Origin {
@@ -132,11 +132,15 @@ impl Run<'_> {
                     .any(|own| !own.spec.task.container.mounts.is_empty())
         });
 
-        for stack in stacks {
-            match self
-                .read_project(state, &stack, origin.backup.cluster)
-                .await
-            {
+        let mut reads = Vec::new();
+        for stack in &stacks {
+            let read = self.read_project(state, stack, origin.backup.cluster);
+            reads.push(async move { (stack, read.await) });
+        }
+
+        let mut results = stream::iter(reads).buffered(CONCURRENT_LISTS);
+        while let Some((stack, result)) = results.next().await {
+            match result {
                 Ok(project) => origin.projects.extend(project),
                 Err(error) => {
                     let text =
@@ -265,29 +269,30 @@ impl Run<'_> {
             }
         }
 
-        let mut listings = Listings::new();
-        for names in Vec::from_iter(all).chunks(CONCURRENT_LISTS) {
-            let mut calls = Vec::new();
-            for name in names {
-                let repository = self.request.repository(format!("volumes/{name}"));
-                calls.push(backups::list(&self.control.hub, self.node, repository));
-            }
+        let mut calls = Vec::new();
+        for name in &all {
+            let repository = self.request.repository(format!("volumes/{name}"));
+            calls.push(async move {
+                (
+                    name,
+                    backups::list(&self.control.hub, self.node, repository).await,
+                )
+            });
+        }
 
-            let results = join_all(calls).await;
-            for (name, listed) in names.iter().zip(results) {
-                let listing = match listed {
-                    Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
-                    Err(error) if error.kind == FailureKind::Unreachable => {
-                        return Err(ControlError::precondition(format!(
-                            "failed to list the backups of volume {name}: {error}"
-                        )));
-                    }
-                    listed => {
-                        listed.map_err(|error| format!("failed to list its backups: {error}"))
-                    }
-                };
-                listings.insert(name.clone(), listing);
-            }
+        let mut listings = Listings::new();
+        let mut results = stream::iter(calls).buffer_unordered(CONCURRENT_LISTS);
+        while let Some((name, listed)) = results.next().await {
+            let listing = match listed {
+                Err(error) if error.kind == FailureKind::Missing => Ok(Vec::new()),
+                Err(error) if error.kind == FailureKind::Unreachable => {
+                    return Err(ControlError::precondition(format!(
+                        "failed to list the backups of volume {name}: {error}"
+                    )));
+                }
+                listed => listed.map_err(|error| format!("failed to list its backups: {error}")),
+            };
+            listings.insert(name.clone(), listing);
         }
         Ok(listings)
     }

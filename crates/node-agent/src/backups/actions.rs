@@ -21,9 +21,12 @@ use crate::task::worker::WorkerContext;
 /// Restores and short commands have their own queues, because a backup can take hours.
 static LONG_JOBS: Semaphore = Semaphore::const_new(1);
 static RESTORES: Semaphore = Semaphore::const_new(1);
-static SHORT_JOBS: Semaphore = Semaphore::const_new(2);
-/// Two concurrent `restic init` would give a repository two incompatible keys.
-static INITS: Semaphore = Semaphore::const_new(1);
+static SHORT_JOBS: Semaphore = Semaphore::const_new(3);
+/// Most of the time of a creation is restic's calibration of its key derivation.
+static INITS: Semaphore = Semaphore::const_new(3);
+/// Two concurrent `restic init` would give a repository two incompatible keys. A repository takes
+/// the lock that its path's hash selects.
+static INIT_LOCKS: [Semaphore; 64] = [const { Semaphore::const_new(1) }; 64];
 
 pub(super) struct Worker {
     pub(super) context: Arc<WorkerContext>,
@@ -66,9 +69,14 @@ impl Worker {
                 second_password,
             } => {
                 let restic = self.open(&repository).await?;
+                let hash = repository.path.bytes().fold(0, |sum, byte| {
+                    (sum * 31 + usize::from(byte)) % INIT_LOCKS.len()
+                });
+                let lock = INIT_LOCKS[hash].acquire().await.map_err(failed)?;
+
                 // A cancelled `init` could leave a key without its repository.
                 let init = tokio::spawn(async move {
-                    let _turn = turn;
+                    let _held = (turn, lock);
                     restic.init(second_password.as_ref()).await
                 });
                 init.await.map_err(failed)??;

@@ -3,20 +3,21 @@
 //! A backup's tags hold the number and length of the files that restic was given. A restore
 //! compares them with its result, which exposes a partial snapshot that could not be removed.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use serde::Deserialize;
 use shoal_types::{
     ClusterId, Timestamp,
     wire::backup::{Backup, Failure, FailureKind},
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    task::spawn_blocking,
-};
+use tokio::{io::AsyncWrite, task::spawn_blocking, time::Instant};
 
 use super::{
     DATA, Restic,
+    cache::CACHE,
     failure::{explain, local},
     is_name,
     links::{self, Link},
@@ -92,35 +93,83 @@ impl Restic {
         call.args.extend(["--force".to_owned(), DATA.to_owned()]);
         call.data = Some(directory.to_owned());
 
-        let output = self.run_locking(&call).await;
-        self.settle(tags, output.and_then(|output| saved_id(&output, size)))
-            .await
+        self.save(call, tags, size).await
     }
 
-    /// Backs up `input` as the file `name`. Its size is not recorded, so only the result has it.
-    pub async fn backup_stream(
+    /// Backs up `content` as the file `name`, without writing it to a disk, and `blobs` in the
+    /// directory `/blobs/sha256`. A blob never changes, so restic skips those of the last backup.
+    /// The size is not recorded, so only the result has it.
+    pub async fn backup_archive(
         &self,
-        name: &str,
+        (name, content): (&'static str, Vec<u8>),
+        blobs: Vec<PathBuf>,
         tags: &Tags,
-        input: impl AsyncRead + Unpin + Send,
     ) -> Result<Backup, Failure> {
+        let mut size = (1 + blobs.len() as u64, content.len() as u64);
+        for blob in &blobs {
+            size.1 += blob
+                .metadata()
+                .map_err(|error| local("read an image layer", &error))?
+                .len();
+        }
+
+        if CACHE.lock().key(&self.repository).is_none() {
+            self.probe().await?;
+        }
+
         let mut call = backup_call(tags, (0, 0))?;
+        call.args.push(name.to_owned());
         call.args
-            .extend(["--stdin".to_owned(), format!("--stdin-filename={name}")]);
-
-        // The input cannot be read again for a second attempt.
-        self.unlock().await?;
-        let output = Box::pin(self.pipe(&call, input, None::<tokio::io::Sink>)).await?;
-
-        let bytes = output.input_bytes;
-        let backup = self.settle(tags, saved_id(&output, (1, bytes))).await?;
-        Ok(Backup { bytes, ..backup })
+            .extend((!blobs.is_empty()).then(|| "/blobs".to_owned()));
+        (call.archive, call.blobs) = (Some((name, content)), blobs);
+        self.save(call, tags, size).await
     }
 
-    /// Reads a saved backup from the target, or removes the snapshot of a failed one.
-    async fn settle(&self, tags: &Tags, id: Result<String, Failure>) -> Result<Backup, Failure> {
+    async fn save(&self, mut call: Call, tags: &Tags, size: Size) -> Result<Backup, Failure> {
+        // With this tag, a list of the backups tells any node which key to try first.
+        let key = CACHE.lock().key(&self.repository);
+        call.args.extend(key.map(|key| format!("--tag=key={key}")));
+
+        let output = self.run_locking(&call).await;
+        let id = self
+            .settle(tags, output.and_then(|output| saved_id(&output, size)))
+            .await;
+        CACHE
+            .lock()
+            .record(&self.repository, id.is_ok(), Instant::now());
+        Ok(Backup {
+            id: id?,
+            time: tags.time,
+            cluster: tags.cluster,
+            epoch: tags.epoch,
+            run: tags.run.clone(),
+            files: size.0,
+            bytes: size.1,
+        })
+    }
+
+    /// Finds a snapshot in restic's cache, which gets it after the target has stored it.
+    fn cached_id(&self, start: &str) -> Option<String> {
+        let below = Path::new("snapshots").join(start.get(..2)?);
+        let caches = fs::read_dir(&self.scratch).ok()?.flatten();
+        let files = caches.filter_map(|cache| fs::read_dir(cache.path().join(&below)).ok());
+        let names = files
+            .flatten()
+            .filter_map(|file| file.ok()?.file_name().into_string().ok());
+
+        let mut ids = names.filter(|id| id.starts_with(start) && check_id(id).is_ok());
+        ids.next().filter(|_| ids.next().is_none())
+    }
+
+    /// Returns the full ID of a saved backup, or removes the snapshot of a failed one.
+    async fn settle(&self, tags: &Tags, id: Result<String, Failure>) -> Result<String, Failure> {
         let failure = match id {
-            Ok(id) => return self.find(&id).await,
+            Ok(start) => {
+                return match self.cached_id(&start) {
+                    Some(id) => Ok(id),
+                    None => Ok(self.find(&start).await?.id),
+                };
+            }
             Err(failure) => failure,
         };
 
@@ -163,6 +212,11 @@ impl Restic {
         let output = self.run(&Call::reading(&["snapshots", "--json"])).await?;
         let snapshots = serde_json::from_str::<Vec<Snapshot>>(&output.text);
         let snapshots = snapshots.map_err(|e| local("read the list of backups", &e.into()))?;
+        let tags = snapshots.iter().rev().flat_map(|snapshot| &snapshot.tags);
+        if let Some(key) = tags.flatten().find_map(|tag| tag.strip_prefix("key=")) {
+            CACHE.lock().set_key(&self.repository, key);
+        }
+
         let mut backups: Vec<_> = snapshots
             .into_iter()
             .filter_map(Snapshot::into_backup)
@@ -244,7 +298,7 @@ impl Restic {
         Err(Failure::new(FailureKind::Program, message))
     }
 
-    /// Writes the file `name` of a backup to `output`.
+    /// Writes the file `name` of a backup to `output`, or a tar archive if it is a directory.
     pub async fn dump(
         &self,
         id: &str,
@@ -254,9 +308,7 @@ impl Restic {
         check_id(id)?;
         let path = format!("/{}", name.trim_start_matches('/'));
         let call = Call::reading(&["dump", id, &path, "--quiet"]);
-        Box::pin(self.pipe(&call, tokio::io::empty(), Some(output)))
-            .await
-            .map(drop)
+        Box::pin(self.pipe(&call, Some(output))).await.map(drop)
     }
 
     /// Removes the backups with these IDs, if they exist.

@@ -4,6 +4,7 @@
 //! operation's future kills the program.
 
 mod backups;
+mod cache;
 mod failure;
 mod links;
 mod locks;
@@ -26,7 +27,9 @@ use shoal_types::{
     object::Sensitive,
     wire::backup::{Failure, FailureKind, Location, Progress, Repository},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
+
+use self::cache::CACHE;
 
 pub use self::{
     backups::Tags,
@@ -73,6 +76,8 @@ impl Restic {
     /// Checks the program's release, and creates the temporary directory in `parent`. Needs root.
     pub async fn open(repository: &Repository, parent: &Path) -> Result<Self, Failure> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
+        /// The last program whose release was accepted, with its modification time.
+        static CHECKED: Mutex<Option<(PathBuf, std::time::SystemTime)>> = Mutex::new(None);
         let program = program::find()?;
 
         // REST servers limit the depth of a path, and give parts such as `data` their own meaning.
@@ -100,6 +105,12 @@ impl Restic {
             lock_owners: Mutex::default(),
         };
 
+        let modified = restic.program.metadata().and_then(|file| file.modified());
+        let file = modified.ok().map(|time| (restic.program.clone(), time));
+        if file.is_some() && *CHECKED.lock() == file {
+            return Ok(restic);
+        }
+
         let version = restic.run(&Call::reading(&["version"])).await?;
         if release(&version.text) < Some(OLDEST_RELEASE) {
             let path = restic.program.display();
@@ -108,6 +119,8 @@ impl Restic {
             );
             return Err(Failure::new(FailureKind::Program, message));
         }
+
+        *CHECKED.lock() = file;
         Ok(restic)
     }
 
@@ -142,6 +155,8 @@ impl Restic {
             return Err(failure::explain(&self.repository, failure::STRAY_KEY));
         }
 
+        CACHE.lock().set_key(&self.repository, &keys);
+
         let mut add = Call::writing(&["key", "add", "--new-password-file=/second-password"]);
         add.second_password = password.clone();
         self.run_locking(&add).await.map(drop)
@@ -149,11 +164,29 @@ impl Restic {
 
     /// Tests reading and writing: the command creates a lock, and removes it again.
     pub async fn probe(&self) -> Result<(), Failure> {
-        let call = Call::writing(&["snapshots", "--json"]);
-        let errors = self.run_locking(&call).await?.errors;
+        #[derive(serde::Deserialize)]
+        struct Key {
+            id: String,
+            current: bool,
+        }
 
-        if errors.contains(failure::LOCK_STAYS) {
-            return Err(failure::explain(&self.repository, &errors));
+        // `backup init` tests a target with the repository `probe`, which has no backups.
+        if self.repository.path != "probe"
+            && CACHE.lock().is_writable(&self.repository, Instant::now())
+        {
+            return Ok(());
+        }
+
+        let output = self
+            .run_locking(&Call::writing(&["key", "list", "--json"]))
+            .await?;
+        if output.errors.contains(failure::LOCK_STAYS) {
+            return Err(failure::explain(&self.repository, &output.errors));
+        }
+
+        let keys: Vec<Key> = serde_json::from_str(&output.text).unwrap_or_default();
+        if let Some(key) = keys.iter().find(|key| key.current) {
+            CACHE.lock().set_key(&self.repository, &key.id);
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use nix::{
 use rustix::thread::CapabilitySet;
 use shoal_types::wire::backup::{Failure, FailureKind};
 use tokio::{
-    process::{Child, ChildStdin, Command},
+    process::{Child, Command},
     runtime::Handle,
     sync::oneshot,
 };
@@ -58,6 +58,8 @@ pub(super) struct Sandbox {
     /// The host's path, the path inside, and whether it is writable.
     pub(super) binds: Vec<(PathBuf, &'static str, bool)>,
     pub(super) files: Vec<(&'static str, String)>,
+    pub(super) archive: Option<(&'static str, Vec<u8>)>,
+    pub(super) blobs: Vec<PathBuf>,
     pub(super) env: Vec<(&'static str, String)>,
     pub(super) args: Vec<String>,
     /// A file that must exist on the host. It is checked in the namespace, where its file system
@@ -68,8 +70,7 @@ pub(super) struct Sandbox {
 /// A running program, which is killed when this is dropped.
 pub(super) struct Process {
     pub(super) child: Child,
-    /// Dropped after `child`, so that the program cannot take a cancelled input for a complete one.
-    pub(super) stdin: Option<ChildStdin>,
+
     release: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 }
@@ -114,9 +115,8 @@ impl Sandbox {
             let _ = umount2("/", MntFlags::MNT_DETACH);
         })?;
 
-        let mut child: Child = started.await.map_err(io::Error::other)??;
+        let child: Child = started.await.map_err(io::Error::other)??;
         Ok(Process {
-            stdin: child.stdin.take(),
             child,
             release,
             released,
@@ -137,14 +137,26 @@ impl Sandbox {
         let host = unistd::gethostname()?.to_string_lossy().into_owned();
         unistd::sethostname(format!("{host:.40}-{boot:.8}"))?;
 
-        let (tmpfs, options) = (Some("tmpfs"), Some("mode=700,size=4m"));
-        mount(tmpfs, root, tmpfs, MsFlags::MS_NODEV, options)?;
+        let size = self
+            .archive
+            .as_ref()
+            .map_or(0, |(_, content)| content.len())
+            + (4 << 20);
+        let (tmpfs, options) = (Some("tmpfs"), format!("mode=700,size={size}"));
+        mount(tmpfs, root, tmpfs, MsFlags::MS_NODEV, Some(&*options))?;
         let inside = |path: &str| root.join(path.trim_start_matches('/'));
         for path in SYSTEM.into_iter().filter(|path| Path::new(path).exists()) {
             bind(Path::new(path), &inside(path), false)?;
         }
         for (source, path, is_writable) in &self.binds {
             bind(source, &inside(path), *is_writable)?;
+        }
+        for blob in &self.blobs {
+            let name = blob.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+            bind(blob, &root.join("blobs/sha256").join(name), false)?;
+        }
+        if let Some((path, content)) = &self.archive {
+            create(&inside(path))?.write_all(content)?;
         }
         for (path, content) in &self.files {
             create(&inside(path))?.write_all(content.as_bytes())?;
@@ -177,7 +189,7 @@ impl Sandbox {
             .args(&self.args)
             .env_clear()
             .envs(self.env.iter().cloned())
-            .stdin(Stdio::piped())
+            .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);

@@ -88,3 +88,40 @@ fn a_point_is_readable_with_restic_and_outlasts_its_project() {
         assert!(marks[1] && marks.ends_with(&[false]), "{list}");
     }
 }
+
+#[test]
+fn an_unchanged_layer_is_not_read_again_and_restic_alone_restores_it() {
+    let host = &Host::local();
+    sh(
+        host.dir(),
+        "head -c 8M /dev/urandom >blob; tar -cf image.tar blob",
+    );
+    shoal(host, &format!("import {} big", host.path("image.tar")));
+    let id = shoal(host, "image inspect --format {{.Id}} big");
+    shoal(
+        host,
+        "service create --detach --replicas 0 --name big big /blob",
+    );
+    init_directory(host);
+
+    // The counter includes the children that have exited.
+    let counter = format!("awk '/rchar/ {{print $2}}' /proc/{}/io", host.daemon_pid());
+    let read = || sh(host.dir(), &counter).trim().parse::<u64>().unwrap();
+    let [first, second] = [(); 2].map(|()| {
+        let before = read();
+        shoal(host, "backup run _cluster");
+        (read() - before) >> 20
+    });
+    assert!(first >= 8 && second < 4, "{first} MiB, then {second} MiB");
+
+    restic(host, "cluster", "restore latest --target out");
+    sh(
+        host.dir(),
+        "cd out; tar -xf cluster.tar; tar -cf ../saved.tar oci-layout index.json manifest.json blobs",
+    );
+    let loaded = shoal(
+        &Host::local(),
+        &format!("load --input {}", host.path("saved.tar")),
+    );
+    contains_all(&loaded, &[id.trim()]);
+}

@@ -332,7 +332,7 @@ fn connecting_to_an_unresponsive_backup_server_times_out() {
 
     refused(
         &output,
-        "timed out after 60 seconds without progress in \"restic snapshots\"",
+        "timed out after 60 seconds without progress in \"restic key\"",
     );
     wait_for_cleanup(&host);
 }

@@ -53,11 +53,21 @@ fn restore_after_an_upgrade(version: &str) {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_cluster_of_release_0_4_0_is_recovered_onto_its_worker() {
+    recover_onto_the_worker("0.4.0");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn a_cluster_of_release_0_5_0_is_recovered_onto_its_worker() {
+    recover_onto_the_worker("0.5.0");
+}
+
+fn recover_onto_the_worker(version: &str) {
     let servers = Servers::new(2);
     let s3 = S3::start(servers.laptop(), Servers::laptop_address());
     let sh = |script: &str| servers.try_sh(script).success(script);
     let (old, busybox) = (
-        release("0.4.0", servers.home()),
+        release(version, servers.home()),
         busybox_tar(servers.home()).unwrap(),
     );
     let (old, busybox, target) = (old.display(), busybox.display(), s3.target());

@@ -170,10 +170,13 @@ impl Build {
             }
         }
         spec.ulimits.clone_from(&self.request.ulimits);
+        let mut host = self.request.host.clone();
+        host.limits.lower_priority();
+
         let step = Step {
             lower: state.lower.clone(),
             spec,
-            host: self.request.host.clone(),
+            host,
             limits: self.request.limits.clone(),
             mounts: mounted.points.clone(),
             files: mounted.files.clone(),

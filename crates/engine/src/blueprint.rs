@@ -5,6 +5,7 @@ mod task;
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
+use shoal_runtime::LimitSupport;
 use shoal_types::{
     ContainerId,
     spec::{Bind, ContainerSpec, LogDriver, Protocol, Resources, Tmpfs},
@@ -101,6 +102,18 @@ pub struct HostLimits {
 }
 
 impl HostLimits {
+    /// Lets applications go first when CPUs or disks are busy, unless the user has set a weight.
+    pub fn lower_priority(&mut self) {
+        static SUPPORT: std::sync::LazyLock<LimitSupport> =
+            std::sync::LazyLock::new(LimitSupport::of_kernel);
+        if self.cpu_shares == 0 && SUPPORT.cpu_shares {
+            self.cpu_shares = 256;
+        }
+        if self.blkio_weight == 0 && SUPPORT.block_throttle {
+            self.blkio_weight = 12;
+        }
+    }
+
     /// Adds a zero, which removes a rule from a cgroup, for each per-device rule of `previous` that these limits lack.
     pub(crate) fn lift_rules_of(&mut self, previous: &Self) {
         for old in &previous.throttles {

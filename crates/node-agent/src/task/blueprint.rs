@@ -34,6 +34,11 @@ pub(crate) fn blueprint(
     let mut env: Vec<String> = spec.env.iter().map(variable).collect();
     let resources = resource_variables(&task.generic).into_iter();
     env.extend(resources.map(|(name, value)| format!("{name}={value}")));
+    let mut host = host_options(&task.spec);
+    if shoal_types::fork::source_of(&task.service_labels).is_some() {
+        host.limits.lower_priority();
+    }
+
     Ok(Blueprint {
         id: task.id.container(),
         name: task.name(),
@@ -43,7 +48,7 @@ pub(crate) fn blueprint(
             ..spec.clone()
         },
         mounts: mounts::mounts(task, &volumes_of(image), node)?,
-        host: host_options(&task.spec),
+        host,
         limits: task.spec.limits.clone(),
         reservations: task.spec.reservations.clone(),
         log: task.spec.log_driver.clone(),

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    os::fd::OwnedFd,
+    os::fd::{AsFd, OwnedFd},
     thread,
     time::Duration,
 };
@@ -77,10 +77,18 @@ pub async fn listening(pid: u32) -> BTreeSet<SocketAddr> {
 }
 
 fn read_listeners(pid: u32) -> BTreeSet<SocketAddr> {
-    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
-    let lines = tables.iter().flatten().flat_map(|table| table.lines());
-    let all = lines.filter_map(parse_listener);
-    all.filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11))
+    let namespace = fs::File::open(format!("/proc/{pid}/ns/net"));
+    let listed = namespace.and_then(|file| shoal_network::tcp_listeners(file.as_fd()));
+
+    // These files need no kernel module, but each read scans the whole host's connection table.
+    let all = listed.unwrap_or_else(|_| {
+        let tables =
+            ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
+        let lines = tables.iter().flatten().flat_map(|table| table.lines());
+        lines.filter_map(parse_listener).collect()
+    });
+    all.into_iter()
+        .filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11))
         .collect()
 }
 

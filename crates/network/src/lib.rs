@@ -76,6 +76,8 @@ pub use model::{
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use proxy::{PROXY_PROCESS, proxy_main};
-pub use reserved::{HostBinding, HostPort, PortUser, bind_host_port, hold_port, hold_port_at};
+pub use reserved::{
+    HostBinding, HostPort, PortUser, bind_host_port, hold_port, hold_port_at, tcp_listeners,
+};
 pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
 pub use subnet6::{Addresses6, Subnet6};

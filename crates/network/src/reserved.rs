@@ -374,3 +374,13 @@ fn programs(inodes: &BTreeSet<u32>) -> BTreeMap<u32, (String, u32)> {
     }
     found
 }
+
+/// Returns the addresses at which programs in `namespace` accept TCP connections. Blocks.
+pub fn tcp_listeners(namespace: std::os::fd::BorrowedFd<'_>) -> io::Result<Vec<SocketAddr>> {
+    let mut socket = crate::sys::in_namespace(namespace, Socket::diagnosis)??;
+    let servers = socket.tcp_servers().map_err(io::Error::other)?;
+    Ok(servers
+        .iter()
+        .map(|own| SocketAddr::new(own.addr.ip().to_canonical(), own.addr.port()))
+        .collect())
+}

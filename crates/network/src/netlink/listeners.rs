@@ -40,6 +40,10 @@ impl Socket {
         self.with_port(protocol, LISTENING | BOUND | CLOSED)
     }
 
+    pub(crate) fn tcp_servers(&mut self) -> Result<Vec<Listener>, KernelError> {
+        self.with_port(Protocol::Tcp, LISTENING)
+    }
+
     /// Returns all sockets, including those of clients.
     pub(crate) fn sockets(&mut self, protocol: Protocol) -> Result<Vec<Listener>, KernelError> {
         self.with_port(protocol, ANY)

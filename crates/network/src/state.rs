@@ -84,6 +84,10 @@ pub(crate) struct State {
     past_work: KernelWork,
     /// Whether a state has been applied. Before that, there is no desired state to differ from.
     applied: bool,
+    /// The number of periodic comparisons so far.
+    checks: usize,
+    /// Whether the current apply has read `mtu`.
+    is_mtu_fresh: bool,
 }
 
 /// The owner of an attached address.
@@ -137,6 +141,8 @@ impl State {
             swept: None,
             past_work: KernelWork::default(),
             applied: false,
+            checks: 0,
+            is_mtu_fresh: false,
         })
     }
 
@@ -165,7 +171,7 @@ impl State {
         });
         let known = self.pinned().into_iter().flatten().map(|(id, _)| id);
         untouched.extend(known.filter(|id| others(id) && !networks.contains_key(id)));
-        self.applied = true;
+        (self.applied, self.is_mtu_fresh) = (true, false);
         let mut through_host = networks.values().filter(|state| state.lan().is_none());
         if through_host.any(|state| state.has_egress()) {
             match self.host.enable_forwarding() {
@@ -397,6 +403,13 @@ impl State {
         if let Ok(mtu) = self.host.mtu() {
             let narrow = std::mem::take(&mut self.mtu.narrow);
             self.mtu = Mtu { narrow, ..mtu };
+        }
+    }
+
+    /// Reads the MTUs once per apply, because that lists the uplinks of all networks.
+    fn refresh_mtu_once(&mut self) {
+        if !std::mem::replace(&mut self.is_mtu_fresh, true) {
+            self.refresh_mtu();
         }
     }
 

@@ -41,15 +41,26 @@ impl Host {
         Ok(taken)
     }
 
-    /// The slot whose uplink ends in `namespace`, if one does.
+    /// Returns the slot whose uplink ends in `namespace`. `expected` saves listing all interfaces.
     pub(crate) fn uplink_into(
         &mut self,
         namespace: BorrowedFd<'_>,
+        expected: Option<Slot>,
     ) -> Result<Option<Slot>, KernelError> {
         let Some(id) = self.route.namespace_id(namespace)? else {
             return Ok(None);
         };
         let ends_there = |link: &Link| link.peer.is_some_and(|(_, peer)| peer == id);
+        if let Some(slot) = expected
+            && self
+                .route
+                .link(&self.config.uplink_name(slot))?
+                .as_ref()
+                .is_some_and(ends_there)
+        {
+            return Ok(expected);
+        }
+
         Ok(self
             .uplinks()?
             .into_iter()

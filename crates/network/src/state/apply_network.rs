@@ -24,7 +24,7 @@ impl State {
     ) -> Result<Ports, ApplyError> {
         let failed = |doing| ApplyError::network(id, doing);
         if !self.networks.contains_key(id) {
-            self.refresh_mtu();
+            self.refresh_mtu_once();
             let network = Network::open(&self.config.pins().join(id)).map_err(|error| {
                 failed("create the network namespace")(KernelError::new(
                     "network namespace",
@@ -141,7 +141,10 @@ impl State {
         if network.uplink_is_known(state) {
             return Ok(());
         }
-        let mut slot = self.host.uplink_into(network.namespace()).map_err(failed)?;
+        let mut slot = self
+            .host
+            .uplink_into(network.namespace(), network.uplink())
+            .map_err(failed)?;
         if let Some(found) = slot
             && let Some(old) = self.host.remove_if_renumbered(found).map_err(failed)?
         {
@@ -190,7 +193,7 @@ impl State {
             return Ok(());
         }
         if state.overlay.is_some() {
-            self.refresh_mtu();
+            self.refresh_mtu_once();
         }
         let sender = self.sender_for(state);
         let network = self.networks.get_mut(id).expect("opened before");

@@ -12,6 +12,10 @@ use crate::{
     tables::Tables,
 };
 
+/// The number of namespaces that a periodic comparison enters. Other programs change the host's
+/// side, which is always compared, but hardly ever these.
+const NAMESPACES_PER_CHECK: usize = 8;
+
 impl State {
     pub(crate) fn diff(&mut self, tables: Tables) -> Vec<Difference> {
         let mut found = Vec::new();
@@ -37,7 +41,15 @@ impl State {
         found.extend(self.bridge_differences()?);
         let mut entries = self.bridge_ports();
         let mut ends = BTreeMap::new();
-        for id in self.networks.keys().cloned().collect::<Vec<_>>() {
+        let turns = if tables == Tables::All {
+            1
+        } else {
+            self.networks.len().div_ceil(NAMESPACES_PER_CHECK)
+        };
+        self.checks += usize::from(tables != Tables::All);
+
+        let ids: Vec<String> = self.networks.keys().cloned().collect();
+        for (position, id) in ids.into_iter().enumerate() {
             let Some(state) = self.networks[&id].state.clone() else {
                 found.push(Difference {
                     network: Some(id),
@@ -46,7 +58,19 @@ impl State {
                 continue;
             };
             let ports = self.ports(&id, &state, &content, &mut Vec::new());
-            let is = self.host.uplink_into(self.networks[&id].namespace())?;
+            if position % turns != self.checks % turns {
+                ends.extend(
+                    self.networks[&id]
+                        .uplink()
+                        .map(|slot| (slot, NearEnd::of(&state))),
+                );
+                entries.extend(ports.host);
+                continue;
+            }
+
+            let is = self
+                .host
+                .uplink_into(self.networks[&id].namespace(), self.networks[&id].uplink())?;
             let context = HostContext {
                 config: &self.config,
                 underlay: underlay(&state, &self.host, self.underlay.as_ref(), &self.sealed),

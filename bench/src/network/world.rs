@@ -188,7 +188,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
         published: Vec::new(),
         names: BTreeMap::new().into(),
         is_inbound_only: false,
-        group_names: BTreeMap::new(),
+        group_names: Default::default(),
         overlay: Some(Overlay {
             vni: 4097,
             port: 4789,

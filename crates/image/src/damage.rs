@@ -22,6 +22,20 @@ impl ImageStore {
         let mut layers = image.diff_ids().iter();
         !layers.all(|diff_id| catalog.has_intact_layer(diff_id))
     }
+
+    /// Returns `None` if the image is missing. This is much cheaper than [`Self::get`].
+    pub fn is_intact(&self, name_or_id: &str) -> Option<bool> {
+        let catalog = self.inner.catalog();
+        let layers = catalog
+            .stored(catalog.find(name_or_id).ok()?)?
+            .document
+            .diff_ids();
+        layers.iter().try_fold(true, |are_intact, id| {
+            catalog
+                .layer(id)
+                .map(|_| are_intact && catalog.has_intact_layer(id))
+        })
+    }
 }
 
 impl Inner {

@@ -62,7 +62,9 @@ pub(crate) fn check(
         if !are_normalized(&state.names) {
             state.names = Arc::new(fold_names(&state.names));
         }
-        state.group_names = fold_group_names(state.group_names);
+        if !state.group_names.keys().all(|name| is_folded(name)) {
+            state.group_names = Arc::new(fold_group_names(Arc::unwrap_or_clone(state.group_names)));
+        }
         state.ipv6 =
             state.ipv6 && (state.has_egress() || state.subnet6.is_some()) && can_ipv6(&state);
         state.subnet6 = state.subnet6.filter(|_| state.ipv6);
@@ -113,9 +115,6 @@ pub(crate) fn fold_names(
 }
 
 fn fold_group_names(names: BTreeMap<String, Vec<GroupName>>) -> BTreeMap<String, Vec<GroupName>> {
-    if names.keys().all(|name| is_folded(name)) {
-        return names;
-    }
     let mut folded: BTreeMap<String, Vec<GroupName>> = BTreeMap::new();
     for (name, mut meanings) in names {
         folded.entry(fold(&name)).or_default().append(&mut meanings);

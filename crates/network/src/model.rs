@@ -49,7 +49,7 @@ pub struct NetworkState {
     /// two entries for each container in the cluster.
     pub names: Arc<BTreeMap<String, Vec<Ipv4Addr>>>,
     /// Names that each group of containers can define for itself, such as `db`. They take precedence over `names`.
-    pub group_names: BTreeMap<String, Vec<GroupName>>,
+    pub group_names: Arc<BTreeMap<String, Vec<GroupName>>>,
     /// How to reach the network's containers on other nodes, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
 }
@@ -130,7 +130,7 @@ impl NetworkState {
             published: Vec::new(),
             names: Arc::default(),
             is_inbound_only: false,
-            group_names: BTreeMap::new(),
+            group_names: Default::default(),
             overlay: None,
         }
     }

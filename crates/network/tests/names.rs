@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use crate::common;
-
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
@@ -18,6 +16,8 @@ use hickory_proto::{
     rr::{Name, RData, RecordType, rdata::A},
 };
 use shoal_network::{ContainerEndpoints, Datapath, GroupName, NetworkState};
+
+use crate::common;
 
 const SERVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
 
@@ -257,7 +257,7 @@ fn container_dns_works_despite_a_route_left_by_an_earlier_release() {
         };
         let both = vec![meaning("blog", "10.0.1.20"), meaning("shop", "10.0.1.30")];
         let state = NetworkState {
-            group_names: BTreeMap::from([("App".to_owned(), both)]),
+            group_names: BTreeMap::from([("App".to_owned(), both)]).into(),
             ..network("a", "10.0.1.0/24")
         };
         let of_shop = ContainerEndpoints {

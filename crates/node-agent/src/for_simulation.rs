@@ -2,7 +2,7 @@
 //! a stable interface.
 
 pub use crate::{
-    network::{Nodes, desired, gone},
+    network::{NameCache, Nodes, desired, gone},
     outbox::Outbox,
     pass::{Effect, Progress, View, WorkerView, pass},
     restart::{needs_manager, with_own_statuses},

@@ -1,6 +1,7 @@
 //! Translates an assignment set into the desired state of the node's datapath. No IO.
 
 mod endpoints;
+mod name_cache;
 mod names;
 mod nodes;
 pub(crate) mod per_node;
@@ -22,12 +23,12 @@ use shoal_types::{
     wire::{Assignments, NetworkAssignment},
 };
 
-pub use self::nodes::Nodes;
 pub(crate) use self::{
     endpoints::{endpoints, private_names},
     names::{search, stack},
     ports::{not_published, published, skip_taken, unpublished},
 };
+pub use self::{name_cache::NameCache, nodes::Nodes};
 use self::{
     nodes::Serving,
     ports::{host_ports, ingress_ports},
@@ -46,7 +47,15 @@ pub fn desired(
     gone: &BTreeSet<(NetworkId, Ipv4Addr)>,
     ports: &BTreeMap<TaskId, Vec<PortConfig>>,
     nodes: &Nodes,
+    cache: &mut NameCache,
 ) -> Vec<NetworkState> {
+    let mut previous = std::mem::take(cache);
+    let with_ports = assignments
+        .tasks
+        .iter()
+        .filter(|task| ports.contains_key(&task.id));
+    let with_ports: Vec<_> = with_ports.cloned().collect();
+
     let state = |network: &Arc<NetworkAssignment>| {
         let driver = match assignments.extensions.lans.get(&network.id) {
             // Without its configuration, the network does not exist on this node.
@@ -56,7 +65,7 @@ pub fn desired(
         };
         let is_lan = matches!(driver, Driver::Lan(_));
         let serving = Serving::of(network, gone, nodes);
-        let names = names::names(network, &serving);
+        let names = cache.get(&mut previous, network, &serving);
         Some(NetworkState {
             id: network.id.to_string(),
             name: network.name.clone(),
@@ -70,10 +79,10 @@ pub fn desired(
             subnet6: subnet6(assignments, network),
             vips: vips(network, &serving),
             published: ingress_ports(network, &assignments.extensions.port_addresses)
-                .chain(host_ports(network, &assignments.tasks, ports))
+                .chain(host_ports(network, &with_ports, ports))
                 .collect(),
-            names: names.plain.into(),
-            group_names: names.by_stack,
+            names: names.plain.clone(),
+            group_names: names.by_stack.clone(),
             overlay: nodes.overlay(network).filter(|_| !is_lan),
         })
     };
@@ -86,11 +95,21 @@ pub fn gone<'a>(
     set: &'a Assignments,
     local: impl Iterator<Item = (&'a Task, TaskState)>,
 ) -> BTreeSet<(NetworkId, Ipv4Addr)> {
-    let mut owners = BTreeMap::new();
-    for network in &set.networks {
-        let endpoints = network.endpoints.iter();
-        owners.extend(endpoints.map(|endpoint| ((network.id, endpoint.addr), endpoint.task)));
-    }
+    let networks: BTreeMap<_, _> = set
+        .networks
+        .iter()
+        .map(|network| (network.id, network))
+        .collect();
+    let mut owners: BTreeMap<NetworkId, BTreeMap<Ipv4Addr, TaskId>> = BTreeMap::new();
+    let mut owner_of = |(id, addr): (NetworkId, Ipv4Addr)| {
+        let endpoints = networks.get(&id)?.endpoints.iter();
+        owners
+            .entry(id)
+            .or_insert_with(|| endpoints.map(|own| (own.addr, own.task)).collect())
+            .get(&addr)
+            .copied()
+    };
+
     // The task is running and is not about to stop.
     let serves = |task: &Task, state| state == TaskState::Running && task.desired.wants_run();
     // The name of a removed service still resolves to its tasks until they have ended.
@@ -115,7 +134,7 @@ pub fn gone<'a>(
             let attachments = task.attachments.iter();
             attachments.map(|a| (task.id, (a.network, a.addr)))
         })
-        .filter(|(task, at)| owners.get(at).is_none_or(|owner| owner == task))
+        .filter(|(task, at)| owner_of(*at).is_none_or(|owner| owner == *task))
         .map(|(_, at)| at)
         .collect()
 }

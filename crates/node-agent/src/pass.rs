@@ -112,7 +112,13 @@ pub fn pass(view: &View) -> Vec<Effect> {
         .avoiding(view.silent_nodes);
     let workers = view.workers.values();
     let gone = network::gone(set, workers.map(|worker| (&*worker.task, worker.reachable)));
-    let mut networks = network::desired(set, &gone, view.host_ports, &nodes);
+    let mut networks = network::desired(
+        set,
+        &gone,
+        view.host_ports,
+        &nodes,
+        &mut progress.names.lock(),
+    );
     let published = network::published(&networks);
     if progress.reserved.as_ref() != Some(&published) {
         effects.push(Effect::ReservePorts(published));
@@ -221,6 +227,8 @@ pub struct Progress {
     /// The networks that were last applied to the kernel, or `None` if they must be applied again.
     networks: Option<Vec<NetworkState>>,
     has_failed_networks: bool,
+    /// This only saves work, and never changes the result of a pass.
+    names: parking_lot::Mutex<network::NameCache>,
     has_scanned_mounts: bool,
     /// The cluster's epoch in the last pass.
     epoch: u64,

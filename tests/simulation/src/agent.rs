@@ -430,7 +430,13 @@ impl World {
         let machine = &self.hosts[host];
         let nodes = Nodes::of(set, Some(machine.data_addr));
         let shown = set.tasks.iter().map(|task| (&**task, task.status.state));
-        let wanted = desired(set, &gone(set, shown), &BTreeMap::new(), &nodes);
+        let wanted = desired(
+            set,
+            &gone(set, shown),
+            &BTreeMap::new(),
+            &nodes,
+            &mut Default::default(),
+        );
         if machine.kernel.tables != wanted {
             let of = |tables: &[NetworkState]| {
                 let tables = tables.iter();

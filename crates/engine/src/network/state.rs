@@ -68,7 +68,7 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         published: published(&network.id, members),
         names: names.into(),
         is_inbound_only: false,
-        group_names: BTreeMap::new(),
+        group_names: Default::default(),
         overlay: None,
     }
 }

@@ -524,7 +524,7 @@ pub(crate) fn network(id: &str, subnet: &str) -> NetworkState {
         published: Vec::new(),
         names: BTreeMap::new().into(),
         is_inbound_only: false,
-        group_names: BTreeMap::new(),
+        group_names: Default::default(),
         overlay: None,
     }
 }

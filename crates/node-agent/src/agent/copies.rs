@@ -57,7 +57,7 @@ impl Inner {
     fn missing_copies(&self) -> BTreeSet<String> {
         let (set, _) = self.context.newest();
         let store = self.engine.images();
-        let is_intact = |name: &str| store.get(name).is_ok_and(|image| !store.is_damaged(&image));
+        let is_intact = |name: &str| store.is_intact(name) == Some(true);
         let missing = set.extensions.images.iter().filter(|(reference, role)| {
             **role == ImageRole::Copy && !is_intact(reference.as_str())
         });

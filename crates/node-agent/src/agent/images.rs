@@ -34,11 +34,11 @@ impl Inner {
             let id = digest_of(reference).filter(|_| *role >= ImageRole::Report)?;
             let store = self.engine.images();
             let has_failed = self.failed_copies.borrow().contains(reference);
-            let status = match store.get(id) {
-                Ok(image) if store.is_damaged(&image) => CopyStatus::Damaged,
-                Ok(_) => CopyStatus::Present,
-                Err(_) if *role == ImageRole::Copy && has_failed => CopyStatus::Failed,
-                Err(_) => return None,
+            let status = match store.is_intact(id) {
+                Some(false) => CopyStatus::Damaged,
+                Some(true) => CopyStatus::Present,
+                None if *role == ImageRole::Copy && has_failed => CopyStatus::Failed,
+                None => return None,
             };
             Some((id.to_owned(), status))
         });

@@ -197,6 +197,7 @@ impl Nodes {
 }
 
 /// Determines which containers of a network receive new connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Serving {
     pub(super) gone: BTreeSet<Ipv4Addr>,
     /// The addresses of containers on unresponsive nodes.
@@ -209,9 +210,9 @@ impl Serving {
         gone: &BTreeSet<(NetworkId, Ipv4Addr)>,
         nodes: &Nodes,
     ) -> Self {
-        let of_this = |(id, addr): &(NetworkId, Ipv4Addr)| (*id == network.id).then_some(*addr);
+        let own = (network.id, Ipv4Addr::UNSPECIFIED)..=(network.id, Ipv4Addr::BROADCAST);
         Self {
-            gone: gone.iter().filter_map(of_this).collect(),
+            gone: gone.range(own).map(|(_, addr)| *addr).collect(),
             on_silent_nodes: nodes.on_silent_nodes(network),
         }
     }

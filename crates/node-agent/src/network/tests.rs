@@ -6,10 +6,9 @@ use shoal_engine::datapath::{self, Overlay, PortUser, Published, PublishedTarget
 use shoal_types::{
     NodeId, ServiceId, TaskId, TunnelKey,
     object::NetworkAttachment,
+    spec::Protocol,
     wire::{DataPeer, NetworkEndpoint, NetworkService, PublishedPort},
 };
-
-use shoal_types::spec::Protocol;
 
 use super::*;
 
@@ -409,4 +408,22 @@ fn the_ingress_network_publishes_and_has_no_names() {
             to
         }]
     );
+}
+
+/// Also checks that a cache from other inputs does not change the result.
+fn desired(
+    set: &Assignments,
+    gone: &BTreeSet<(NetworkId, Ipv4Addr)>,
+    ports: &BTreeMap<TaskId, Vec<PortConfig>>,
+    nodes: &Nodes,
+) -> Vec<NetworkState> {
+    let cache = &mut NameCache::default();
+    super::desired(set, &BTreeSet::new(), ports, &Nodes::default(), cache);
+
+    let states = super::desired(set, gone, ports, nodes, cache);
+    assert_eq!(
+        states,
+        super::desired(set, gone, ports, nodes, &mut NameCache::default())
+    );
+    states
 }

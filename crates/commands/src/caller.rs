@@ -27,6 +27,7 @@ use crate::{
 pub(crate) struct CommandLine {
     pub(crate) session: Session,
     pub(crate) job: Option<Job>,
+    pub(crate) builders: build::connections::Connections,
 }
 
 impl Session {
@@ -36,6 +37,7 @@ impl Session {
             api: self.api.clone(),
             reporter: Rc::new(Terminal),
             caller: Rc::new(CommandLine {
+                builders: Default::default(),
                 session: self.clone(),
                 job: None,
             }),
@@ -74,7 +76,11 @@ impl Caller for CommandLine {
             api: api.clone(),
             ..self.session.clone()
         };
-        async move { build::image(&session, spec).await }.boxed_local()
+        async move { build::image(&session, spec, self.builders.take().await).await }.boxed_local()
+    }
+
+    fn expect_build(&self, api: &Client) {
+        self.builders.open(api);
     }
 
     fn confirm(&self, question: String) -> LocalBoxFuture<'static, bool> {

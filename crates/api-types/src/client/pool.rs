@@ -158,7 +158,9 @@ impl Pool {
             let pool = self.clone();
             let task = tokio::spawn(async move {
                 // A login that fails, or that prompts for a password, must happen only once.
-                pool.shared().await?;
+                if !matches!(pool.endpoint, Endpoint::Token(..)) {
+                    pool.shared().await?;
+                }
                 pool.endpoint.connect().await
             });
             spares.push(Spare {

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod attachments;
 pub(crate) mod cache;
+pub(crate) mod connections;
 mod context;
 mod files;
 pub(crate) mod inputs;
@@ -25,7 +26,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::{Value, json};
-use shoal_api_types::client::ClientError;
+use shoal_api_types::client::{ClientError, Hijacked};
 use shoal_buildkit::{
     client::{self, Builder},
     grpc::Status,
@@ -88,7 +89,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         _ if args.quiet || args.check => Progress::Quiet,
         shown => shown,
     };
-    let exported = solve(session, args, Inline::default(), output, shown).await?;
+    let exported = solve(session, args, Inline::default(), output, shown, None).await?;
     let exported = |key: &str| exported.get(key).map_or("", String::as_str);
     if args.check {
         crate::output::write(exported("result.txt"))?;
@@ -125,6 +126,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
 pub(crate) async fn image(
     session: &Session,
     spec: BuildSpec,
+    control: Option<Hijacked>,
 ) -> Result<(String, Arc<dyn BuildInputs>)> {
     let args = BuildArgs {
         add_host: spec.add_host,
@@ -157,7 +159,7 @@ pub(crate) async fn image(
     };
     let inputs = inline.inputs.clone();
 
-    let mut exported = solve(session, &args, inline, Output::Image, progress).await?;
+    let mut exported = solve(session, &args, inline, Output::Image, progress, control).await?;
     Ok((exported.remove(IMAGE_ID).unwrap_or_default(), inputs))
 }
 
@@ -168,21 +170,31 @@ async fn solve(
     inline: Inline,
     output: Output,
     shown: Progress,
+    control: Option<Hijacked>,
 ) -> Result<HashMap<String, String>> {
     let (request, mut provider, key) = prepare(session, args, inline, &output)?;
     let is_pipe_closed = Arc::new(AtomicBool::new(false));
     provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
     let api = &session.api;
-    let (session_connection, control_connection) = tokio::try_join!(
-        api.build_session(&request.session, &key),
-        api.build_control(),
-    )?;
-    tokio::spawn(provider.serve(session_connection.into_inner()));
-    let builder = Builder::connect(control_connection.into_inner())
-        .await
-        .map_err(ClientError::Lost)?;
-    let steps = builder.status(&request.reference).await.map_err(failure)?;
-    let built = progress::show(shown, steps, builder.solve(&request)).await;
+    let attach = async {
+        let connection = api.build_session(&request.session, &key).await?;
+        tokio::spawn(provider.serve(connection.into_inner()));
+        Ok::<_, CliError>(())
+    };
+
+    // The builder waits for the session, so the request need not.
+    let build = async {
+        let control = match control {
+            Some(control) => control,
+            None => api.build_control().await?,
+        };
+        let builder = Builder::connect(control.into_inner())
+            .await
+            .map_err(ClientError::Lost)?;
+        let steps = builder.status(&request.reference).await.map_err(failure)?;
+        Ok(progress::show(shown, steps, builder.solve(&request)).await)
+    };
+    let ((), built) = tokio::try_join!(attach, build)?;
     if is_pipe_closed.load(Ordering::Relaxed) {
         return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
     }

@@ -35,6 +35,9 @@ pub(crate) async fn build(
         // The connections of the next build open while this one runs.
         let builds = (count - index).min(2);
         cx.open_connections(builds * CONNECTIONS);
+        if builds > 1 {
+            cx.caller.expect_build(cx);
+        }
 
         let name = &request.service;
         let target = request

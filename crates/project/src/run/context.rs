@@ -43,6 +43,9 @@ pub trait Caller {
         async { Err(CliError::message("this program cannot build images")) }.boxed_local()
     }
 
+    /// Announces a call of [`Self::build`], whose connection can open in the meantime.
+    fn expect_build(&self, _api: &Client) {}
+
     /// Asks a question that arises during a change. Without an answer, the result is `false`.
     fn confirm(&self, _question: String) -> LocalBoxFuture<'static, bool> {
         async { false }.boxed_local()

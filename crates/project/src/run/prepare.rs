@@ -90,6 +90,10 @@ pub(crate) async fn run(
         },
     ) = read?;
 
+    if !builds.is_empty() {
+        cx.caller.expect_build(cx);
+    }
+
     // The cluster's objections come before the builds, which may take minutes.
     let mut deployment = Deployment { cx, stack, desired };
     let requests = dry_run::requests(

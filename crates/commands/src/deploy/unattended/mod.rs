@@ -65,6 +65,7 @@ pub fn run(job: Job) -> Report {
         api: session.api.clone(),
         reporter: recorder.clone(),
         caller: Rc::new(CommandLine {
+            builders: Default::default(),
             session,
             job: Some(job.clone()),
         }),

@@ -139,7 +139,12 @@ pub(super) fn successor_start(view: &ServiceView<'_>, task: &Task) -> Timestamp 
         .node_of(task)
         .is_some_and(|node| node.spec.availability == Availability::Drain);
     let was_lost = view.has_lost_its_node(task) && task.status.state == TaskState::Running;
-    let delay = if is_drained || was_lost {
+    // A task that ran until a reboot has no container. Other services keep Swarm's delay.
+    let was_rebooted = task.extensions.compose
+        && task.status.state == TaskState::Failed
+        && task.status.container.is_none()
+        && view.ran.get(&task.id).is_some_and(|ran| !ran.is_zero());
+    let delay = if is_drained || was_lost || was_rebooted {
         Duration::ZERO
     } else {
         restart_delay(view, task)

@@ -26,6 +26,7 @@ mod control;
 mod coverage;
 mod dispatch;
 mod draft;
+mod executor;
 mod follow_io;
 #[doc(hidden)]
 pub mod for_simulation;
@@ -35,6 +36,7 @@ mod init;
 mod lag;
 mod liveness;
 mod manager;
+mod name_locks;
 mod one_off;
 mod orchestrate;
 mod pace;

@@ -120,30 +120,32 @@ impl Manager {
             });
             let stop = CancellationToken::new();
             let tasks = TaskTracker::new();
-            tasks.spawn(reconcile::run(
-                port.store.clone(),
-                port.hub.clone(),
-                stop.clone(),
-            ));
+            let controllers = crate::executor::controllers();
+            tasks.spawn_on(
+                reconcile::run(port.store.clone(), port.hub.clone(), stop.clone()),
+                &controllers,
+            );
             tasks.spawn(reports::run(
                 port.store.clone(),
                 port.hub.clone(),
                 stop.clone(),
             ));
-            tasks.spawn(crate::volume_usage::run(
-                port.store.clone(),
-                port.hub.clone(),
-                stop.clone(),
-            ));
-            tasks.spawn(problems::run(
-                port.store.clone(),
-                port.hub.clone(),
-                port.tls
-                    .as_ref()
-                    .map(ClusterTls::outdated_peers)
-                    .unwrap_or_default(),
-                stop.clone(),
-            ));
+            tasks.spawn_on(
+                crate::volume_usage::run(port.store.clone(), port.hub.clone(), stop.clone()),
+                &controllers,
+            );
+            tasks.spawn_on(
+                problems::run(
+                    port.store.clone(),
+                    port.hub.clone(),
+                    port.tls
+                        .as_ref()
+                        .map(ClusterTls::outdated_peers)
+                        .unwrap_or_default(),
+                    stop.clone(),
+                ),
+                &controllers,
+            );
             tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));
             tasks.spawn(cluster::watch_quorum(port.clone(), stop.clone()));
             let manager = Self(Arc::new(Inner {
@@ -172,11 +174,12 @@ impl Manager {
         F: Future<Output = ()> + Send + 'static,
     {
         let manager = self.clone();
-        self.0.tasks.spawn(async move {
+        let task = async move {
             let Inner { port, stop, .. } = &*manager.0;
             let controller = recovery::outside_import(&port.store, || run(&manager, stop.clone()));
             stop.run_until_cancelled(controller).await;
-        });
+        };
+        self.0.tasks.spawn_on(task, &crate::executor::controllers());
     }
 
     /// Creates a cluster with this manager as its only node. If there is a cluster already, returns its id.

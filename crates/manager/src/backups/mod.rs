@@ -6,11 +6,11 @@
 //!
 //! The leader commits a run before it starts, and its result afterwards. A new leader repeats the
 //! request of an unfinished run, which attaches it to the node's job. A project's run
-//! (`project_run`) starts again instead, because only the former leader knew what it had captured.
+//! (`project_run`) does so once it has captured its volumes, and otherwise starts again.
 
 mod jobs;
 mod node;
-mod plan;
+pub(crate) mod plan;
 pub(crate) mod points;
 mod project;
 mod project_run;

@@ -17,6 +17,7 @@ use tokio::{sync::Notify, time};
 use crate::{
     error_chain,
     hub::Hub,
+    name_locks::NameLocks,
     transfer::relay::{self, Problem},
 };
 
@@ -31,7 +32,7 @@ pub(crate) struct Activity {
     pub(crate) node: OnceLock<NodeId>,
     /// By the name of the volume.
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
-    own_repositories: tokio::sync::Mutex<()>,
+    own_repositories: NameLocks,
 }
 
 impl Activity {
@@ -47,11 +48,14 @@ impl Activity {
 
     /// Keeps a user's check or removal apart from a backup by the leader, because restic's lock
     /// would make one of them fail. For a volume, the queue of its home does that.
-    pub(super) async fn lock(&self, name: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    pub(super) async fn lock(&self, name: &str) -> Option<tokio::sync::OwnedMutexGuard<()>> {
         if super::repository::is_volume(name) {
             return None;
         }
-        Some(self.own_repositories.lock().await)
+        self.own_repositories
+            .lock(&[name.to_owned()].into())
+            .await
+            .pop()
     }
 }
 

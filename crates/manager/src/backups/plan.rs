@@ -94,10 +94,12 @@ pub(super) fn next_jobs(view: &View<'_>) -> Vec<Job> {
         .collect();
     due.sort_by_key(|(work, _)| *work);
 
+    let whole = subjects.iter().filter(|subject| subject.project.is_some());
+    let projects: BTreeMap<_, _> = whole.map(|subject| (&subject.stack, subject)).collect();
     let new = due
         .into_iter()
         .filter_map(|((_, work), subject)| match work {
-            Work::Backup => backup(view, subject, &subjects),
+            Work::Backup => backup(view, subject, projects.get(&subject.stack).copied()),
             _ => Some(Job::new(work, None, [entry(subject)].into())),
         });
 
@@ -128,16 +130,13 @@ pub(super) fn next_jobs(view: &View<'_>) -> Vec<Job> {
         .collect()
 }
 
-/// Returns the run that saves `first`, unless it must wait.
-fn backup(view: &View<'_>, first: &Subject<'_>, subjects: &[Subject<'_>]) -> Option<Job> {
+/// Returns the run that saves `first`, unless it must wait. `whole` is its project.
+fn backup(view: &View<'_>, first: &Subject<'_>, whole: Option<&Subject<'_>>) -> Option<Job> {
     let mut saved = BTreeMap::from([entry(first)]);
     if let Some(home) = queue_of(first) {
-        saved.extend(saved_together(view, home, first, subjects));
+        saved.extend(saved_together(view, home, first));
     }
 
-    let whole = subjects
-        .iter()
-        .find(|other| other.project.is_some() && other.stack == first.stack);
     let Some((whole, stack)) = whole.zip(first.stack.as_ref()) else {
         return Some(Job::new(Work::Backup, None, saved));
     };
@@ -210,7 +209,8 @@ fn unfinished_runs(view: &View<'_>) -> Vec<Job> {
         if scope == Scope::Project(stack) {
             saved.extend(latecomers(view.state, stack, view.now));
         }
-        let waits = project::must_wait(view.state, stack, run_id::is_requested(id), view.now);
+        let waits = run_id::fingerprint(id).is_none()
+            && project::must_wait(view.state, stack, run_id::is_requested(id), view.now);
         (!waits).then(|| Job::new(Work::Backup, Some(stack.to_owned()), saved))
     });
     jobs.collect()
@@ -273,12 +273,7 @@ fn next_work(view: &View<'_>, subject: &Subject<'_>, is_read: bool) -> Option<(T
 }
 
 /// Returns the volumes that are saved with `first`, because a task mounts them together.
-fn saved_together(
-    view: &View<'_>,
-    home: NodeId,
-    first: &Subject<'_>,
-    subjects: &[Subject<'_>],
-) -> Vec<(String, Queue)> {
+fn saved_together(view: &View<'_>, home: NodeId, first: &Subject<'_>) -> Vec<(String, Queue)> {
     let group = sets::of_running_tasks(view.state, home, &first.name);
 
     // A directory is copied with a pause, so it does not follow another volume's schedule.
@@ -286,10 +281,22 @@ fn saved_together(
         let is_wanted = first.record.is_requested || other.is_image() || other.times == first.times;
         other.record.is_requested || (is_wanted && other.times != BackupTimes::Off)
     };
-    subjects
+    group
         .iter()
-        .filter(|other| group.contains(&*other.name) && queue_of(other) == Some(home))
+        .filter_map(|name| subject::named(view.state, name))
+        .filter(|other| queue_of(other) == Some(home))
         .filter(|other| other.record.run.is_none() && !other.is_held(view.now) && joins(other))
-        .map(entry)
+        .map(|other| entry(&other))
         .collect()
+}
+
+/// Returns the number of jobs that would start on an idle cluster.
+pub(crate) fn count_jobs(state: &State, now: Timestamp) -> usize {
+    next_jobs(&View {
+        state,
+        now,
+        unsaved_since: None,
+        running: &[],
+    })
+    .len()
 }

@@ -1,6 +1,10 @@
 //! Which projects get restore points, what a point contains, and when it may be taken.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
+};
 
 use shoal_raft_store::{State, StoredObject};
 use shoal_types::{
@@ -264,4 +268,23 @@ pub(super) fn objects(state: &State, stack: &str) -> State {
         other => matches!(other, StoredObject::Cluster(_) | StoredObject::Node(_)),
     });
     State::restore(state.version(), objects)
+}
+
+/// Returns a number that changes when the project no longer matches a capture of `names`.
+pub(super) fn fingerprint(state: &State, stack: &str, names: &[String]) -> u64 {
+    let hasher = &mut DefaultHasher::new();
+    for service in state
+        .services_in_stack(stack)
+        .filter(|own| !own.spec.is_one_off())
+    {
+        (service.id, service.spec_version.0).hash(hasher);
+    }
+    for secret in state.list_in_stack::<kind::Secret>(stack) {
+        (secret.id, secret.meta.version.0).hash(hasher);
+    }
+    for name in names {
+        let volume = state.volume(name).map(|volume| &volume.body);
+        (name, volume.map(|own| (own.home, own.epoch, own.has_data))).hash(hasher);
+    }
+    hasher.finish()
 }

@@ -10,7 +10,7 @@ use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
     ClusterId, NodeId, Timestamp,
-    object::{Point, PointSource},
+    object::{BackupState, Point, PointSource},
     wire::backup::{Action, Failure, FailureKind, Phase, Progress, Source},
 };
 
@@ -32,6 +32,10 @@ impl Worker<'_> {
         stack: &str,
         names: &[String],
     ) -> Result<(), ControlError> {
+        if self.resume(stack, names).await? {
+            return Ok(());
+        }
+
         let (hub, store) = (&self.control.hub, &self.control.store);
         let own = project::record_name(stack);
         let is_whole = names.contains(&own) && project::of_stack(&store.state(), stack).is_some();
@@ -47,6 +51,11 @@ impl Worker<'_> {
         let Some(run) = names.iter().find_map(|name| run_of(&started, name)) else {
             return Ok(());
         };
+        // `plan` does not make a captured run wait, but this one has to capture again.
+        if project::must_wait(&started, stack, run_id::is_requested(&run.id), clock::now()) {
+            return Ok(());
+        }
+
         let mut results = self.create(&started, names).await?;
         let mut volumes: BTreeSet<String> = names.iter().cloned().collect();
         volumes.retain(|name| {
@@ -74,8 +83,7 @@ impl Worker<'_> {
             ..Progress::default()
         };
         hub.backups.report(&volumes, &copying);
-        let mut captured =
-            points::capture(hub, &state, &volumes, &format!("backup-{:.16}", run.id)).await;
+        let mut captured = points::capture(hub, &state, &volumes, &snapshot_name(&run.id)).await;
         let has_changed = is_disturbed();
         if may_repeat && has_changed {
             return Ok(());
@@ -91,7 +99,17 @@ impl Worker<'_> {
                 .extend(names.map(|name| (name, reason.to_owned())));
         }
 
-        results.extend(self.upload(&state, cluster, &run.id, captured).await);
+        let mut id = run.id.clone();
+        if results.is_empty() && captured.missing.is_empty() && !has_changed {
+            id = run_id::captured(&id, project::fingerprint(&state, stack, names));
+            let note = |_: &str, record: &mut BackupState| {
+                if let Some(run) = &mut record.run {
+                    (run.id, run.started_at) = (id.clone(), at);
+                }
+            };
+            self.update(names, &note).await?;
+        }
+        results.extend(self.upload(&state, cluster, &id, captured).await);
         if is_whole && !results.contains_key(&own) {
             // The volumes' backups remain useful, but they may not match the project's objects.
             let parts = if has_changed {
@@ -99,10 +117,69 @@ impl Worker<'_> {
             } else {
                 &results
             };
-            let stored = self.store_point(&state, stack, &run.id, at, parts).await;
+            let stored = self.store_point(&state, stack, &id, at, parts).await;
             results.insert(own, stored);
         }
         self.finish(&results, Some((&state, at))).await
+    }
+
+    /// Completes a run whose uploads an earlier leader has started. Returns `false` if the run must
+    /// start again, because the project has changed or a node has lost its job.
+    async fn resume(self, stack: &str, names: &[String]) -> Result<bool, ControlError> {
+        let state = self.control.store.state();
+        let fingerprint = Some(project::fingerprint(&state, stack, names));
+        let run = names.iter().find_map(|name| run_of(&state, name));
+        let Some(run) = run.filter(|run| run_id::fingerprint(&run.id) == fingerprint) else {
+            return Ok(false);
+        };
+
+        let mut captured = Point {
+            id: snapshot_name(&run.id),
+            at: run.started_at,
+            ..Point::default()
+        };
+        for name in names {
+            if let Some(node) = state.volume(name).and_then(|volume| volume.body.home) {
+                let source = PointSource::Snapshot {
+                    node,
+                    name: captured.id.clone(),
+                };
+                captured.volumes.insert(name.clone(), source);
+            }
+        }
+
+        let cluster = state.cluster().ok_or(ControlError::NoCluster)?.id;
+        let mut results = self.upload(&state, cluster, &run.id, captured).await;
+        if results.values().any(Result::is_err) {
+            return Ok(false);
+        }
+
+        if run_id::scope(&run.id) == Scope::Project(stack) {
+            // The earlier leader may have stored the point just before it failed.
+            let own = project::record_name(stack);
+            let listed = node::list(
+                &self.control.hub,
+                self.leader,
+                repository::named(&self.config.body, &own),
+            )
+            .await;
+            let Ok(points) = listed else { return Ok(false) };
+
+            let stored = match points.into_iter().find(|point| point.run == run.id) {
+                Some(point) => Ok((
+                    point.id,
+                    results.values().flatten().map(|(_, bytes)| bytes).sum(),
+                )),
+                None => {
+                    self.store_point(&state, stack, &run.id, run.started_at, &results)
+                        .await
+                }
+            };
+            results.insert(own, stored);
+        }
+        self.finish(&results, Some((&state, run.started_at)))
+            .await?;
+        Ok(!results.is_empty())
     }
 
     /// Returns the volumes whose homes cannot write to the target. Nothing is paused for those.
@@ -239,4 +316,8 @@ pub(super) fn assemble(
         point.missing.insert(name, reason.to_owned());
     }
     point
+}
+
+fn snapshot_name(run: &str) -> String {
+    format!("backup-{run:.16}")
 }

@@ -17,7 +17,7 @@ use super::{
     plan::{self, Job, View},
     subject::active_config,
 };
-use crate::{Control, recovery};
+use crate::{Control, executor::interval, recovery};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
@@ -91,6 +91,7 @@ async fn run_jobs(worker: Worker<'_>) {
             unsaved_since: unsaved.since(&state, now),
             running: &running,
         });
+        let (debounce, tick) = (interval(DEBOUNCE, &state), interval(TICK, &state));
         drop(state);
         for job in next {
             running.push(job.clone());
@@ -98,13 +99,13 @@ async fn run_jobs(worker: Worker<'_>) {
         }
 
         let changed = async {
-            sleep(DEBOUNCE).await;
+            sleep(debounce).await;
             states.changed().await
         };
         tokio::select! {
             Some(ended) = jobs.next() => running.retain(|job| *job != ended),
             changed = changed => if changed.is_err() { return },
-            () = sleep(TICK) => {}
+            () = sleep(tick) => {}
         }
     }
 }

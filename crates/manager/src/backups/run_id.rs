@@ -1,4 +1,4 @@
-//! The ID of a run: `RANDOM[.STACK.project|.STACK.part][-requested]`.
+//! The ID of a run: `RANDOM[_FINGERPRINT][.STACK.project|.STACK.part][-requested]`.
 //!
 //! Each backup has it as a tag, so the list of a repository shows which backups belong together.
 
@@ -47,4 +47,14 @@ pub(super) fn scope(tag: &str) -> Scope<'_> {
         Some((stack, "part")) => Scope::Part(stack),
         _ => Scope::Single,
     }
+}
+
+/// Returns the ID of a project's run after its capture. `fingerprint` describes the project then.
+pub(super) fn captured(id: &str, fingerprint: u64) -> String {
+    id.replacen('.', &format!("_{fingerprint:x}."), 1)
+}
+
+pub(super) fn fingerprint(id: &str) -> Option<u64> {
+    let (_, digits) = id.split_once('.')?.0.split_once('_')?;
+    u64::from_str_radix(digits, 16).ok()
 }

@@ -67,6 +67,7 @@ kinds! {
     AddressLost: "address_lost", "node", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
+    FrequentElections: "frequent_elections", "swarm", critical false;
     ClusterTimeAhead: "cluster_time_ahead", "swarm", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
     SubnetOverlap: "subnet_overlap", "network", critical false;

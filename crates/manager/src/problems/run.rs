@@ -57,7 +57,7 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
             usage.mark_unchanged();
             let state = store.state();
             let now = hub.time.now(hub.clock, store);
-            tracker.time = time_facts(&state, now, outdated);
+            tracker.time = time_facts(&state, now, outdated, store.recent_elections());
             let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
             publish(hub, problems);
             wake_at.map(|at| at.since(now))
@@ -65,7 +65,8 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
         let measured = async {
             // The sender is part of the hub, so this cannot fail.
             let _ = usage.changed().await;
-            sleep(USAGE_DELAY).await;
+            let delay = crate::executor::interval(USAGE_DELAY, &store.state());
+            sleep(delay.min(shoal_types::wire::NodeUsage::INTERVAL)).await;
         };
         // All arms are cancel-safe: the next pass reads the newest state and measurements.
         tokio::select! {
@@ -99,7 +100,12 @@ async fn until_urgent(feed: &mut Commits, tracker: &mut Tracker) {
     }
 }
 
-fn time_facts(state: &State, now: Timestamp, outdated: &OutdatedPeers) -> TimeFacts {
+fn time_facts(
+    state: &State,
+    now: Timestamp,
+    outdated: &OutdatedPeers,
+    elections: usize,
+) -> TimeFacts {
     let ahead = now.since(clock::now());
     let used = state.services().filter_map(|service| zone_of(service));
     let names: BTreeSet<&String> = used.map(|(name, _)| name).collect();
@@ -108,6 +114,7 @@ fn time_facts(state: &State, now: Timestamp, outdated: &OutdatedPeers) -> TimeFa
         .filter_map(|name| Some((name.clone(), time_zone::find(name)?)));
     TimeFacts {
         ahead,
+        elections,
         zones: zones.collect(),
         outdated: outdated.list(),
     }

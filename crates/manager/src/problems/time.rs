@@ -18,6 +18,7 @@ use crate::usage::ClusterUsage;
 
 /// The cluster's time is reported if it is further ahead of the leader's clock.
 pub(crate) const MAX_TIME_AHEAD: Duration = Duration::from_secs(30);
+const FREQUENT_ELECTIONS: usize = 4;
 const ZONE_LABEL: &str = "shoal.schedule.zone";
 
 /// The inputs that come from the leader's host.
@@ -25,6 +26,8 @@ const ZONE_LABEL: &str = "shoal.schedule.zone";
 pub(super) struct TimeFacts {
     /// How far the cluster's time is ahead of the wall clock.
     pub(super) ahead: Duration,
+    /// The recent elections that followed the silence of a leader.
+    pub(super) elections: usize,
     /// The current rules of the zones that jobs use, by name.
     pub(super) zones: BTreeMap<String, Zone>,
     /// The nodes whose certificates the leader refuses because of their dates.
@@ -32,6 +35,21 @@ pub(super) struct TimeFacts {
 }
 
 pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
+    if facts.elections >= FREQUENT_ELECTIONS {
+        let message = format!(
+            "the leader fell silent {} times in {}, and each election interrupts changes. \
+             Check the managers' CPU load, disks and network",
+            facts.elections,
+            rounded(shoal_raft_store::STALL_WINDOW)
+        );
+        findings.add(
+            ProblemKind::FrequentElections,
+            Problem::SWARM,
+            &message,
+            "shoal node ls".to_owned(),
+        );
+    }
+
     if facts.ahead > MAX_TIME_AHEAD {
         let message = format!(
             "its time is {} ahead of the leader's clock, so scheduled jobs may run at the wrong time. \

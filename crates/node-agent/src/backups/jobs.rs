@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use shoal_types::wire::backup::{Action, Failure, Outcome, Progress, Request};
+use shoal_types::wire::backup::{Action, Failure, Outcome, Progress, Request, Source};
 use tokio::{sync::watch, time};
 use tracing::Instrument as _;
 
 /// How long a job continues without a stream. Jobs other than backups may have been cancelled.
 const BACKUP_GRACE: Duration = Duration::from_mins(5);
+/// A new leader captures a project again if it has changed, and that upload waits for this one.
+const UPLOAD_GRACE: Duration = Duration::from_mins(1);
 const OTHER_GRACE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -61,12 +63,22 @@ impl Jobs {
             return Job { progress, result };
         }
 
+        // The result of an upload remains until the next one of its volumes, because a new leader
+        // needs it for as long as the project's other homes are uploading.
+        let own = uploaded(request);
+        let is_upload = !own.is_empty();
+        entries.retain(|entry| {
+            uploaded(&entry.request)
+                .iter()
+                .all(|old| own.iter().all(|new| new.volume != old.volume))
+        });
+
         let (reporter, progress) = watch::channel(Progress::default());
         let (finished, result) = watch::channel(None);
         let grace = match request.action {
             _ if request.run.is_empty() => Duration::ZERO,
-            // A new leader never attaches to an upload, but captures the project again.
             Action::Backup { .. } => BACKUP_GRACE,
+            Action::Upload { .. } => UPLOAD_GRACE,
             _ => OTHER_GRACE,
         };
         if !grace.is_zero() {
@@ -82,6 +94,9 @@ impl Jobs {
             tokio::select! {
                 joined = &mut work => {
                     finished.send_replace(Some(joined.map_err(super::failed).flatten()));
+                    if is_upload {
+                        return;
+                    }
                     abandoned(&finished, grace).await;
                 }
                 () = abandoned(&finished, grace) => work.abort(),
@@ -118,6 +133,13 @@ async fn abandoned(result: &watch::Sender<Option<Finished>>, grace: Duration) {
         if time::timeout(grace, attached).await.is_err() {
             return;
         }
+    }
+}
+
+fn uploaded(request: &Request) -> &[Source] {
+    match &request.action {
+        Action::Upload { volumes, .. } => volumes,
+        _ => &[],
     }
 }
 

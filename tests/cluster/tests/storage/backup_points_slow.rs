@@ -176,3 +176,45 @@ fn an_old_point_expires_with_the_backups_of_its_volumes() {
         |ids| !ids.contains(&backup),
     );
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_new_leader_completes_the_upload_of_a_project() {
+    let mut cluster = Cluster::formed(3, 1);
+    cluster.import("busybox:1", busybox_tar);
+    let host = cluster.host(0);
+    init_directory(host);
+    shoal(
+        host,
+        &project(
+            host,
+            "deploy: {placement: {constraints: [node.role==worker]}}",
+            "",
+        ),
+    );
+
+    let (leader, via) = (cluster.leader(0), (cluster.leader(0) + 1) % 3);
+    let attempt = || {
+        stop_restic(
+            cluster.host(via),
+            cluster.host(3),
+            "backup run shop",
+            "backup",
+        )
+    };
+    let (run, pid) = wait_up_to(TIMEOUT, "the upload", attempt, Option::is_some).unwrap();
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+
+    cluster.host_mut(leader).kill_daemon();
+    cluster.wait_new_leader(via, leader);
+    cluster.host_mut(leader).start();
+    sh(cluster.host(via).dir(), &format!("kill -CONT {pid}"));
+
+    let output = run.join().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let point = newest_point(cluster.host(0));
+    contains_all(
+        &arguments,
+        &[&format!("run={},", point["id"].as_str().unwrap())],
+    );
+}

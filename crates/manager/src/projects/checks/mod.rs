@@ -4,7 +4,7 @@
 //! `verdict` judges the whole project. `run` has the requests, for clients and after restarts.
 
 mod compare;
-mod run;
+pub(crate) mod run;
 mod subject;
 #[cfg(test)]
 mod tests;

@@ -28,6 +28,7 @@ use super::{
     writers,
 };
 use crate::{
+    executor::interval,
     hub::Hub,
     projects::{
         activity,
@@ -319,7 +320,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
                 if changed.is_err() {
                     return;
                 }
-                debounce = Some(Box::pin(sleep(PAUSES.0 / 2)));
+                debounce = Some(Box::pin(sleep(interval(PAUSES.0 / 2, &store.state()))));
             }
             Some(()) = futures_util::future::OptionFuture::from(debounce.as_mut()) => {
                 debounce = None;
@@ -334,4 +335,11 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
     }
+}
+
+/// Returns the number of projects that a new leader watches.
+pub(crate) fn count_watched(state: &State) -> usize {
+    let mut schedules = BTreeMap::new();
+    refresh(&mut schedules, state);
+    schedules.len()
 }

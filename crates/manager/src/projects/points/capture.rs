@@ -2,12 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_transport::{
     clock,
@@ -23,7 +21,7 @@ use shoal_types::{
         capture::{PAUSE_TIMEOUT, PREPARE_TIMEOUT, Proceed, Report, Request},
     },
 };
-use tokio::{sync::OwnedMutexGuard, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
     error_chain,
@@ -39,24 +37,6 @@ use crate::{
 const SILENCE: Duration = Duration::from_secs(20);
 /// A node ends its pause after an hour, and then flushes its copies.
 const CAPTURE_TIMEOUT: Duration = Duration::from_mins(65);
-
-/// A lock for each volume that is being captured. Two captures could otherwise each pause one node,
-/// and wait for the other.
-#[derive(Default)]
-pub(crate) struct CaptureLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
-
-impl CaptureLocks {
-    async fn lock(&self, names: &BTreeSet<String>) -> Vec<OwnedMutexGuard<()>> {
-        self.0.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
-
-        let mut guards = Vec::new();
-        for name in names {
-            let lock = self.0.lock().entry(name.clone()).or_default().clone();
-            guards.push(lock.lock_owned().await);
-        }
-        guards
-    }
-}
 
 /// Takes the snapshot `snapshot` of each volume. Dropping the future resumes all containers.
 pub(crate) async fn capture(
@@ -107,6 +87,7 @@ pub(super) async fn run(
     }
 
     let homes = prepare_all(join_all(opening).await).await;
+    // Two captures could otherwise each pause one node, and wait for the other.
     let _exclusive = hub.captures.lock(&names).await;
     let homes = pause_all(homes).await;
     point.at = clock::now();

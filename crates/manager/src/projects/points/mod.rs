@@ -16,10 +16,7 @@ mod run;
 mod select;
 mod stopped;
 
-pub(crate) use self::{
-    capture::{CaptureLocks, capture},
-    run::run,
-};
+pub(crate) use self::{capture::capture, run::run};
 pub use self::{
     local::Coverage,
     requests::{Plan, Request},

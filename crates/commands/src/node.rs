@@ -1,6 +1,7 @@
 //! `shoal node …`.
 
 pub(crate) mod add;
+mod balance;
 mod health;
 mod reboot;
 mod remove;
@@ -32,6 +33,8 @@ use crate::{
 pub(crate) enum NodeCommand {
     /// Install or upgrade Shoal on servers over SSH, and join them to a swarm
     Add(add::AddArgs),
+    /// Spread the volumes and stateless tasks of projects evenly over the nodes
+    Balance(opts::Consent),
     /// Demote one or more managers to workers
     Demote(Nodes),
     /// Display detailed information on one or more nodes
@@ -108,6 +111,7 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
     let api = &session.api;
     match command {
         NodeCommand::Add(args) => Box::pin(add::run(session, &args)).await,
+        NodeCommand::Balance(consent) => Box::pin(balance::run(session, consent)).await,
         NodeCommand::Demote(args) => set_role(api, &args.nodes, NodeRole::Worker).await,
         NodeCommand::Promote(args) => set_role(api, &args.nodes, NodeRole::Manager).await,
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,

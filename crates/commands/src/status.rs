@@ -92,10 +92,19 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         stack: stack.to_owned(),
         ..OverviewQuery::default()
     };
-    let (overview, problems, mut forks) = tokio::join!(
+    let moves = async {
+        // An older manager has no such plan, and a deploy token may not read it.
+        let plan = (shows_hints && stack.is_empty())
+            .then(|| api.balance_plan())?
+            .await
+            .ok()?;
+        Some(plan.moves.iter().filter(|own| !own.is_automatic).count() as u64)
+    };
+    let (overview, problems, mut forks, moves) = tokio::join!(
         api.overview(&query),
         api.problems(stack),
-        expiry::forks(api)
+        expiry::forks(api),
+        moves
     );
     let overview = overview.map_err(explain)?;
     let counts = overview.counts;
@@ -126,6 +135,13 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         output::note(
             "Hint: with two managers, the loss of either stops all changes. Add a third with \"shoal node add\" or \"shoal node promote\"",
         );
+    }
+
+    if let Some(moves @ 1..) = moves {
+        output::note(format!(
+            "Hint: {} would balance the nodes. See: shoal node balance --plan",
+            plural(moves, "move")
+        ));
     }
 
     let mut summary = format!("{prefix}{}", totals(&counts));

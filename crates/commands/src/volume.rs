@@ -1,7 +1,7 @@
 //! `shoal volume …`.
 
 pub(crate) mod archive;
-mod cluster;
+pub(crate) mod cluster;
 mod failover;
 mod merge;
 mod remove;

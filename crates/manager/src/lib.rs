@@ -17,6 +17,7 @@ mod alerts;
 mod allocate;
 mod autoscale;
 mod backups;
+pub mod balance;
 mod certify;
 mod check_cleanup;
 mod clock;

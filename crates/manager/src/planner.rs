@@ -44,6 +44,7 @@ use crate::{
     orchestrate::{self, Action, ServiceView},
     root_rotation,
     schedule::{NodeIndex, Placer},
+    usage::ClusterUsage,
     volumes::groups::Decision,
 };
 
@@ -109,7 +110,7 @@ impl Planner {
     /// Builds the indexes for a new leader. The first pass processes every object.
     pub fn new(state: &State) -> Self {
         let mut planner = Self {
-            index: NodeIndex::new(state),
+            index: crate::balance::tasks::index(state),
             allocator: Allocator::new(state),
             retry: true,
             ..Self::default()
@@ -131,6 +132,11 @@ impl Planner {
         self.retry = true;
         self.sweep = true;
         self.volumes.rescan = true;
+    }
+
+    /// Records the nodes' free disk space, which decides where the volumes of a drained node go.
+    pub(crate) fn set_disks(&mut self, usage: &ClusterUsage) {
+        self.index.set_disks(usage);
     }
 
     /// Restarts the measurement of waiting times after a clock was set forward.
@@ -413,6 +419,10 @@ impl Planner {
         };
         let service = self.allocate_endpoint(draft, service);
         self.rebalancer.examine(&service);
+        self.index.set_stateless(
+            id,
+            orchestrate::relief::is_stateless(&draft.state, &service),
+        );
         let plan = orchestrate::decide(&ServiceView {
             state: &draft.state,
             service: &service,

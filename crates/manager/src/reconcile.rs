@@ -92,6 +92,7 @@ async fn lead(store: &Store, hub: &Hub) {
         }
         if hub.clock.steady() >= resync_at {
             planner.resync(&state);
+            planner.set_disks(&hub.recent_usage());
             resync_at = hub.clock.steady().after(RESYNC);
         }
         let (mut first, alive_at) = hub.sessions.decide_liveness(&state);

@@ -7,14 +7,15 @@ use std::{
 
 use shoal_raft_store::Change;
 use shoal_types::{
-    ClusterId, NetworkId, NodeId, RaftId, Timestamp,
+    ClusterId, Id, NetworkId, NodeId, RaftId, Timestamp,
+    behavior::{Baseline, Facts},
     object::{
-        Cluster, ManagerStatus, Meta, Network, Node, NodeDescription, NodeResources, NodeState,
-        NodeStatus, Trust,
+        Cluster, Deployment, DeploymentState, ManagerStatus, Meta, Network, Node, NodeDescription,
+        NodeResources, NodeState, NodeStatus, Trust,
     },
     spec::{
-        Availability, ContainerSpec, Ipv4Net, NetworkSpec, NodeSpec, Platform, Role, ServiceMode,
-        ServiceSpec, TaskSpec,
+        Availability, ContainerSpec, Ipv4Net, NetworkSpec, NodeSpec, Platform, Role, STACK_LABEL,
+        ServiceMode, ServiceSpec, TaskSpec,
     },
 };
 
@@ -109,4 +110,35 @@ pub(crate) fn node(id: NodeId, index: usize, manager: Option<usize>, data_addr: 
 
 pub(crate) fn service(name: &str, image: &str, mode: ServiceMode) -> ServiceSpec {
     ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new(image)), mode)
+}
+
+/// Creates the record of a deployment whose `services` were seen to keep no data in their containers.
+pub(crate) fn observed_deployment(
+    random: [u8; 17],
+    stack: &str,
+    services: impl IntoIterator<Item = String>,
+) -> Change {
+    let mut baseline = Baseline::default();
+    baseline.behavior.has_local_data = Some(false);
+    let services = services
+        .into_iter()
+        .map(|name| (name, baseline.clone()))
+        .collect();
+
+    let mut record = Deployment::new(
+        Id::from_random(random),
+        format!("{stack}.1"),
+        DeploymentState {
+            number: 1,
+            ..DeploymentState::default()
+        },
+    );
+    record
+        .labels
+        .insert(STACK_LABEL.to_owned(), stack.to_owned());
+    record.extensions.facts = Some(Box::new(Facts {
+        services,
+        ..Facts::default()
+    }));
+    Change::create_named(record)
 }

@@ -37,6 +37,22 @@ pub(crate) fn run(world: &mut World, rng: &mut StdRng) {
         world.add_replicas(&format!("web{number}"), rng.random_range(1..=6));
     }
 
+    for number in 0..rng.random_range(0..=8) {
+        world.add_replicas(&format!("single{number}"), 1);
+    }
+
+    let names = world
+        .witness
+        .state()
+        .services()
+        .map(|service| service.spec.name.clone());
+    let record = cluster::observed_deployment(rng.random(), STACK, names);
+    world.propose_and_forget(
+        world.leader().expect("no fault has happened yet"),
+        vec![record],
+    );
+    world.report_for(2);
+
     for _ in 0..FAULTS {
         let host = rng.random_range(0..world.hosts.len());
         match rng.random_range(0..7) {
@@ -133,7 +149,10 @@ impl World {
         let deadline = self.now.after(REPAIR);
         self.report_for(20);
         while self.violation.is_none()
-            && let Some(why) = self.unexplained().or_else(|| self.imbalance())
+            && let Some(why) = self
+                .unexplained()
+                .or_else(|| self.imbalance())
+                .or_else(|| self.uneven_nodes())
         {
             if self.now > deadline {
                 self.violate("replicas spread again", why);
@@ -148,6 +167,22 @@ impl World {
         if let Some(new) = tasks(self.witness.state()).difference(&before).next() {
             self.violate("rebalancing ends", format!("{new} was created"));
         }
+    }
+
+    /// Describes the numbers of containers on the healthy machines, if they differ by more than one.
+    fn uneven_nodes(&self) -> Option<String> {
+        let healthy = self.hosts.iter().filter(|host| !host.is_sick);
+        let counts: Vec<usize> = healthy
+            .map(|host| {
+                host.kernel
+                    .containers
+                    .values()
+                    .filter(|program| program.phase == Phase::Running)
+                    .count()
+            })
+            .collect();
+        (counts.iter().max()? - counts.iter().min()? > 1)
+            .then(|| format!("the nodes run {counts:?}"))
     }
 
     /// Finds a service whose containers are not spread evenly over the healthy machines.

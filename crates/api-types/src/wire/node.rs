@@ -98,6 +98,39 @@ object! {
         was_down: bool = "WasDown" omitempty;
     }
 
+    /// The moves that would balance the nodes. Docker lacks this object.
+    BalancePlan {
+        nodes: Vec<BalanceNode> = "Nodes";
+        moves: Vec<BalanceMove> = "Moves";
+        /// The reason why automatic moves are waiting.
+        pause: String = "Pause" omitempty;
+    }
+
+    BalanceNode {
+        id: String = "ID";
+        hostname: String = "Hostname";
+        memory_bytes: u64 = "MemoryBytes";
+        /// The node is ready, active and not sick. Other nodes take no part.
+        is_available: bool = "Available";
+        /// The stateless tasks of projects.
+        tasks: u64 = "Tasks";
+        planned_tasks: u64 = "PlannedTasks";
+        volumes: u64 = "Volumes";
+        planned_volumes: u64 = "PlannedVolumes";
+    }
+
+    /// The move of a task, or of volumes with their services.
+    BalanceMove {
+        services: Vec<String> = "Services";
+        task: String = "TaskID" omitempty;
+        volumes: Vec<String> = "Volumes" omitempty;
+        /// The ID of the current node.
+        from: String = "From";
+        to: String = "To";
+        /// The leader performs this move without a request.
+        is_automatic: bool = "Automatic" omitempty;
+    }
+
     ManagerStatus {
         leader: bool = "Leader" omitempty;
         reachability: Reachability = "Reachability" omitempty;

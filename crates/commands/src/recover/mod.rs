@@ -40,7 +40,7 @@ pub(crate) struct RecoverArgs {
     /// ID of the swarm to recover, if several have used the target (default: the last successor)
     #[arg(long, value_name = "string", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
-    /// Rehearse without backups, alerts, schedules, certificate orders or outbound traffic
+    /// Test the recovery without backups, alerts, schedules, certificate orders or outbound traffic
     #[arg(long)]
     drill: bool,
     /// Save the new swarm as this context (default: the first server's name)

@@ -131,7 +131,17 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
     if args.detach {
         return output::line(name);
     }
-    let mut board = Board::new(args.quiet);
+    wait_for_move(session, name, (&target, &args.node), args.quiet).await
+}
+
+/// Waits until the volume is on the node with this ID and name.
+pub(crate) async fn wait_for_move(
+    session: &Session,
+    name: &str,
+    (target, node): (&str, &str),
+    is_quiet: bool,
+) -> Result {
+    let (api, mut board) = (&session.api, Board::new(is_quiet));
     let volume = Wait::unlimited(&Terminal)
         .until(async |_| {
             let volume = api.swarm_volume(name).await?;
@@ -148,7 +158,7 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         .await?;
     if let Some(home) = volume.home.filter(|home| home.id == target) {
         if !volume.replicas.is_empty() {
-            crate::volume::failover::wait_for_promotion(session, name, &target).await?;
+            crate::volume::failover::wait_for_promotion(session, name, target).await?;
         }
         return board.show(name, &format!("moved to {}", home.hostname), None);
     }
@@ -157,7 +167,6 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         error => error,
     };
     Err(CliError::message(format!(
-        "failed to move volume {name} to {}: {reason}",
-        args.node
+        "failed to move volume {name} to {node}: {reason}"
     )))
 }

@@ -5,7 +5,7 @@
 
 mod dns_job;
 mod execute;
-mod plan;
+pub(crate) mod plan;
 pub(crate) mod previews;
 mod run;
 mod schedule;

@@ -462,3 +462,16 @@ fn explain(state: &State, name: &str, reach: &Reach) -> String {
         }
     }
 }
+
+/// Returns the number of changes in the first plan of a new leader.
+pub(crate) fn count_changes(state: &State, now: Timestamp) -> usize {
+    let view = View {
+        state,
+        now,
+        applied: state.version(),
+    };
+    Certifier::default()
+        .plan(&view, &mut rand::rng())
+        .changes
+        .len()
+}

@@ -41,7 +41,7 @@ impl DryRun {
 
     /// Returns the groups of the named services, with the homes that they would get.
     pub fn groups(&self, services: &[String]) -> Vec<GroupForecast> {
-        groups::forecast(&self.state, services)
+        groups::forecast(&self.state, services, &groups::Outlook::default())
     }
 
     /// Returns the volumes of the named services that would start without data.

@@ -5,6 +5,7 @@
 
 mod api_authority;
 mod autoscale;
+mod balance;
 mod claims;
 mod clock;
 mod cluster;

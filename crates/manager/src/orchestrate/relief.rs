@@ -2,8 +2,13 @@
 //!
 //! The planner starts a move by adding a task that relieves the original. The original stops only
 //! when that task has proven to work. Otherwise that task is deleted, and counts as no restart.
+//! A task that must not run twice is only prepared, and starts when the original has stopped.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -75,6 +80,25 @@ pub(crate) fn is_movable(state: &State, service: &Service) -> bool {
         && !anonymous::are_inherited(state, service)
 }
 
+/// Returns whether the service's tasks count in the balance of the cluster.
+pub(crate) fn is_stateless(state: &State, service: &Service) -> bool {
+    should_spread(state, service)
+        && !anonymous::are_inherited(state, service)
+        && state.fork_in(&service.spec.labels).is_none()
+}
+
+/// Returns until when the move that created `task` delays the next one, unless it has ended.
+pub(crate) fn unproven_until(task: &Task) -> Option<Timestamp> {
+    task.extensions
+        .relieves
+        .filter(|_| task.desired.wants_run())?;
+    let limit = task.meta.created_at.after(START_TIMEOUT);
+    Some(match task.status.state {
+        TaskState::Running => limit.min(task.meta.updated_at.after(PROOF.0)),
+        _ => limit,
+    })
+}
+
 /// Returns whether `task` of a [movable](is_movable) service may move at `now`.
 pub(crate) fn may_move(state: &State, service: &Service, task: &Task, now: Timestamp) -> bool {
     let spec = &service.spec;
@@ -141,10 +165,21 @@ fn judge(view: &ServiceView<'_>, original: &Task, task: &Task, plan: &mut Servic
     let (state, service) = (view.state, view.service);
     let is_promising = view.node_of(task).is_some_and(|node| is_healthy(node))
         && !is_outdated(state, service, task)
-        && is_movable(state, service)
+        && if task.desired == Desired::Ready {
+            // A sick node may be unable to stop the original.
+            is_stateless(state, service)
+                && view.node_of(original).is_some_and(|node| is_healthy(node))
+        } else {
+            is_movable(state, service)
+        }
         && may_move(state, service, original, view.now);
     if !is_promising {
         plan.retire(task, Desired::Shutdown);
+        return;
+    }
+
+    if task.desired == Desired::Ready && task.status.state == TaskState::Ready {
+        plan.retire(original, Desired::Shutdown);
         return;
     }
 
@@ -164,4 +199,33 @@ fn judge(view: &ServiceView<'_>, original: &Task, task: &Task, plan: &mut Servic
     } else {
         plan.retire(loser, Desired::Shutdown);
     }
+}
+
+/// Returns the service's placed tasks by slot, unless one is being replaced or is still stopping.
+pub(crate) fn settled_replicas<'a>(
+    state: &'a State,
+    service: &Service,
+) -> Option<Vec<&'a Arc<Task>>> {
+    let (mut replicas, mut stopping) = (BTreeMap::new(), BTreeSet::new());
+    for task in state.tasks_of(service.id) {
+        let node = task.node.and_then(|id| state.node(&id));
+        if task.desired.wants_run() {
+            if replicas.insert(&task.slot, task).is_some() {
+                return None;
+            }
+        } else if let Some(node) = node
+            .filter(|node| node.status.state != NodeState::Down && !task.status.state.is_terminal())
+        {
+            if is_healthy(node) {
+                return None;
+            }
+            // A sick node may never report the end, so only this slot waits for it.
+            stopping.insert(&task.slot);
+        }
+    }
+
+    replicas.retain(|slot, task| {
+        task.node.is_some() && !task.status.state.is_terminal() && !stopping.contains(slot)
+    });
+    Some(replicas.into_values().collect())
 }

@@ -94,6 +94,9 @@ impl ServiceView<'_> {
             .is_some_and(|node| crate::schedule::is_broken(node))
             && !self.service.spec.mode.is_job()
             && update_order(self.state, self.service) == UpdateOrder::StartFirst
+            && !self.tasks.iter().any(|new| {
+                new.desired == Desired::Ready && new.extensions.relieves == Some(task.id)
+            })
     }
 
     pub(super) fn update_state(&self) -> Option<UpdateState> {

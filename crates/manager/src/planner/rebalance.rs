@@ -1,4 +1,4 @@
-//! Starts the moves that spread replicas again, or take them off a sick node.
+//! Starts the moves that spread replicas again, balance the nodes, or take them off a sick node.
 //!
 //! The cluster moves one task at a time, and [`relief`] completes each move. Delays without a
 //! timer end with the leader's periodic pass.
@@ -13,7 +13,7 @@ use rand::Rng;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, Timestamp, Version,
-    object::{Node, NodeState, Service, Task},
+    object::{Node, Service, Task},
 };
 
 use super::{
@@ -21,17 +21,22 @@ use super::{
     stability::{Condition, Stability},
 };
 use crate::{
+    balance,
     draft::Draft,
     orchestrate::relief,
-    schedule::{NodeIndex, Placer, Spread, is_healthy},
+    schedule::{NodeIndex, Placer, Spread},
 };
 
 /// The delay after a failed move doubles from the first value to the second. It keeps the failures
 /// too far apart to count as a crash loop.
 const RETRY: (Duration, Duration) = (Duration::from_mins(5), Duration::from_hours(6));
 
+/// How long the nodes must be unevenly loaded. An update adds a task for a shorter time.
+const UNEVEN_FOR: Duration = Duration::from_secs(15);
+
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
+    uneven_since: Option<Timestamp>,
     pub(super) nodes: Stability,
     /// The services that may need a move, or have one.
     queue: BTreeSet<ServiceId>,
@@ -56,19 +61,75 @@ struct Move<'a> {
     service: &'a Service,
     task: &'a Arc<Task>,
     to: NodeId,
-    is_evacuation: bool,
+    cause: Cause,
+    overlaps: bool,
+}
+
+/// The reason for a move, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    SickNode,
+    Replicas,
+    Balance,
 }
 
 impl Planner {
     /// Starts a move if one is due. `draft` must be empty, because its state omits new tasks.
     pub(super) fn rebalance(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
         let state = draft.state.clone();
-        let Some(next) = self.rebalancer.next(&state, &self.index, draft.now) else {
-            return;
-        };
+        if let Some(next) = self.rebalancer.next(&state, &self.index, draft.now) {
+            self.start_move(draft, &next, rng);
+        }
+    }
 
+    /// Returns the changes that start a move which a user has requested, or why it is impossible.
+    pub(crate) fn requested_move(
+        state: &State,
+        (task, to): (TaskId, NodeId),
+        now: Timestamp,
+        rng: &mut impl Rng,
+    ) -> Result<Vec<Change>, &'static str> {
+        let service = state
+            .task(&task)
+            .and_then(|task| state.service(&task.service))
+            .ok_or("it no longer exists")?;
+        if state.tasks_of(service.id).any(|new| {
+            new.extensions.relieves == Some(task) && new.node == Some(to) && new.desired.wants_run()
+        }) {
+            return Ok(Vec::new());
+        }
+
+        let overlaps = balance::tasks::mobility(state, service)
+            .ok_or("it is not a stateless task of a project")?
+            .overlaps;
+        let task = balance::tasks::candidates(state, service, now)
+            .into_iter()
+            .find(|own| own.id == task && own.node != Some(to));
+        let task = task.ok_or("its service is not running steadily on another node")?;
+
+        let mut draft = Draft::new(state.clone(), now);
+        Self::new(state).start_move(
+            &mut draft,
+            &Move {
+                service,
+                task,
+                to,
+                cause: Cause::Balance,
+                overlaps,
+            },
+            rng,
+        );
+        Some(draft.into_changes())
+            .filter(|changes| !changes.is_empty())
+            .ok_or("the node cannot run it")
+    }
+
+    fn start_move(&mut self, draft: &mut Draft, next: &Move<'_>, rng: &mut impl Rng) {
         let mut task = new_task(draft, next.service, next.task.slot.clone(), rng);
         task.extensions.relieves = Some(next.task.id);
+        if !next.overlaps {
+            task.desired = Desired::Ready;
+        }
         self.try_to_allocate(draft, &mut task);
         if task.status.state != TaskState::Pending
             || Placer::place_on(&mut self.index, &mut task, next.to).is_err()
@@ -76,10 +137,10 @@ impl Planner {
             return;
         }
 
-        let reason = if next.is_evacuation {
-            "replaces a task on a sick node"
-        } else {
-            "spreads the service's replicas"
+        let reason = match next.cause {
+            Cause::SickNode => "replaces a task on a sick node",
+            Cause::Replicas => "spreads the service's replicas",
+            Cause::Balance => "balances the nodes",
         };
         tracing::info!(task = next.task.name(), node.id = %next.to, reason, "moving a task");
         (task.status.state, task.status.message) = (TaskState::Assigned, reason.into());
@@ -141,7 +202,8 @@ impl Rebalancer {
             .filter_map(|service| self.choose(state, index, service, now))
             .collect();
         self.queue = moves.iter().map(|next| next.service.id).collect();
-        let next = moves.into_iter().min_by_key(|next| !next.is_evacuation)?;
+        let next = moves.into_iter().min_by_key(|next| next.cause);
+        let next = next.or_else(|| self.balance(state, index, now))?;
 
         let earlier = self.attempts.remove(&next.service.id);
         let mut targets = earlier.map(|last| last.targets).unwrap_or_default();
@@ -154,6 +216,55 @@ impl Rebalancer {
         };
         self.attempts.insert(next.service.id, attempts);
         Some(next)
+    }
+
+    /// Returns a move from a node that has more than its share of the stateless tasks.
+    fn balance<'a>(
+        &mut self,
+        state: &'a State,
+        index: &NodeIndex,
+        now: Timestamp,
+    ) -> Option<Move<'a>> {
+        if !balance::tasks::is_uneven(index) || balance::pause(state, now).is_some() {
+            self.uneven_since = None;
+            return None;
+        }
+
+        let lasting_at = self.uneven_since.get_or_insert(now).after(UNEVEN_FOR);
+        let due = state
+            .tasks()
+            .filter_map(|task| relief::unproven_until(task))
+            .fold(lasting_at, Ord::max);
+        if now < due {
+            self.wake_at = Some(self.wake_at.map_or(due, |at| at.min(due)));
+            return None;
+        }
+
+        state.services().find_map(|service| {
+            let is_delayed = self
+                .attempts
+                .get(&service.id)
+                .is_some_and(|last| now < last.retry_at());
+            let mobility = balance::tasks::mobility(state, service)
+                .filter(|own| own.is_automatic && !is_delayed)?;
+
+            let is_stable = |node: &Node| {
+                self.nodes
+                    .lasting(node.id, Condition::Healthy, now)
+                    .is_some()
+            };
+            balance::tasks::candidates(state, service, now)
+                .into_iter()
+                .find_map(|task| {
+                    Some(Move {
+                        service,
+                        task,
+                        to: balance::tasks::target(state, index, (service, task), now, is_stable)?,
+                        cause: Cause::Balance,
+                        overlaps: mobility.overlaps,
+                    })
+                })
+        })
     }
 
     /// Returns the best move of one service.
@@ -179,8 +290,8 @@ impl Rebalancer {
             return None;
         }
 
-        let replicas =
-            settled_replicas(state, service).filter(|_| relief::is_movable(state, service))?;
+        let replicas = relief::settled_replicas(state, service)
+            .filter(|_| relief::is_movable(state, service))?;
         let spread = Spread::new(index, service, replicas.first()?);
         let mut targets = spread.targets();
         targets.retain(|node| self.is_reliable(state, service, node, now));
@@ -201,13 +312,7 @@ impl Rebalancer {
         sources.into_iter().find_map(|from| {
             let is_evacuation = from.is_sick();
             let to = targets.iter().find(|to| {
-                let silent = &to.description.extensions.silent_peers;
-                is_evacuation
-                    || (spread.improves(from, to)
-                        && from
-                            .description
-                            .data_addr
-                            .is_none_or(|addr| !silent.contains(&addr)))
+                is_evacuation || (spread.improves(from, to) && balance::tasks::reaches(to, from))
             })?;
             let task = replicas.iter().copied().rfind(|task| {
                 task.node == Some(from.id)
@@ -218,7 +323,12 @@ impl Rebalancer {
                 service,
                 task,
                 to: to.id,
-                is_evacuation,
+                cause: if is_evacuation {
+                    Cause::SickNode
+                } else {
+                    Cause::Replicas
+                },
+                overlaps: true,
             })
         })
     }
@@ -231,8 +341,8 @@ impl Rebalancer {
 
         // The scheduler has left a node on which the tasks keep crashing. A task that a reboot has
         // ended has no container.
-        let crashes = state.tasks_on(node.id).filter(|task| {
-            task.service == service.id
+        let crashes = state.tasks_of(service.id).filter(|task| {
+            task.node == Some(node.id)
                 && task.spec_version == service.spec_version
                 && task.status.state == TaskState::Failed
                 && task.status.container.is_some()
@@ -249,32 +359,6 @@ impl Attempts {
         self.seen_at
             .after(shoal_backoff::delay(RETRY.0, RETRY.1, count - 1))
     }
-}
-
-/// Returns the service's placed tasks by slot, unless one is being replaced or is still stopping.
-fn settled_replicas<'a>(state: &'a State, service: &Service) -> Option<Vec<&'a Arc<Task>>> {
-    let (mut replicas, mut stopping) = (BTreeMap::new(), BTreeSet::new());
-    for task in state.tasks_of(service.id) {
-        let node = task.node.and_then(|id| state.node(&id));
-        if task.desired.wants_run() {
-            if replicas.insert(&task.slot, task).is_some() {
-                return None;
-            }
-        } else if let Some(node) = node
-            .filter(|node| node.status.state != NodeState::Down && !task.status.state.is_terminal())
-        {
-            if is_healthy(node) {
-                return None;
-            }
-            // A sick node may never report the end, so only this slot waits for it.
-            stopping.insert(&task.slot);
-        }
-    }
-
-    replicas.retain(|slot, task| {
-        task.node.is_some() && !task.status.state.is_terminal() && !stopping.contains(slot)
-    });
-    Some(replicas.into_values().collect())
 }
 
 /// Logs the error of a task that is about to be deleted, if it has failed to relieve another.

@@ -15,7 +15,8 @@ use shoal_types::{
     spec::{Availability, GenericResource, PortConfig, Protocol, PublishMode},
 };
 
-use crate::IdMap;
+use super::share::{self, Share};
+use crate::{IdMap, usage::ClusterUsage};
 
 /// How long a service's failure on a node counts against that node.
 const FAILURE_WINDOW: Duration = Duration::from_mins(5);
@@ -38,6 +39,10 @@ pub(crate) struct NodeIndex {
     failures: IdMap<(ServiceId, Version), Vec<Failure>>,
     encrypted: BTreeSet<NetworkId>,
     sick: BTreeSet<NodeId>,
+    /// The stateless services of projects, whose tasks are balanced over the cluster as a whole.
+    stateless: BTreeSet<ServiceId>,
+    /// See [`share::disk_factor`].
+    disks: BTreeMap<NodeId, u64>,
     pub(crate) encrypts_all: bool,
 }
 
@@ -52,6 +57,10 @@ pub(crate) struct NodeInfo {
     ports: BTreeMap<(Protocol, u16), u32>,
     /// The number of tasks that should run.
     total: u64,
+    /// Those of stateless services.
+    stateless: u64,
+    /// When a task last failed just after its move to this node.
+    pub(crate) failed_move: Option<Timestamp>,
     /// The number of unfinished tasks.
     claims: u64,
 }
@@ -77,6 +86,7 @@ struct Special {
 #[derive(Debug)]
 struct Failure {
     task: TaskId,
+    weight: u64,
     node: NodeId,
     at: Timestamp,
 }
@@ -88,6 +98,8 @@ pub(crate) struct Rank {
     failures: u64,
     /// Tasks of the same service.
     pub(super) service: u64,
+    /// The load of stateless tasks, or 0 for another kind of service.
+    share: u64,
     /// All tasks.
     total: u64,
     pub(crate) node: NodeId,
@@ -138,6 +150,8 @@ impl NodeIndex {
             generic_used: Vec::new(),
             ports: BTreeMap::new(),
             total: 0,
+            stateless: 0,
+            failed_move: None,
             claims: 0,
         });
         info.node = node.clone();
@@ -237,6 +251,7 @@ impl NodeIndex {
         if claim.wanted {
             let ready = self.ready.remove(&(info.total, node));
             info.total -= 1;
+            info.stateless -= u64::from(self.stateless.contains(&claim.service));
             if ready {
                 self.ready.insert((info.total, node));
             }
@@ -271,6 +286,7 @@ impl NodeIndex {
         if claim.wanted {
             let ready = self.ready.remove(&(info.total, node));
             info.total += 1;
+            info.stateless += u64::from(self.stateless.contains(&claim.service));
             if ready {
                 self.ready.insert((info.total, node));
             }
@@ -297,6 +313,14 @@ impl NodeIndex {
     }
 
     fn note_failure(&mut self, task: &Task, node: NodeId) {
+        // The service has just worked on another node, so its next task must avoid this one.
+        let is_moved = task.extensions.relieves.is_some()
+            && task.status.state == TaskState::Failed
+            && task.meta.updated_at.since(task.meta.created_at) < 2 * FAILURE_WINDOW;
+        if let Some(info) = self.nodes.get_mut(&node).filter(|_| is_moved) {
+            info.failed_move = info.failed_move.max(Some(task.meta.updated_at));
+        }
+
         let key = (task.service, task.spec_version);
         // Each update of a service has its own key, so expired keys are dropped before the map grows.
         if !self.failures.contains_key(&key) {
@@ -311,13 +335,58 @@ impl NodeIndex {
             failures.retain(|failure| newest.since(failure.at) < FAILURE_WINDOW);
             failures.push(Failure {
                 task: task.id,
+                weight: if is_moved { FAILURE_LIMIT } else { 1 },
                 node,
                 at: newest,
             });
         }
     }
 
+    pub(crate) fn set_stateless(&mut self, service: ServiceId, is_stateless: bool) {
+        let has_changed = if is_stateless {
+            self.stateless.insert(service)
+        } else {
+            self.stateless.remove(&service)
+        };
+        let counts = self.by_service.get(&service).filter(|_| has_changed);
+        for (node, count) in counts.into_iter().flatten() {
+            if let Some(info) = self.nodes.get_mut(node) {
+                if is_stateless {
+                    info.stateless += count;
+                } else {
+                    info.stateless -= count;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn is_stateless(&self, service: ServiceId) -> bool {
+        self.stateless.contains(&service)
+    }
+
+    /// Returns the node's share of the stateless tasks.
+    pub(crate) fn share(&self, node: NodeId) -> Share {
+        self.nodes
+            .get(&node)
+            .map_or_else(Share::default, |info| Share {
+                count: info.stateless,
+                weight: share::size(&info.node),
+            })
+    }
+
+    pub(crate) fn set_disks(&mut self, usage: &ClusterUsage) {
+        let factor = |id: &NodeId| Some((*id, share::disk_factor(&usage.node(*id)?.usage.machine)));
+        self.disks = self.nodes.keys().filter_map(factor).collect();
+    }
+
+    /// Returns the node's weight for volumes. Until it reports, its disk counts as the roomiest one.
+    pub(crate) fn volume_weight(&self, node: NodeId) -> u64 {
+        let factor = self.disks.get(&node).or_else(|| self.disks.values().max());
+        self.share(node).weight * factor.unwrap_or(&share::ROOMY_DISK)
+    }
+
     pub(crate) fn forget_service(&mut self, service: ServiceId) {
+        self.set_stateless(service, false);
         self.failures.retain(|(id, _), _| *id != service);
     }
 
@@ -375,7 +444,7 @@ impl NodeIndex {
         let mut counts = BTreeMap::new();
         for failure in self.failures.get(&(service, spec)).into_iter().flatten() {
             if now.since(failure.at) < FAILURE_WINDOW {
-                *counts.entry(failure.node).or_default() += 1;
+                *counts.entry(failure.node).or_default() += failure.weight;
             }
         }
         counts.retain(|_, count| *count >= FAILURE_LIMIT);
@@ -386,6 +455,11 @@ impl NodeIndex {
         Rank {
             failures,
             service: self.count_of(service, node),
+            share: if self.is_stateless(service) {
+                self.share(node).load(1)
+            } else {
+                0
+            },
             total: self.total_of(node),
             node,
         }

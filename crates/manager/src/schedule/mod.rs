@@ -7,6 +7,7 @@ mod filter;
 mod hardware;
 mod index;
 mod placer;
+pub(crate) mod share;
 mod spread;
 
 pub(crate) use filter::Request;
@@ -14,4 +15,6 @@ pub(crate) use hardware::{architecture, cdi_devices, has_devices, platform_names
 pub(crate) use index::{NodeIndex, host_ports, is_broken, takes_new_tasks};
 pub(crate) use placer::Placer;
 pub(crate) use shoal_types::spec::Constraint;
-pub(crate) use spread::{Spread, is_healthy};
+pub(crate) use spread::Spread;
+
+pub use self::spread::is_healthy;

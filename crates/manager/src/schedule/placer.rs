@@ -54,7 +54,7 @@ struct Subtree {
 impl Placer {
     pub(crate) fn new(index: &NodeIndex, request: Request, now: Timestamp) -> Self {
         let failing = index.failing(request.service, request.spec_version, now);
-        let root = if request.spread.is_empty() {
+        let root = if request.spread.is_empty() && !index.is_stateless(request.service) {
             Branch::Whole {
                 cursor: None,
                 rest: None,

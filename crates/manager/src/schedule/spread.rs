@@ -50,8 +50,7 @@ impl<'a> Spread<'a> {
         targets.sort_by_cached_key(|node| {
             (
                 self.load(&self.path(node)),
-                index.total_of(node.id),
-                node.id,
+                index.rank(self.request.service, node.id, 0),
             )
         });
         targets
@@ -84,6 +83,18 @@ impl<'a> Spread<'a> {
         level.is_some_and(|level| self.load(&from)[level] >= self.load(&to)[level] + 2)
     }
 
+    /// Returns whether the replicas are spread at least as evenly after such a move.
+    pub(crate) fn permits(&self, from: &Node, to: &Node) -> bool {
+        let (from, to) = (self.path(from), self.path(to));
+        let level = from.iter().zip(&to).position(|(a, b)| a != b);
+        let mut loads = self
+            .load(&from)
+            .into_iter()
+            .zip(self.load(&to))
+            .skip(level.unwrap_or(0));
+        loads.all(|(from, to)| from > to)
+    }
+
     fn path(&self, node: &Node) -> Path {
         let values = self
             .request
@@ -101,6 +112,6 @@ impl<'a> Spread<'a> {
     }
 }
 
-pub(crate) fn is_healthy(node: &Node) -> bool {
+pub fn is_healthy(node: &Node) -> bool {
     takes_new_tasks(node) && !node.is_sick()
 }

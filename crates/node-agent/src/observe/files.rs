@@ -71,6 +71,10 @@ pub(super) fn describe(
 
     let files = program.iter().flat_map(|program| &program.files);
     let others = files.filter(|path| owner(path).is_none_or(|mount| source(task, mount).is_none()));
+    let may_be_data =
+        |path: &Path| !is_disposable(path.to_string_lossy().trim_start_matches("/tmp/"));
+    behavior.has_local_data = program.map(|_| others.clone().any(|path| may_be_data(path)));
+
     let others = others
         .filter_map(|path| path.to_str())
         .filter(|path| is_stable(path.trim_start_matches("/tmp/")));

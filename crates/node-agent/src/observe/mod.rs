@@ -81,6 +81,7 @@ async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<
         let mut listeners = sockets::listening(process.pid).await;
         listeners.retain(|addr| !addr.ip().is_loopback());
         if !task.spec.host_network && task.spec.extensions.options.network_mode.is_none() {
+            behavior.listens = Some(!listeners.is_empty());
             let ports = listeners.iter().map(std::net::SocketAddr::port);
             behavior.ports = ports
                 .filter(|port| *port < FIRST_EPHEMERAL_PORT)

@@ -52,6 +52,10 @@ pub struct Behavior {
     pub mounts: BTreeMap<String, MountUse>,
     /// The files that are open for writing outside those mounts.
     pub other_files: BTreeSet<String>,
+    /// Whether any such file may hold data, including those whose names change.
+    pub has_local_data: Option<bool>,
+    /// Whether other containers can reach any TCP port, including an ephemeral one.
+    pub listens: Option<bool>,
     pub image: ImageTraits,
 }
 

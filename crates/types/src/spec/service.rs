@@ -415,6 +415,11 @@ pub struct NodeSpec {
     pub availability: Availability,
 }
 
+impl NodeSpec {
+    /// Marks the node that `shoal node reboot` is working on.
+    pub const REBOOTING_LABEL: &str = "shoal.rebooting";
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     #[default]

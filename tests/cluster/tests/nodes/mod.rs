@@ -3,6 +3,7 @@
 mod add;
 mod add_slow;
 mod address_changes;
+mod balance;
 mod daemon_settings;
 mod directories;
 mod joining;

@@ -88,6 +88,16 @@ impl Client {
             .decode()
     }
 
+    /// Docker lacks this endpoint.
+    pub fn balance_plan(&self) -> Call<wire::BalancePlan> {
+        self.get(&["swarm", "balance"]).decode()
+    }
+
+    /// Starts to move a stateless task of a project. Docker lacks this endpoint.
+    pub fn move_task(&self, task: &str, node: &str) -> Call<()> {
+        self.post(&["tasks", task, "move"]).query("node", node)
+    }
+
     pub fn remove_node(&self, node: &str, force: bool) -> Call<()> {
         self.delete(&["nodes", node]).flag("force", force)
     }

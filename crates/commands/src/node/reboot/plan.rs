@@ -7,7 +7,7 @@ use shoal_api_types::wire::{Node, Problem, Service, SwarmVolume, Task, TaskState
 use crate::node::health::{is_healthy, restart_order};
 
 /// The label of a node that is being rebooted. Its value is the ID of the boot that ends.
-pub(super) const LABEL: &str = "shoal.rebooting";
+pub(super) const LABEL: &str = shoal_types::spec::NodeSpec::REBOOTING_LABEL;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {

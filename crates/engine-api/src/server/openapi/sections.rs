@@ -134,6 +134,12 @@ fn status() -> Vec<Operation> {
             .optional::<bool>("dryRun", "Changes nothing.")
             .accepts(json::<wire::RetireRequest>())
             .returns(200, json::<wire::RetirePlan>()),
+        Operation::new("GET /swarm/balance", "getBalancePlan")
+            .doc("Lists the moves of tasks and volumes that would balance the nodes.")
+            .returns(200, json::<wire::BalancePlan>()),
+        Operation::new("POST /tasks/{id}/move", "moveTask")
+            .doc("Starts to move a stateless task of a project to another node.")
+            .required::<String>("node", "The ID or name of the new node."),
         Operation::new("POST /swarm/reset-clock", "resetClock")
             .doc("Sets the cluster's time back to the leader's clock."),
     ]

@@ -127,7 +127,11 @@ pub(super) async fn check(
     }
     // The caller may deploy all named services now, so it may also learn where they are.
     if found.is_empty() && !names.is_empty() {
-        forecast(&mut verdict, &state, &run, &names);
+        let groups = match backend.manager()?.storage() {
+            Some(control) => control.plan_groups(&run, &names),
+            None => run.groups(&names),
+        };
+        forecast(&mut verdict, &state, &run, &names, groups);
         if request.checks_placement && caller.confinement().is_none() {
             found = placement::problems(&backend, &run, &names, &request.node_labels).await;
         }
@@ -140,10 +144,17 @@ pub(super) async fn check(
 }
 
 /// Adds what would become of the services `names` and their data.
-fn forecast(verdict: &mut wire::DeploymentVerdict, before: &State, run: &DryRun, names: &[String]) {
-    verdict.groups = run.groups(names).into_iter().map(group).collect();
+fn forecast(
+    verdict: &mut wire::DeploymentVerdict,
+    before: &State,
+    run: &DryRun,
+    names: &[String],
+    groups: Vec<GroupForecast>,
+) {
+    verdict.protection_notes = protection_notes(run.state(), names, &groups);
+    verdict.groups = groups.into_iter().map(group).collect();
     verdict.empty_volumes = run.empty_volumes(names);
-    verdict.protection_notes = protection_notes(run.state(), names);
+
     let retained = retained_notes(run.state(), names, &verdict.empty_volumes);
     verdict.protection_notes.extend(retained);
     verdict

@@ -4,6 +4,7 @@ mod alerts;
 mod api_access;
 mod audit;
 mod backups;
+mod balance;
 mod build;
 mod checks;
 mod configs;

@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, api_access, audit, backups, build, checks, configs,
+    alerts, api_access, audit, backups, balance, build, checks, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, follow, forks, host_paths,
     images::{self, cluster, transfer},
@@ -252,6 +252,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/nodes/{id}"                      Cluster,     Admin   => nodes::remove;
         POST   "/nodes/{id}/update"               Cluster,     Admin   => nodes::update;
         POST   "/nodes/{id}/retire"     both(retirement::forward), Admin   => retirement::step;
+        GET    "/swarm/balance"                   Cluster,     Read    => balance::plan;
+        POST   "/tasks/{id}/move"                 Cluster,     Admin   => balance::move_task;
 
         GET    "/services"                        Cluster,     Inspect(Filtered) => services::list;
         POST   "/services/create"       both(cluster::forward_spec), Deploy(Filtered) => services::create;

@@ -1,6 +1,7 @@
 //! Claims, policies and moves, from a user's change to the tasks that run.
 
 mod anonymous;
+mod balance;
 mod coverage;
 mod discovery;
 mod groups;

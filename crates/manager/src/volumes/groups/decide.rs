@@ -14,7 +14,7 @@ use super::{
     room::Room,
 };
 use crate::{
-    schedule::NodeIndex,
+    schedule::{NodeIndex, is_healthy, share::Share},
     volumes::{
         copies::{
             outage,
@@ -22,6 +22,7 @@ use crate::{
             replication::has_replica,
             survey::{Survey, only},
         },
+        lifecycle::{self, Action},
         moves::plan::{Step, delay, start_move},
         nodes::{copy_on, is_drained, is_usable, node_name},
         sets::{
@@ -92,11 +93,55 @@ impl<'a> GroupPlanner<'a> {
         }
     }
 
-    pub(crate) fn decide(&mut self, group: &ServiceGroup<'a>) -> Decision {
+    pub(crate) fn volumes_on(&self, node: NodeId) -> u64 {
+        self.room.volume_share(node).count
+    }
+
+    /// Returns the group's home and a better one, if the first has more than its share of the volumes.
+    pub(crate) fn rehome(&mut self, group: &ServiceGroup<'a>) -> Option<(NodeId, NodeId)> {
+        let (state, room) = (self.state, &self.room);
+        let records = group.records(state);
+        let from = only(records.iter().filter_map(|volume| volume.body.home))?;
+        let healthy = || state.nodes().filter(|node| is_healthy(node));
+        let (share, mean) = (
+            room.volume_share(from),
+            Share::total(healthy().map(|node| room.volume_share(node.id))),
+        );
+        if !is_healthy(state.node(&from)?) || share.load(0) <= mean.load(0) {
+            return None;
+        }
+
+        let moved = group.volumes.len() as u64;
+        let case = std::cell::LazyCell::new(|| self.case(group));
+        let targets = healthy().filter(|node| {
+            let target = room.volume_share(node.id);
+            target.weight > 0
+                && share.should_give(target, moved)
+                && suits(&case.voters(), node)
+                && room.accepts(group, node.id)
+                && case.obstacle(&case.cargoes(), node).is_none()
+        });
+        let to = targets
+            .min_by_key(|node| room.volume_share(node.id).load(moved))?
+            .id;
+
+        let is_idle = records
+            .iter()
+            .all(|volume| lifecycle::permits(state, volume, Action::Move));
+        if !is_idle || case.survey.split(state).is_some() {
+            return None;
+        }
+        drop(case);
+
+        self.room.book(group, to);
+        Some((from, to))
+    }
+
+    fn case<'c>(&'c self, group: &'c ServiceGroup<'a>) -> Case<'c> {
         let records = group.records(self.state);
         let recorded = records.iter().flat_map(|volume| users(self.state, volume));
         let guests = recorded.filter(|user| group.services().all(|s| s.id != user.service.id));
-        let mut case = Case {
+        Case {
             planner: self,
             state: self.state,
             group,
@@ -105,7 +150,11 @@ impl<'a> GroupPlanner<'a> {
             abandoned: BTreeSet::new(),
             change: None,
             retry_at: None,
-        };
+        }
+    }
+
+    pub(crate) fn decide(&mut self, group: &ServiceGroup<'a>) -> Decision {
+        let mut case = self.case(group);
 
         let decision = Decision {
             progress: case.progress(),
@@ -321,8 +370,9 @@ impl<'a> Case<'a> {
                         && room.accepts(self.group, node.id)))
         });
         let records = self.group.records(state);
+        let added = self.group.volumes.len() as u64;
         let best = candidates.min_by_key(|node| {
-            let id = node.id;
+            let (id, share) = (node.id, room.volume_share(node.id));
             let volumes = self
                 .survey
                 .volumes
@@ -337,6 +387,7 @@ impl<'a> Case<'a> {
                 Reverse(volumes.count()),
                 !records.iter().any(|volume| has_replica(volume, id)),
                 Reverse(tasks.iter().filter(|node| **node == id).count()),
+                (added > 0).then(|| (share.weight == 0, share.load(added))),
                 room.tasks_on(id),
                 id,
             )

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::{SeedableRng, rngs::StdRng};
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId, Slot,
+    NodeId, Slot, Timestamp,
     object::{Task, TaskSlot},
 };
 
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     draft::Draft,
     schedule::NodeIndex,
+    usage::ClusterUsage,
     volumes::{
         copies::survey::{Nodes, Survey, has_started},
         mounts::{self, next_task},
@@ -47,8 +48,16 @@ pub struct GroupForecast {
     pub warning: Option<String>,
 }
 
+/// The leader's knowledge outside the state that affects the homes of new volumes.
+#[derive(Debug, Default)]
+pub(crate) struct Outlook {
+    pub(crate) usage: ClusterUsage,
+    /// The homes that recent plans have chosen for volumes that do not exist yet.
+    pub(crate) planned: BTreeMap<String, (NodeId, Timestamp)>,
+}
+
 /// Returns the groups of the services `names`, whose new specs are in `state`.
-pub(crate) fn forecast(state: &State, names: &[String]) -> Vec<GroupForecast> {
+pub(crate) fn forecast(state: &State, names: &[String], outlook: &Outlook) -> Vec<GroupForecast> {
     let mut groups = ServiceGroup::all(state);
     groups.retain(|group| {
         group
@@ -67,12 +76,19 @@ pub(crate) fn forecast(state: &State, names: &[String]) -> Vec<GroupForecast> {
         }
     }
     let mut index = NodeIndex::new(state);
+    index.set_disks(&outlook.usage);
     for task in state.tasks().filter(|task| frees_resources(state, task)) {
         index.remove_task(task.id);
     }
 
     let mut planner = GroupPlanner::new(&draft.state, &index, draft.now);
     planner.follows_plans = false;
+    for (name, (node, _)) in &outlook.planned {
+        if !groups.iter().any(|group| group.mounts(name)) {
+            planner.room.book_volume(name, *node);
+        }
+    }
+
     let mut forecasts = Vec::new();
     for group in &groups {
         let full: Nodes = Survey::of(state, group)

@@ -19,6 +19,7 @@ mod room;
 mod site;
 
 pub use self::forecast::GroupForecast;
+pub(crate) use self::forecast::Outlook;
 pub(crate) use self::{
     decide::{Decision, GroupPlanner, Progress},
     forecast::{empty_volumes, forecast},

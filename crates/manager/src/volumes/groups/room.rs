@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{NodeId, spec::RestartCondition};
 
 use crate::{
-    schedule::{NodeIndex, host_ports, takes_new_tasks},
+    schedule::{NodeIndex, host_ports, share::Share, takes_new_tasks},
     volumes::sets::members::{Member, ServiceGroup},
 };
 
@@ -23,19 +23,62 @@ pub(super) struct Room<'a> {
     state: &'a State,
     index: &'a NodeIndex,
     booked: BTreeMap<NodeId, Load>,
+    /// The node that has each volume in use, or will get it.
+    homes: BTreeMap<String, NodeId>,
+    volumes: BTreeMap<NodeId, u64>,
 }
 
 impl<'a> Room<'a> {
     pub(super) fn new(state: &'a State, index: &'a NodeIndex) -> Self {
-        Self {
+        let mut room = Self {
             state,
             index,
             booked: BTreeMap::new(),
+            homes: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+        };
+
+        for volume in state.volumes() {
+            let mut users = volume
+                .body
+                .users
+                .keys()
+                .filter_map(|name| state.service_named(name));
+            let home = volume
+                .body
+                .moving
+                .map(|moving| moving.to)
+                .or(volume.body.home);
+            if let Some(home) =
+                home.filter(|_| users.any(|user| state.fork_in(&user.spec.labels).is_none()))
+            {
+                room.book_volume(&volume.name, home);
+            }
+        }
+        room
+    }
+
+    pub(super) fn book_volume(&mut self, name: &str, node: NodeId) {
+        if let Some(former) = self.homes.insert(name.to_owned(), node) {
+            *self.volumes.entry(former).or_default() -= 1;
+        }
+        *self.volumes.entry(node).or_default() += 1;
+    }
+
+    pub(super) fn volume_share(&self, node: NodeId) -> Share {
+        Share {
+            count: self.volumes.get(&node).copied().unwrap_or(0),
+            weight: self.index.volume_weight(node),
         }
     }
 
     pub(super) fn book(&mut self, group: &ServiceGroup<'_>, node: NodeId) {
         self.booked.insert(node, self.load_with(group, node));
+        for name in group.volumes.keys() {
+            if self.homes.get(name) != Some(&node) {
+                self.book_volume(name, node);
+            }
+        }
     }
 
     /// Returns the number of tasks that the node has or will get.

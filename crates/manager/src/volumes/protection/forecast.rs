@@ -15,7 +15,7 @@ use crate::{
     draft::Draft,
     schedule::Request,
     volumes::{
-        groups::forecast::forecast,
+        groups::forecast::GroupForecast,
         lifecycle::claim_epoch,
         mounts::{self, next_task},
         replicas::unit::failover_obstacle_with,
@@ -56,7 +56,11 @@ pub(super) fn planned<'a>(state: &'a State, services: &[String]) -> BTreeMap<Str
 }
 
 /// Returns why `failover: auto` will have no effect, by volume. `state` has the new specs.
-pub(crate) fn failover_obstacles(state: &State, services: &[String]) -> BTreeMap<String, String> {
+pub(crate) fn failover_obstacles(
+    state: &State,
+    services: &[String],
+    groups: &[GroupForecast],
+) -> BTreeMap<String, String> {
     let volumes = planned(state, services);
     let is_automatic =
         |own: &Planned<'_>| own.protect.is_some_and(|p| p.failover == Failover::Auto);
@@ -64,7 +68,7 @@ pub(crate) fn failover_obstacles(state: &State, services: &[String]) -> BTreeMap
         return BTreeMap::new();
     }
 
-    let future = with_records(state, services, &volumes);
+    let future = with_records(state, groups, &volumes);
     let automatic = volumes.iter().filter(|(_, own)| is_automatic(own));
     let obstacles = automatic.filter_map(|(name, _)| {
         let volume = future.volume(name)?;
@@ -78,10 +82,9 @@ pub(crate) fn failover_obstacles(state: &State, services: &[String]) -> BTreeMap
 /// Returns the state once the volumes are claimed on their homes, and their replication has begun.
 fn with_records(
     state: &State,
-    services: &[String],
+    groups: &[GroupForecast],
     volumes: &BTreeMap<String, Planned<'_>>,
 ) -> State {
-    let groups = forecast(state, services);
     let mut draft = Draft::new(state.clone(), state.clock());
     let mut rng = StdRng::seed_from_u64(state.version().0);
 

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     schedule::Request,
     volumes::{
+        groups::forecast::GroupForecast,
         mounts,
         nodes::{has_image, manager_count},
         users::volume_services,
@@ -29,8 +30,12 @@ const QUORUM_COST: &str = "With automatic failover, tasks become unreachable 20s
     loses contact with a quorum of the managers";
 
 /// Returns the lines for the plan of a deployment. `state` has the new specs of `services`.
-pub fn protection_notes(state: &State, services: &[String]) -> Vec<String> {
-    let obstacles = failover_obstacles(state, services);
+pub fn protection_notes(
+    state: &State,
+    services: &[String],
+    groups: &[GroupForecast],
+) -> Vec<String> {
+    let obstacles = failover_obstacles(state, services, groups);
     let (mut lines, mut costs) = (Vec::new(), BTreeSet::new());
     for (name, planned) in planned(state, services) {
         let record = state.volume(&name);

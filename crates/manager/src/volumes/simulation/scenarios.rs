@@ -321,11 +321,46 @@ fn the_plan_knows_the_unprotected_volumes_of_a_group() {
     web.extensions.group_with.extend(["db".to_owned()]);
     world.deploy(web);
 
-    let plan = protection_notes(&world.state, &["db", "web"].map(str::to_owned)).join("\n");
+    let names = ["db", "web"].map(str::to_owned);
+    let groups = crate::DryRun::new(&world.state).groups(&names);
+    let plan = protection_notes(&world.state, &names, &groups).join("\n");
     assert!(
         plan.contains("no automatic failover: its tasks also use the volume files"),
         "{plan}"
     );
     world.run(10);
     world.assert_promise_is_kept();
+}
+
+/// The world itself checks in each step that only one home can write.
+#[test]
+fn the_longest_election_timeout_neither_breaks_a_fence_nor_closes_one() {
+    // The election and the agents' new sessions follow the timeout.
+    let longest = u32::try_from(
+        shoal_raft_store::RaftTuning::default()
+            .election_limit
+            .as_secs(),
+    )
+    .unwrap()
+        + 3;
+
+    for start in (0..36).step_by(3) {
+        let (mut world, home, replica) = cluster("auto");
+        world.run(start);
+        world.change_leader(longest);
+        for _ in 0..30 {
+            world.run(1);
+            assert_eq!((world.home(), world.last_write()), (home, world.tick));
+        }
+
+        world.host(home).silent_until = FOREVER;
+        world.run(start);
+        world.change_leader(longest);
+        world.run(60);
+        assert_eq!(
+            (world.home(), world.last_write()),
+            (replica, world.tick),
+            "{start}"
+        );
+    }
 }

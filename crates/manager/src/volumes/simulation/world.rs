@@ -225,7 +225,8 @@ impl World {
         assert!(self.commit(vec![change]));
 
         let services = ["db", "web"].map(str::to_owned);
-        self.promise = Some(failover_obstacles(&self.state, &services));
+        let groups = crate::DryRun::new(&self.state).groups(&services);
+        self.promise = Some(failover_obstacles(&self.state, &services, &groups));
     }
 
     pub(super) fn edit_service(&mut self, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {

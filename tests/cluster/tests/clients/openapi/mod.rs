@@ -60,6 +60,11 @@ fn services(host: &Host, api: &mut Client<'_>) {
     api.call("listImageCopies", &[WEB]);
     let only_node = api.attempt("retireNode", &[("id", node.trim())], b"{}");
     assert!(only_node.unwrap_err().to_string().contains("no quorum"));
+    api.call("getBalancePlan", &[]);
+    let task = shoal(host, "service ps --quiet web");
+    let task = ("id", task.lines().next().unwrap());
+    let refused = api.attempt("moveTask", &[task, ("node", node.trim())], b"");
+    assert!(refused.unwrap_err().to_string().contains("cannot move"));
 
     let job = api.send_json("createOneOff", &[("id", "job")], json!({}));
     shoal(host, &format!("service rm {}", job["ID"].as_str().unwrap()));

@@ -1,0 +1,238 @@
+//! `shoal node balance`: shows and applies the moves that the cluster does not make by itself.
+
+use std::time::{Duration, Instant};
+
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{BalanceMove, BalancePlan, Task, TaskState},
+};
+use shoal_project::{
+    run::{retry::retry, wait::Wait},
+    text::{
+        human::{self, plural},
+        printable,
+    },
+};
+
+use crate::{
+    error::{CliError, Result},
+    opts::Consent,
+    output::{self, Columns, Row, Terminal, table},
+    session::Session,
+    volume::cluster::wait_for_move,
+};
+
+/// Longer than the leader waits for a moved task to start.
+const START_TIMEOUT: Duration = Duration::from_mins(11);
+/// How long the moved tasks must run before the next move starts.
+const PROOF: Duration = Duration::from_secs(5);
+
+const COLUMNS: Columns = Columns {
+    kind: "*formatter.nodeContext",
+    titles: &[
+        ("Node", "NODE"),
+        ("Memory", "MEMORY"),
+        ("Tasks", "STATELESS TASKS"),
+        ("Volumes", "VOLUMES"),
+    ],
+    table: "{{.Node}}\t{{.Memory}}\t{{.Tasks}}\t{{.Volumes}}",
+};
+
+pub(super) async fn run(session: &Session, consent: Consent) -> Result {
+    let plan = session
+        .api
+        .balance_plan()
+        .await
+        .map_err(|error| match CliError::from(error) {
+            CliError::Refused { status: 404, .. } => CliError::message(
+                "the managers cannot balance nodes: upgrade them to the release of this client",
+            ),
+            error => error,
+        })?;
+    print_nodes(&plan)?;
+
+    let (automatic, manual): (Vec<_>, Vec<_>) = plan.moves.iter().partition(|own| own.is_automatic);
+    if !automatic.is_empty() {
+        output::line(format!(
+            "The cluster will move {} by itself, one at a time.",
+            plural(automatic.len() as u64, "task")
+        ))?;
+    }
+    if !plan.pause.is_empty() {
+        output::line(format!(
+            "Automatic moves are paused, because {}.",
+            printable::one_line(&plan.pause)
+        ))?;
+    }
+    if manual.is_empty() {
+        return output::line(if automatic.is_empty() {
+            "No possible move would improve the balance now."
+        } else {
+            "No other move is needed."
+        });
+    }
+
+    for planned in &manual {
+        output::line(describe(&plan, planned))?;
+    }
+    if !consent.applies("Nothing was moved")? {
+        return Ok(());
+    }
+
+    for (done, planned) in manual.iter().enumerate() {
+        let rest = format!(
+            "\n{done} of {} completed. Run the command again for a new plan.",
+            plural(manual.len() as u64, "move")
+        );
+        apply(session, planned, &hostname(&plan, &planned.to))
+            .await
+            .map_err(|error| error.wrap("", &rest))?;
+    }
+    output::line(format!(
+        "Completed {}.",
+        plural(manual.len() as u64, "move")
+    ))
+}
+
+fn print_nodes(plan: &BalancePlan) -> Result {
+    let change = |now: u64, planned: u64| {
+        if now == planned {
+            now.to_string()
+        } else {
+            format!("{now} -> {planned}")
+        }
+    };
+    let mut nodes: Vec<_> = plan.nodes.iter().collect();
+    nodes.sort_by(|a, b| human::natural(&a.hostname, &b.hostname));
+
+    let rows = nodes.into_iter().map(|node| {
+        let note = if node.is_available {
+            ""
+        } else {
+            " (unavailable)"
+        };
+        Row::default()
+            .with("Node", format!("{}{note}", node.hostname))
+            .with("Memory", human::binary_size(node.memory_bytes))
+            .with("Tasks", change(node.tasks, node.planned_tasks))
+            .with("Volumes", change(node.volumes, node.planned_volumes))
+    });
+    table::print("", false, &COLUMNS, &rows.collect::<Vec<_>>())?;
+    output::line("")
+}
+
+fn hostname(plan: &BalancePlan, id: &str) -> String {
+    let node = plan.nodes.iter().find(|node| node.id == id);
+    printable::one_line(node.map_or(id, |node| &node.hostname)).to_string()
+}
+
+fn describe(plan: &BalancePlan, planned: &BalanceMove) -> String {
+    let (from, to) = (hostname(plan, &planned.from), hostname(plan, &planned.to));
+    let services = planned.services.join(", ");
+    if planned.volumes.is_empty() {
+        format!(
+            "Move {services} from {from} to {to}. It restarts, and loses any data outside volumes"
+        )
+    } else {
+        format!(
+            "Move volume {} from {from} to {to}. This restarts {services}",
+            planned.volumes.join(", ")
+        )
+    }
+}
+
+async fn apply(session: &Session, planned: &BalanceMove, node: &str) -> Result {
+    let api = &session.api;
+    let mut earlier = Vec::new();
+    for service in &planned.services {
+        earlier.push(
+            retry(&Terminal, async |_| {
+                Ok(api
+                    .tasks(&Filters::default().with("service", service))
+                    .await?)
+            })
+            .await?,
+        );
+    }
+
+    if let Some(volume) = planned.volumes.first() {
+        api.move_volume(volume, &planned.to).await?;
+        wait_for_move(session, volume, (&planned.to, node), false).await?;
+    } else {
+        retry(&Terminal, async |_| {
+            Ok(api.move_task(&planned.task, &planned.to).await?)
+        })
+        .await?;
+    }
+
+    for (service, earlier) in planned.services.iter().zip(&earlier) {
+        // A finished job or a stopped service has no task that could start again.
+        if earlier.iter().any(is_running) {
+            wait_for_tasks(api, service, earlier, &planned.to)
+                .await
+                .map_err(|error| {
+                    error.wrap(format!("{service} failed to start on {node}: "), "")
+                })?;
+            output::line(format!("{service}: running on {node}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_running(task: &Task) -> bool {
+    task.status.state == TaskState::Running && task.desired_state == TaskState::Running
+}
+
+/// Waits until the service has as many running tasks as `earlier`, with a new one on `node`.
+async fn wait_for_tasks(api: &Client, service: &str, earlier: &[Task], node: &str) -> Result {
+    let count = |tasks: &[Task]| tasks.iter().filter(|task| is_running(task)).count();
+    let mut since = None;
+
+    let failure = Wait::within(&Terminal, START_TIMEOUT)
+        .until(async |is_late| {
+            let tasks = api
+                .tasks(&Filters::default().with("service", service))
+                .await?;
+            let is_new = |task: &&Task| earlier.iter().all(|old| old.id != task.id);
+            let mut new = tasks
+                .iter()
+                .filter(is_new)
+                .filter(|task| task.node_id == node);
+            let mut wanted = tasks
+                .iter()
+                .filter(is_new)
+                .filter(|task| matches!(task.desired_state, TaskState::Ready | TaskState::Running));
+
+            let is_complete = count(&tasks) >= count(earlier);
+            if is_complete && new.clone().any(is_running) {
+                return Ok(
+                    (since.get_or_insert_with(Instant::now).elapsed() >= PROOF).then_some(None)
+                );
+            }
+            since = None;
+
+            let is_undone = is_complete && wanted.all(is_running);
+            let failures = new
+                .clone()
+                .filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected))
+                .count();
+            let error = new
+                .find(|task| !task.status.err.is_empty())
+                .map(|task| task.status.err.clone());
+            let fallback = if is_undone {
+                "the cluster has cancelled the move"
+            } else {
+                "timed out"
+            };
+            Ok((is_undone || is_late || failures >= 3)
+                .then(|| Some(error.unwrap_or_else(|| fallback.to_owned()))))
+        })
+        .await?;
+
+    failure.map_or(Ok(()), |reason| {
+        Err(CliError::message(format!(
+            "{}. See: shoal service ps {service}",
+            printable::one_line(&reason)
+        )))
+    })
+}

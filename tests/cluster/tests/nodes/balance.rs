@@ -1,0 +1,98 @@
+//! Projects spread over the nodes: by themselves, and with `shoal node balance`.
+
+use std::{fs, thread, time::Duration};
+
+use cluster_tests::{
+    Cluster, Host, Role, busybox_tar,
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    wait_up_to,
+};
+
+const COMMON: &str = "image: 'busybox:1', restart: always, stop_signal: SIGKILL, deploy: {update_config: {monitor: 200ms}}";
+const DATABASE: (&str, &str) = ("db", "command: sleep 1d, volumes: ['data:/data']");
+
+fn deploy_all(host: &Host, names: &[&str], services: &[(&str, &str)]) {
+    let services = services
+        .iter()
+        .map(|(name, keys)| format!("{name}: {{{COMMON}, {keys}}}"));
+    let (file, services) = (
+        host.path("compose.yaml"),
+        services.collect::<Vec<_>>().join(", "),
+    );
+    fs::write(
+        &file,
+        format!("{{services: {{{services}}}, volumes: {{data: {{}}}}}}"),
+    )
+    .unwrap();
+
+    thread::scope(|scope| {
+        for name in names {
+            let line = format!("deploy --yes -p {name} --file {file}");
+            scope.spawn(move || shoal(host, &line));
+        }
+    });
+}
+
+fn homes(host: &Host) -> Vec<String> {
+    let mut homes: Vec<_> = shoal(host, "volume ls --cluster --format {{.Home}}")
+        .lines()
+        .map(str::to_owned)
+        .collect();
+    homes.sort();
+    homes
+}
+
+#[test]
+fn concurrent_deployments_choose_different_homes() {
+    let cluster = Cluster::formed(1, 1);
+    load_busybox(cluster.host(0));
+    deploy_all(cluster.host(0), &["a", "b", "c", "d"], &[DATABASE]);
+    assert_eq!(homes(cluster.host(0)), ["node1", "node1", "node2", "node2"]);
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_new_node_gets_workers_by_itself_and_the_rest_on_request() {
+    let cluster = Cluster::new(2);
+    cluster.init(0, &[]);
+    cluster.import("busybox:1", busybox_tar);
+    let (host, server) = (cluster.host(0), "command: httpd -f");
+    deploy_all(
+        host,
+        &["a", "b"],
+        &[
+            DATABASE,
+            ("worker", "command: sleep 1d"),
+            ("cache", server),
+            ("queue", server),
+        ],
+    );
+    for name in ["a", "b"] {
+        shoal(host, &format!("exec {name}_db touch /data/{name}"));
+    }
+
+    cluster.join(1, Role::Worker, 0);
+    for worker in ["a_worker", "b_worker"] {
+        wait_up_to(
+            Duration::from_mins(3),
+            worker,
+            || cluster.running(0, worker),
+            |tasks| tasks.iter().any(|task| task.node == "node2"),
+        );
+    }
+    let status = try_shoal(host, "status");
+    contains_all(&status.stderr, &["2 moves would balance the nodes"]);
+    contains_all(&shoal(host, "node balance --plan"), &["4 -> 3", "2 -> 1"]);
+    refused(&try_shoal(host, "node balance"), "Nothing was moved");
+    assert_eq!(homes(host), ["node1", "node1"]);
+
+    contains_all(&shoal(host, "node balance --yes"), &["Completed 2 moves"]);
+    assert_eq!(homes(host), ["node1", "node2"]);
+    for name in ["a", "b"] {
+        assert_eq!(
+            shoal(host, &format!("exec {name}_db ls /data")).trim(),
+            name
+        );
+    }
+    contains_all(&shoal(host, "node balance"), &["No possible move"]);
+}

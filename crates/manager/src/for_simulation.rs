@@ -38,3 +38,34 @@ pub fn lasting_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let later = now.after(std::time::Duration::from_mins(5));
     tracker.update(state, &usage, later).0.list
 }
+
+/// A pass over the whole state, which returns the number of its results.
+pub type Pass = fn(&State, Timestamp) -> usize;
+
+/// The first pass of each controller other than [`Planner`].
+pub const PASSES: [(&str, Pass); 8] = [
+    ("assignments", |state, _| {
+        let mut shared = SharedParts::default();
+        state
+            .nodes()
+            .map(|node| assignments_with(&mut shared, state, node.id).tasks.len())
+            .sum()
+    }),
+    ("backups", crate::backups::plan::count_jobs),
+    ("changes since a backup", |state, _| {
+        usize::from(crate::recovery::fingerprint(state) != 0)
+    }),
+    ("balance", |state, now| {
+        crate::balance::plan(state, &ClusterUsage::default(), now)
+            .moves
+            .len()
+    }),
+    ("certificates", crate::certify::plan::count_changes),
+    ("checks", |state, _| {
+        crate::projects::checks::run::count_watched(state)
+    }),
+    ("problems", |state, now| lasting_problems(state, now).len()),
+    ("transfers", |state, now| {
+        transfers(state).len() + discards(state, now).len()
+    }),
+];

@@ -17,6 +17,7 @@ mod cluster;
 mod converged;
 mod data;
 mod faults;
+pub mod growth;
 mod invariants;
 mod kernel;
 mod log;

@@ -55,6 +55,9 @@ struct Arguments {
     /// Benchmark a cluster of 10,000 nodes and 1,000,000 tasks, and print the medians of nine runs.
     #[arg(long)]
     scale: bool,
+    /// Benchmark the planners with this many complete projects, and with a tenth of them.
+    #[arg(long, value_name = "PROJECTS", value_parser = clap::value_parser!(u32).range(10..=30_000))]
+    growth: Option<u32>,
 }
 
 fn mutant(name: &str) -> Result<Mutant, String> {
@@ -66,6 +69,18 @@ fn mutant(name: &str) -> Result<Mutant, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let begun = Instant::now();
+    if let Some(projects) = arguments.growth {
+        let [few, many] = [projects / 10, projects].map(simulation::growth::measure);
+        for (few, many) in few.iter().zip(many) {
+            let ratio = many.time.div_duration_f64(few.time);
+            println!(
+                "{:24} {:>9.1?} {:>9.1?} {ratio:>6.1} times, {} results",
+                few.step, few.time, many.time, many.results
+            );
+        }
+        return ExitCode::SUCCESS;
+    }
+
     if arguments.scale {
         let scale = scale::measure(10_000, 1_000_000, 9);
         for (tenth, rate) in scale.tenths.iter().enumerate() {

@@ -29,15 +29,15 @@ pub struct Scale {
     pub memory_bytes: u64,
 }
 
-struct Leader {
-    state: State,
-    planner: Planner,
-    now: Timestamp,
-    rng: StdRng,
+pub(crate) struct Leader {
+    pub(crate) state: State,
+    pub(crate) planner: Planner,
+    pub(crate) now: Timestamp,
+    pub(crate) rng: StdRng,
 }
 
 impl Leader {
-    fn apply(&mut self, changes: Vec<Change>) {
+    pub(crate) fn apply(&mut self, changes: Vec<Change>) {
         let command = Command {
             at: self.now,
             changes,
@@ -57,7 +57,7 @@ impl Leader {
     }
 
     /// Reconciles until the plan is empty.
-    fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         loop {
             let plan = self
                 .planner
@@ -156,8 +156,13 @@ fn fill(nodes: usize, tasks: usize) -> Scale {
 }
 
 /// Every agent reports that its tasks run.
-fn run_all_tasks(leader: &mut Leader) {
-    let tasks: Vec<_> = leader.state.tasks().map(|task| task.id).collect();
+pub(crate) fn run_all_tasks(leader: &mut Leader) {
+    let tasks: Vec<_> = leader
+        .state
+        .tasks()
+        .filter(|task| task.status.state == TaskState::Assigned)
+        .map(|task| task.id)
+        .collect();
     for batch in tasks.chunks(1000) {
         let running = batch.iter().map(|id| Change::SetTaskStatus {
             id: *id,
@@ -214,7 +219,7 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
 }
 
 /// Returns this thread's CPU time.
-fn cpu_time() -> Duration {
+pub(crate) fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .expect("every Linux has this clock")
         .into()

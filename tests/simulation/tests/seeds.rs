@@ -189,3 +189,11 @@ mod mutants_slow {
         assert!(missed.is_empty(), "undetected mutants: {missed:?}");
     }
 }
+
+#[test]
+fn the_growth_benchmark_gives_each_planner_work() {
+    for cost in simulation::growth::measure(30) {
+        let may_be_idle = matches!(cost.step, "problems" | "transfers");
+        assert!(cost.results > 0 || may_be_idle, "{cost:?}");
+    }
+}

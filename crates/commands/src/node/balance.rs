@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, consent: Consent) -> Result {
     }
     if !plan.pause.is_empty() {
         output::line(format!(
-            "Automatic moves are paused, because {}.",
+            "Some moves must wait, because {}.",
             printable::one_line(&plan.pause)
         ))?;
     }
@@ -84,7 +84,7 @@ pub(super) async fn run(session: &Session, consent: Consent) -> Result {
             "\n{done} of {} completed. Run the command again for a new plan.",
             plural(manual.len() as u64, "move")
         );
-        apply(session, planned, &hostname(&plan, &planned.to))
+        apply(session, &plan, planned)
             .await
             .map_err(|error| error.wrap("", &rest))?;
     }
@@ -141,8 +141,13 @@ fn describe(plan: &BalancePlan, planned: &BalanceMove) -> String {
     }
 }
 
-async fn apply(session: &Session, planned: &BalanceMove, node: &str) -> Result {
-    let api = &session.api;
+async fn apply(session: &Session, plan: &BalancePlan, planned: &BalanceMove) -> Result {
+    let (api, node) = (&session.api, &hostname(plan, &planned.to));
+    output::line(format!(
+        "Moving {} to {node}. If you interrupt the command, this move continues.",
+        planned.services.join(", ")
+    ))?;
+
     let mut earlier = Vec::new();
     for service in &planned.services {
         earlier.push(
@@ -165,13 +170,21 @@ async fn apply(session: &Session, planned: &BalanceMove, node: &str) -> Result {
         .await?;
     }
 
+    let from = hostname(plan, &planned.from);
+    let way_back = match planned.volumes.first() {
+        Some(volume) => format!(
+            "\nIts data is on {node} now. To move it back: shoal volume move {volume} {from}"
+        ),
+        None => format!("\nThe cluster runs it on {from} again if that node is available."),
+    };
+
     for (service, earlier) in planned.services.iter().zip(&earlier) {
         // A finished job or a stopped service has no task that could start again.
-        if earlier.iter().any(is_running) {
-            wait_for_tasks(api, service, earlier, &planned.to)
+        if planned.volumes.is_empty() || earlier.iter().any(is_running) {
+            wait_for_tasks(api, service, earlier, planned)
                 .await
                 .map_err(|error| {
-                    error.wrap(format!("{service} failed to start on {node}: "), "")
+                    error.wrap(format!("{service} failed to start on {node}: "), &way_back)
                 })?;
             output::line(format!("{service}: running on {node}"))?;
         }
@@ -183,8 +196,26 @@ fn is_running(task: &Task) -> bool {
     task.status.state == TaskState::Running && task.desired_state == TaskState::Running
 }
 
-/// Waits until the service has as many running tasks as `earlier`, with a new one on `node`.
-async fn wait_for_tasks(api: &Client, service: &str, earlier: &[Task], node: &str) -> Result {
+/// Waits until the service has as many running tasks as `earlier`, with a new one on the target.
+async fn wait_for_tasks(
+    api: &Client,
+    service: &str,
+    earlier: &[Task],
+    planned: &BalanceMove,
+) -> Result {
+    // After a volume's move, a service may fail until its database has started.
+    let max_failures = if planned.volumes.is_empty() { 1 } else { 3 };
+    // Another run of the command may have started the same move.
+    let slot = earlier
+        .iter()
+        .find(|task| task.id == planned.task)
+        .map(|task| task.slot);
+    let is_successor = |task: &Task| {
+        Some(task.slot) == slot
+            && task.node_id == planned.to
+            && task.desired_state != TaskState::Shutdown
+    };
+
     let count = |tasks: &[Task]| tasks.iter().filter(|task| is_running(task)).count();
     let mut since = None;
 
@@ -193,11 +224,15 @@ async fn wait_for_tasks(api: &Client, service: &str, earlier: &[Task], node: &st
             let tasks = api
                 .tasks(&Filters::default().with("service", service))
                 .await?;
-            let is_new = |task: &&Task| earlier.iter().all(|old| old.id != task.id);
+            let is_new = |task: &&Task| {
+                earlier
+                    .iter()
+                    .all(|old| old.id != task.id || is_successor(old))
+            };
             let mut new = tasks
                 .iter()
                 .filter(is_new)
-                .filter(|task| task.node_id == node);
+                .filter(|task| task.node_id == planned.to);
             let mut wanted = tasks
                 .iter()
                 .filter(is_new)
@@ -224,7 +259,7 @@ async fn wait_for_tasks(api: &Client, service: &str, earlier: &[Task], node: &st
             } else {
                 "timed out"
             };
-            Ok((is_undone || is_late || failures >= 3)
+            Ok((is_undone || is_late || failures >= max_failures)
                 .then(|| Some(error.unwrap_or_else(|| fallback.to_owned()))))
         })
         .await?;

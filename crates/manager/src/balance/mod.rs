@@ -6,9 +6,6 @@
 mod plan;
 pub(crate) mod tasks;
 
-pub use self::{
-    plan::{Load, Method, Move, Plan, plan},
-    tasks::pause,
-};
+pub use self::plan::{Load, Method, Move, Plan, plan};
 
 pub use crate::schedule::is_healthy;

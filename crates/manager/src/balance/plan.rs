@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 
 use shoal_raft_store::State;
-use shoal_types::{NodeId, TaskId, Timestamp, object::Task, spec::ServiceSpec};
+use shoal_types::{
+    NodeId, TaskId, Timestamp,
+    object::{Node, Task},
+    spec::{ServiceSpec, stack_of},
+};
 
 use super::tasks;
 use crate::{
     orchestrate::relief,
+    projects::deployments,
     schedule::NodeIndex,
     usage::ClusterUsage,
     volumes::groups::{GroupPlanner, ServiceGroup},
@@ -18,6 +23,8 @@ pub struct Plan {
     /// Each node's load before and after the moves.
     pub nodes: BTreeMap<NodeId, [Load; 2]>,
     pub moves: Vec<Move>,
+    /// The reasons why some moves must wait.
+    pub delays: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,6 +62,18 @@ pub fn plan(state: &State, usage: &ClusterUsage, now: Timestamp) -> Plan {
     }
     for node in state.nodes() {
         plan.nodes.entry(node.id).or_default()[0].stateless_tasks = index.share(node.id).count;
+    }
+
+    plan.delays
+        .extend(tasks::pause(state, now).map(str::to_owned));
+    for node in state
+        .nodes()
+        .filter(|node| tasks::is_barred(&index, node.id, now))
+    {
+        plan.delays.push(format!(
+            "a task has recently failed after its move to {}",
+            node.description.hostname
+        ));
     }
 
     if tasks::is_uneven(&index) {
@@ -119,6 +138,8 @@ impl Plan {
             group.services().all(|service| {
                 let labels = &service.spec.labels;
                 state.fork_in(labels).is_none()
+                    && !stack_of(labels)
+                        .is_some_and(|stack| deployments::is_running(state, stack, now))
                     && labels
                         .get(ServiceSpec::REBALANCE_LABEL)
                         .is_none_or(|value| value != "false")
@@ -131,7 +152,13 @@ impl Plan {
         });
 
         for group in &groups {
-            if let Some((from, to)) = planner.rehome(group) {
+            let is_reliable = |node: &Node| {
+                !tasks::is_barred(index, node.id, now)
+                    && !group
+                        .services()
+                        .any(|own| tasks::has_failed_on(state, own, node))
+            };
+            if let Some((from, to)) = planner.rehome(group, is_reliable) {
                 let services = group.services().map(|own| own.spec.name.clone()).collect();
                 let method = Method::Volumes(group.cargo(state, from).names());
                 self.moves.push(Move {

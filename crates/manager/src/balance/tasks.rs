@@ -102,11 +102,10 @@ pub(crate) fn target(
 
     let spread = Spread::new(index, service, task);
     let best = spread.targets().into_iter().find(|to| {
-        let failure = index.get(to.id).and_then(|info| info.failed_move);
         share.should_give(index.share(to.id), 1)
             && spread.permits(from, to)
             && reaches(to, from)
-            && failure.is_none_or(|at| now.since(at) >= FAILURE_PAUSE)
+            && !is_barred(index, to.id, now)
             && to.description.extensions.host_faults.is_empty()
             && !has_failed_on(state, service, to)
             && is_stable(to)
@@ -116,7 +115,7 @@ pub(crate) fn target(
 
 /// The task works where it is, so a node on which its spec has crashed is not worth a try. A task
 /// that a reboot has ended has no container.
-fn has_failed_on(state: &State, service: &Service, node: &Node) -> bool {
+pub(super) fn has_failed_on(state: &State, service: &Service, node: &Node) -> bool {
     let crashes = state.tasks_of(service.id).filter(|task| {
         task.node == Some(node.id)
             && task.spec_version == service.spec_version
@@ -146,7 +145,7 @@ pub(crate) fn index(state: &State) -> NodeIndex {
 }
 
 /// Returns why the leader makes no move for the balance at the moment.
-pub fn pause(state: &State, now: Timestamp) -> Option<&'static str> {
+pub(crate) fn pause(state: &State, now: Timestamp) -> Option<&'static str> {
     let mut leases = state.list::<kind::Lease>();
     if leases.any(|lease| deployments::is_running(state, &lease.name, now)) {
         return Some("a project is being changed");
@@ -156,4 +155,9 @@ pub fn pause(state: &State, now: Timestamp) -> Option<&'static str> {
         .nodes()
         .any(|node| node.spec.labels.contains_key(NodeSpec::REBOOTING_LABEL));
     is_rebooting.then_some("\"shoal node reboot\" has not finished")
+}
+
+pub(super) fn is_barred(index: &NodeIndex, node: NodeId, now: Timestamp) -> bool {
+    let failure = index.get(node).and_then(|info| info.failed_move);
+    failure.is_some_and(|at| now.since(at) < FAILURE_PAUSE)
 }

@@ -12,7 +12,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, TaskState, Timestamp,
+    Desired, NodeId, TaskState, Timestamp,
     format::FeatureLevel,
     host_path,
     object::{NodeState, Service, Task, UpdateState},
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     projects::deployments,
-    schedule::is_healthy,
+    schedule::{is_failed_move, is_healthy},
     volumes::{anonymous, groups::membership},
 };
 
@@ -228,4 +228,16 @@ pub(crate) fn settled_replicas<'a>(
         task.node.is_some() && !task.status.state.is_terminal() && !stopping.contains(slot)
     });
     Some(replicas.into_values().collect())
+}
+
+/// Returns the node on which the slot of the new `task` worked, if its move has just failed.
+pub(crate) fn origin_of_failed_move(state: &State, task: &Task) -> Option<NodeId> {
+    let earlier = state
+        .tasks_of(task.service)
+        .filter(|other| other.slot == task.slot && other.id != task.id);
+    let failed = earlier
+        .max_by_key(|other| other.meta.created_at)
+        .filter(|last| is_failed_move(last))?;
+    let origin = state.task(&failed.extensions.relieves?)?.node?;
+    is_healthy(state.node(&origin)?).then_some(origin)
 }

@@ -13,6 +13,7 @@ use super::{Placers, Planner, is_waiting, predecessors::Predecessors};
 use crate::{
     IdMap,
     draft::Draft,
+    orchestrate::relief,
     schedule::{Placer, Request},
     volumes::{anonymous, groups::mounts_former_data, operations, replicas, unconfirmed_writer},
 };
@@ -201,6 +202,12 @@ impl Planner {
             Err("its service has other mounts now, so the update replaces it".to_owned())
         } else if let Some(decision) = self.groups.get(&task.service).cloned() {
             self.place_member(draft, task, &decision, rng)
+        } else if task.not_before != Timestamp::EPOCH
+            && self.index.is_stateless(task.service)
+            && let Some(origin) = relief::origin_of_failed_move(&draft.state, task)
+            && self.place_on(task, origin).is_ok()
+        {
+            Ok(())
         } else if task.spec.container.mounts.is_empty() {
             self.place(draft.now, task, placers)
         } else {

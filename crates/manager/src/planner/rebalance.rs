@@ -225,7 +225,7 @@ impl Rebalancer {
         index: &NodeIndex,
         now: Timestamp,
     ) -> Option<Move<'a>> {
-        if !balance::tasks::is_uneven(index) || balance::pause(state, now).is_some() {
+        if !balance::tasks::is_uneven(index) || balance::tasks::pause(state, now).is_some() {
             self.uneven_since = None;
             return None;
         }

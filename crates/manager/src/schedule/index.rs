@@ -86,7 +86,7 @@ struct Special {
 #[derive(Debug)]
 struct Failure {
     task: TaskId,
-    weight: u64,
+
     node: NodeId,
     at: Timestamp,
 }
@@ -313,11 +313,7 @@ impl NodeIndex {
     }
 
     fn note_failure(&mut self, task: &Task, node: NodeId) {
-        // The service has just worked on another node, so its next task must avoid this one.
-        let is_moved = task.extensions.relieves.is_some()
-            && task.status.state == TaskState::Failed
-            && task.meta.updated_at.since(task.meta.created_at) < 2 * FAILURE_WINDOW;
-        if let Some(info) = self.nodes.get_mut(&node).filter(|_| is_moved) {
+        if let Some(info) = self.nodes.get_mut(&node).filter(|_| is_failed_move(task)) {
             info.failed_move = info.failed_move.max(Some(task.meta.updated_at));
         }
 
@@ -335,7 +331,7 @@ impl NodeIndex {
             failures.retain(|failure| newest.since(failure.at) < FAILURE_WINDOW);
             failures.push(Failure {
                 task: task.id,
-                weight: if is_moved { FAILURE_LIMIT } else { 1 },
+
                 node,
                 at: newest,
             });
@@ -444,7 +440,7 @@ impl NodeIndex {
         let mut counts = BTreeMap::new();
         for failure in self.failures.get(&(service, spec)).into_iter().flatten() {
             if now.since(failure.at) < FAILURE_WINDOW {
-                *counts.entry(failure.node).or_default() += failure.weight;
+                *counts.entry(failure.node).or_default() += 1;
             }
         }
         counts.retain(|_, count| *count >= FAILURE_LIMIT);
@@ -591,4 +587,11 @@ pub(crate) fn is_broken(node: &Node) -> bool {
 
 pub(crate) fn takes_new_tasks(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
+}
+
+/// Returns whether the task has failed soon after it replaced a working one on another node.
+pub(crate) fn is_failed_move(task: &Task) -> bool {
+    task.extensions.relieves.is_some()
+        && task.status.state == TaskState::Failed
+        && task.meta.updated_at.since(task.meta.created_at) < 2 * FAILURE_WINDOW
 }

@@ -12,7 +12,7 @@ mod spread;
 
 pub(crate) use filter::Request;
 pub(crate) use hardware::{architecture, cdi_devices, has_devices, platform_names, runs_image};
-pub(crate) use index::{NodeIndex, host_ports, is_broken, takes_new_tasks};
+pub(crate) use index::{NodeIndex, host_ports, is_broken, is_failed_move, takes_new_tasks};
 pub(crate) use placer::Placer;
 pub(crate) use shoal_types::spec::Constraint;
 pub(crate) use spread::Spread;

@@ -96,3 +96,27 @@ fn a_new_node_gets_workers_by_itself_and_the_rest_on_request() {
     }
     contains_all(&shoal(host, "node balance"), &["No possible move"]);
 }
+
+#[test]
+fn a_task_that_fails_after_its_move_fails_the_command_and_returns() {
+    let cluster = Cluster::new(2);
+    cluster.init(0, &[]);
+    cluster.import("busybox:1", busybox_tar);
+    let picky = "environment: {NODE: '{{.Node.Hostname}}'}, command: [sh, -c, '[ $$NODE = node1 ] && exec httpd -f']";
+    let host = cluster.host(0);
+    deploy_all(host, &["a"], &[("one", picky), ("two", picky)]);
+
+    cluster.join(1, Role::Worker, 0);
+    cluster.wait_ready(0, 2);
+    refused(
+        &try_shoal(host, "node balance --yes"),
+        "failed to start on node2",
+    );
+    for service in ["a_one", "a_two"] {
+        assert_eq!(cluster.wait_running(0, service, 1)[0].node, "node1");
+    }
+    contains_all(
+        &shoal(host, "node balance"),
+        &["failed after its move to node2"],
+    );
+}

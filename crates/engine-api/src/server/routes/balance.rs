@@ -38,7 +38,7 @@ pub(crate) async fn plan(backend: Backend) -> ApiResult<Json<wire::BalancePlan>>
     });
     Ok(Json(wire::BalancePlan {
         nodes: nodes.collect(),
-        pause: balance::pause(&state, now()).unwrap_or_default().to_owned(),
+        pause: plan.delays.join(", and "),
         moves: plan.moves.into_iter().map(show).collect(),
     }))
 }

@@ -181,8 +181,16 @@ fn a_single_worker_stops_before_its_successor_starts() {
     world.report(&old, TaskState::Shutdown);
     assert_eq!(desired(&mut world), [Desired::Shutdown, Desired::Running]);
 
-    // After a failure, neither this worker nor another tries that node again.
+    // After a failure, the worker returns, and no task tries that node again.
     world.report(&new, TaskState::Failed);
+    world.plan();
+    let mut wanted = world
+        .state
+        .tasks_of(old.service)
+        .filter(|task| task.desired.wants_run());
+    assert_eq!(wanted.next().unwrap().node, old.node);
+    drop(wanted);
+
     rest(&mut world);
     let counts = running(&world, &["worker"]);
     assert_eq!(

@@ -98,7 +98,11 @@ impl<'a> GroupPlanner<'a> {
     }
 
     /// Returns the group's home and a better one, if the first has more than its share of the volumes.
-    pub(crate) fn rehome(&mut self, group: &ServiceGroup<'a>) -> Option<(NodeId, NodeId)> {
+    pub(crate) fn rehome(
+        &mut self,
+        group: &ServiceGroup<'a>,
+        is_reliable: impl Fn(&Node) -> bool,
+    ) -> Option<(NodeId, NodeId)> {
         let (state, room) = (self.state, &self.room);
         let records = group.records(state);
         let from = only(records.iter().filter_map(|volume| volume.body.home))?;
@@ -117,6 +121,7 @@ impl<'a> GroupPlanner<'a> {
             let target = room.volume_share(node.id);
             target.weight > 0
                 && share.should_give(target, moved)
+                && is_reliable(node)
                 && suits(&case.voters(), node)
                 && room.accepts(group, node.id)
                 && case.obstacle(&case.cargoes(), node).is_none()

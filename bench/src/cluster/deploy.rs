@@ -122,6 +122,8 @@ pub(super) async fn measure_round_trips(
         fs::create_dir_all(&context)?;
         fs::write(context.join("Dockerfile"), &dockerfile)?;
         ssh::run(&mut machines, &context, CHANGE)?;
+        // The builder reads a file again while its modification time is recent.
+        ssh::run(&mut machines, &context, "touch -d '1 hour ago' *")?;
     }
     fs::write(project.join("compose.yaml"), SITE)?;
 

@@ -215,7 +215,8 @@ fn data_and_internal_servers_move_only_on_request() {
                 Planner::requested_move(state, (task, to), world.now, &mut rand::rng()).unwrap()
             }
             Method::Volumes(names) => {
-                volumes::move_volume(state, &names[0], to, Id::MIN, world.now).unwrap()
+                volumes::move_volume(state, &names[0], to, Id::from_random([0; 17]), world.now)
+                    .unwrap()
             }
             Method::Automatic(_) => panic!("{planned:?}"),
         };

@@ -20,6 +20,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     model::{
+        build::CONNECTIONS,
         desired::Desired,
         event::{Event, Reporter as _},
         existing::Existing,
@@ -91,6 +92,7 @@ pub(crate) async fn run(
     ) = read?;
 
     if !builds.is_empty() {
+        cx.open_connections(builds.len().min(2) * CONNECTIONS);
         cx.caller.expect_build(cx);
     }
 

@@ -61,7 +61,7 @@ fn services(host: &Host, api: &mut Client<'_>) {
     let only_node = api.attempt("retireNode", &[("id", node.trim())], b"{}");
     assert!(only_node.unwrap_err().to_string().contains("no quorum"));
     api.call("getBalancePlan", &[]);
-    let task = shoal(host, "service ps --quiet web");
+    let task = shoal(host, &format!("service ps --quiet {}", WEB.1));
     let task = ("id", task.lines().next().unwrap());
     let refused = api.attempt("moveTask", &[task, ("node", node.trim())], b"");
     assert!(refused.unwrap_err().to_string().contains("cannot move"));

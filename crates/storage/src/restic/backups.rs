@@ -23,6 +23,7 @@ use super::{
     links::{self, Link},
     program::{HOW_TO_UPGRADE, Release, release},
     run::{Call, Output},
+    target,
 };
 
 /// From this release on, restic itself preserves all targets of links.
@@ -148,26 +149,18 @@ impl Restic {
         })
     }
 
-    /// Finds a snapshot in restic's cache, which gets it after the target has stored it.
-    fn cached_id(&self, start: &str) -> Option<String> {
-        let below = Path::new("snapshots").join(start.get(..2)?);
-        let caches = fs::read_dir(&self.scratch).ok()?.flatten();
-        let files = caches.filter_map(|cache| fs::read_dir(cache.path().join(&below)).ok());
-        let names = files
-            .flatten()
-            .filter_map(|file| file.ok()?.file_name().into_string().ok());
-
-        let mut ids = names.filter(|id| id.starts_with(start) && check_id(id).is_ok());
-        ids.next().filter(|_| ids.next().is_none())
-    }
-
-    /// Returns the full ID of a saved backup, or removes the snapshot of a failed one.
-    async fn settle(&self, tags: &Tags, id: Result<String, Failure>) -> Result<String, Failure> {
+    /// Reads a saved backup from the target and returns its full ID, or removes the snapshot of a
+    /// failed one.
+    pub(super) async fn settle(
+        &self,
+        tags: &Tags,
+        id: Result<String, Failure>,
+    ) -> Result<String, Failure> {
         let failure = match id {
             Ok(start) => {
-                return match self.cached_id(&start) {
+                return match target::read_snapshot_id(&self.repository, &start).await {
                     Some(id) => Ok(id),
-                    None => Ok(self.find(&start).await?.id),
+                    None => self.read_back(&start).await,
                 };
             }
             Err(failure) => failure,
@@ -181,6 +174,23 @@ impl Restic {
             }
         }
         Err(failure)
+    }
+
+    /// Returns the full ID of a snapshot. restic's cache has a copy, which says nothing about the target.
+    async fn read_back(&self, id: &str) -> Result<String, Failure> {
+        let call = Call::reading(&["snapshots", "--json", "--no-cache", id]);
+        let output = self.run(&call).await?;
+
+        match serde_json::from_str::<[Snapshot; 1]>(&output.text) {
+            Ok([snapshot]) if snapshot.id.starts_with(id) => Ok(snapshot.id),
+            _ => {
+                let message = format!(
+                    "the backup target {} accepted backup {id:.8} of {}, but does not return it; check the target's storage",
+                    self.repository.target, self.repository.path
+                );
+                Err(Failure::other(message))
+            }
+        }
     }
 
     /// Returns all backups, oldest first. Fails if one is unreadable, since it may be the newest.

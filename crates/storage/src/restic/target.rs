@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use sha2::{Digest as _, Sha256};
 use shoal_types::wire::backup::{Failure, FailureKind, Location, Repository, Target};
 use tokio::{process::Command, task::spawn_blocking, time::timeout};
 
@@ -20,6 +21,8 @@ use super::{
 /// The path of a directory target in the sandbox.
 pub(super) const DIRECTORY: &str = "/backup-directory";
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Only restic reads a larger snapshot file.
+const MAX_SNAPSHOT_BYTES: u64 = 1 << 20;
 const SSH_PACKAGE: &str = "openssh-client";
 const SSH_SETTINGS: &str = "\
 BatchMode yes
@@ -114,6 +117,33 @@ fn escape(text: &str) -> String {
 
 fn marker(directory: &str, target: &Target) -> PathBuf {
     Path::new(directory).join(format!("shoal-target-{}", target.marker))
+}
+
+/// Returns the full ID of the snapshot that starts with `prefix`, if a directory target has that
+/// snapshot intact. An ID is the digest of the encrypted file, so this needs no key derivation.
+pub(super) async fn read_snapshot_id(repository: &Repository, prefix: &str) -> Option<String> {
+    let Ok(Location::Directory(directory)) = repository.target.location() else {
+        return None;
+    };
+    let snapshots = Path::new(directory)
+        .join(&repository.path)
+        .join("snapshots");
+
+    let prefix = prefix.to_owned();
+    let read = spawn_blocking(move || {
+        let files = fs::read_dir(snapshots).ok()?.flatten();
+        let mut files =
+            files.filter(|file| file.file_name().to_string_lossy().starts_with(&prefix));
+        let file = files.next().filter(|_| files.next().is_none())?;
+
+        let metadata = file.metadata().ok()?;
+        if !metadata.is_file() || metadata.len() > MAX_SNAPSHOT_BYTES {
+            return None;
+        }
+        let id = hex::encode(Sha256::digest(fs::read(file.path()).ok()?));
+        (file.file_name() == id.as_str()).then_some(id)
+    });
+    timeout(PREPARE_TIMEOUT, read).await.ok()?.ok()?
 }
 
 /// Creates the marker file of a directory, or returns the host keys of an SFTP server.

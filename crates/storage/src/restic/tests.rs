@@ -78,3 +78,30 @@ async fn a_cancelled_or_killed_backup_leaves_no_lock() {
         );
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_backup_fails_if_the_target_loses_or_damages_its_snapshot() {
+    let [directory, scratch, data] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let repository = prepared(directory.path()).await;
+    let restic = Restic::open(&repository, scratch.path()).await.unwrap();
+    restic.init(None).await.unwrap();
+
+    let tags = Tags {
+        cluster: shoal_types::ClusterId::from_random([1; 17]),
+        epoch: 1,
+        run: "run".to_owned(),
+        time: shoal_types::Timestamp(1_000_000_000),
+    };
+    let id = restic.backup(data.path(), &tags).await.unwrap().id;
+    let read_back = || restic.settle(&tags, Ok(id[..8].to_owned()));
+    assert_eq!(read_back().await.unwrap(), id);
+
+    let file = directory.path().join("shop/snapshots").join(&id);
+    fs::write(&file, [0; 200]).unwrap();
+    assert!(read_back().await.is_err());
+
+    fs::remove_file(&file).unwrap();
+    let message = read_back().await.unwrap_err().message;
+    assert!(message.contains("does not return it"), "{message}");
+}

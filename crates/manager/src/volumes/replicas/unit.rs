@@ -82,12 +82,20 @@ pub(super) struct Unit {
 impl Unit {
     pub(super) fn all(state: &State) -> Vec<Self> {
         let groups = LazyCell::new(|| ServiceGroup::all(state));
+        let by_volume = LazyCell::new(|| {
+            let pairs = groups
+                .iter()
+                .rev()
+                .flat_map(|group| group.volumes.keys().map(move |name| (name, group)));
+            pairs.collect::<BTreeMap<_, _>>()
+        });
         let (mut units, mut seen) = (Vec::new(), BTreeSet::new());
 
         for volume in state.volumes() {
             if is_replicated(state, volume)
                 && !seen.contains(&volume.name)
-                && let Some(unit) = Self::of(state, &groups, volume, &seen)
+                && let Some(unit) =
+                    Self::of(state, by_volume.get(&volume.name).copied(), volume, &seen)
             {
                 seen.extend(unit.members.iter().map(Member::name));
                 units.push(unit);
@@ -99,12 +107,11 @@ impl Unit {
     /// Returns the unit of `volume`, without the volumes in `taken`.
     fn of<'a>(
         state: &'a State,
-        groups: &[ServiceGroup<'a>],
+        services: Option<&ServiceGroup<'a>>,
         volume: &'a Volume,
         taken: &BTreeSet<String>,
     ) -> Option<Self> {
         let (home, moving) = (volume.body.home?, volume.body.moving);
-        let services = groups.iter().find(|group| group.mounts(&volume.name));
         let group = sets::of_group(state, volume, services);
         let (volumes, others): (Vec<&Volume>, Vec<&Volume>) =
             group.volumes.iter().copied().partition(|other| {
@@ -296,7 +303,12 @@ pub(crate) fn failover_obstacle_with(
     if !asks_for_auto(volume) {
         return None;
     }
-    let unit = Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new())?;
+    let unit = Unit::of(
+        state,
+        ServiceGroup::of_volume(state, &volume.name).as_ref(),
+        volume,
+        &BTreeSet::new(),
+    )?;
     unit.obstacle(state, tasks).filter(|_| unit.wanted > 0)
 }
 
@@ -306,7 +318,12 @@ fn tasks_on(state: &State, node: NodeId) -> Vec<&Task> {
 
 /// Returns whether an eligible replica is on a node that could run the volume's tasks.
 pub(crate) fn has_successor(state: &State, volume: &Volume) -> bool {
-    let Some(unit) = Unit::of(state, &ServiceGroup::all(state), volume, &BTreeSet::new()) else {
+    let Some(unit) = Unit::of(
+        state,
+        ServiceGroup::of_volume(state, &volume.name).as_ref(),
+        volume,
+        &BTreeSet::new(),
+    ) else {
         return false;
     };
 

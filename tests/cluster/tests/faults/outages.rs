@@ -9,6 +9,24 @@ const CREATE: &str = "service create -d --stop-grace-period 0s --label shoal.com
 const ON_WORKER: &str = "--constraint node.role==worker";
 
 #[test]
+fn the_task_of_a_project_skips_its_restart_delay_after_a_reboot() {
+    let mut cluster = Cluster::formed(1, 0);
+    shoal(
+        cluster.host(0),
+        &format!("{CREATE} --name web --restart-delay 1h shoal/hello"),
+    );
+    let old = cluster.wait_running(0, "web", 1).remove(0);
+
+    cluster.host_mut(0).cut_power();
+    cluster.host_mut(0).boot();
+    wait_for(
+        "a new task",
+        || cluster.running(0, "web"),
+        |tasks| tasks.iter().any(|task| task.id != old.id),
+    );
+}
+
+#[test]
 fn a_node_that_is_cut_off_keeps_and_restarts_its_own_tasks() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));

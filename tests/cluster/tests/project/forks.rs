@@ -41,6 +41,12 @@ pub(super) fn deploy_shop(host: &Host) {
     run(host, &format!("project exec db touch {ROWS} /media/row"));
 }
 
+fn cpu_weight(host: &Host, service: &str) -> u64 {
+    let files = "/sys/fs/cgroup/cpu.weight /sys/fs/cgroup/cpu/cpu.shares";
+    let output = try_shoal(host, &format!("exec {service} cat {files}"));
+    output.stdout.trim().parse().expect(&output.stderr)
+}
+
 #[test]
 fn a_fork_has_the_data_of_its_source_until_it_is_removed() {
     let host = &Host::local();
@@ -65,6 +71,12 @@ fn a_fork_has_the_data_of_its_source_until_it_is_removed() {
     assert_eq!(exec("ls /media"), "");
     contains_all(&exec("env"), &["PW=password"]);
     exec(&format!("rm {ROWS}"));
+
+    let [source, fork] = ["shop_db", "copy_db"].map(|service| cpu_weight(host, service));
+    assert!(
+        fork < source,
+        "the fork has {fork}, and its source {source}"
+    );
 
     contains_all(&shoal(host, "stack ls"), &["FORK OF"]);
     contains_all(&run(host, "project -p copy ps"), &["is a fork of shop"]);

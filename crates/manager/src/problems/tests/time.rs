@@ -59,6 +59,17 @@ fn a_cluster_time_that_is_ahead_is_listed() {
 }
 
 #[test]
+fn frequent_elections_are_listed_until_they_stop() {
+    let mut world = World::new(0, |_| {});
+    world.tracker.time.elections = 4;
+    let expected = "frequent_elections/swarm: the leader fell silent 4 times in 10 minutes";
+    assert!(world.only().starts_with(expected));
+
+    world.tracker.time.elections = 3;
+    world.assert_healthy();
+}
+
+#[test]
 fn a_manager_whose_clock_is_ahead_prevents_a_reset() {
     let mut world = World::new(0, |_| {});
     world.report(|_| {});

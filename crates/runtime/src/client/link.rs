@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::error::OpenError;
 use super::fake::FakeSupervisor;
 use super::unmount::Layers;
 use super::watches::Watches;
+use crate::cgroup::CgroupHost;
 use crate::paths::Paths;
 use crate::protocol::{PROTOCOL, Reply, Request};
 use crate::state::Phase;
@@ -44,6 +45,8 @@ pub(super) struct Inner {
     /// Descriptors of running containers, which preserve their exit statuses and unread output if the supervisor
     /// dies.
     held: Mutex<HashMap<String, Held>>,
+    /// A cache of the cgroup hierarchies. Finding them reads the mounts of all containers.
+    pub(super) cgroups: OnceLock<CgroupHost>,
     pub(super) layers: Layers,
     pub(super) watches: Watches,
 }
@@ -72,6 +75,7 @@ impl Inner {
             peer: Mutex::new(Peer::default()),
             stopping: AtomicBool::new(false),
             trash_number: AtomicU64::new(0),
+            cgroups: OnceLock::new(),
             held: Mutex::new(HashMap::new()),
             layers: Layers::default(),
             watches: Watches::default(),

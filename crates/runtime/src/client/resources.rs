@@ -44,7 +44,7 @@ impl Runtime {
         ids: &[&str],
         detail: Detail,
     ) -> Result<Vec<Statistics>, OperationError> {
-        let host = CgroupHost::find(&self.inner.config.cgroup_parent);
+        let host = self.cgroup_host();
         let host = host.map_err(|error| OperationError::Step(chain(&error)))?;
         let read = |id: &&str| {
             let group = host.of(&self.inner.paths.container(id).group());
@@ -77,6 +77,16 @@ impl Runtime {
         created.map_err(|error| OperationError::Step(chain(&error)))
     }
 
+    /// Returns the cgroup hierarchies. The first call blocks.
+    fn cgroup_host(&self) -> Result<&CgroupHost, CgroupError> {
+        if let Some(host) = self.inner.cgroups.get() {
+            return Ok(host);
+        }
+
+        let host = CgroupHost::find(&self.inner.config.cgroup_parent)?;
+        Ok(self.inner.cgroups.get_or_init(|| host))
+    }
+
     /// Runs `work` on the cgroups of a container that has not exited.
     async fn with_groups<T: Send + 'static>(
         &self,
@@ -85,11 +95,11 @@ impl Runtime {
     ) -> Result<T, OperationError> {
         self.check_running(id).await?;
         let own = self.inner.paths.container(id);
-        let parent = self.inner.config.cgroup_parent.clone();
+        let runtime = self.clone();
         let work = move || {
-            let host = CgroupHost::find(&parent)?;
+            let host = runtime.cgroup_host()?;
             let name = own.group();
-            work(&host, &name, &host.of(&name).existing())
+            work(host, &name, &host.of(&name).existing())
         };
         match join(spawn_blocking(work)).await {
             Ok(value) => Ok(value),

@@ -19,7 +19,8 @@ use shoal_engine::on_disk;
 use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
-    ContainerId, TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments,
+    ContainerId, TaskId, TaskStatus, format::Format, image::ImageRole, spec::PortConfig,
+    wire::Assignments,
 };
 use tracing::warn;
 
@@ -117,10 +118,14 @@ impl Saved {
         images.retain(|_, role| *role != ImageRole::Keep);
         public.extensions.all_nodes_proxy_ipv6 = false;
         public.extensions.private_images.clear();
+
+        let mut oldest = Format::One;
         if let Some(router) = &mut public.extensions.router {
             router.redact();
+            // No older format has a router.
+            oldest = Format::Six;
         }
-        let bytes = codec::encode(&public)?;
+        let bytes = codec::encode_since(oldest, &public)?;
         shoal_fs::replace(&self.path, &bytes, Durability::Unflushed)
             .map_err(|source| SaveError::Write(self.path.clone(), source))
     }

@@ -50,13 +50,27 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodeError> {
     Ok(bytes)
 }
 
+/// Like [`encode`], but does not try the formats before `oldest`. Each try encodes all of `value`.
+pub fn encode_since<T: Serialize>(oldest: Format, value: &T) -> Result<Vec<u8>, EncodeError> {
+    let mut bytes = Vec::new();
+    append(oldest, value, &mut bytes)?;
+    Ok(bytes)
+}
+
 /// Appends the encoding of `value` to `bytes`, and returns the feature level that its readers need.
 pub fn encode_into<T: Serialize>(
     value: &T,
     bytes: &mut Vec<u8>,
 ) -> Result<FeatureLevel, EncodeError> {
+    append(Format::One, value, bytes)
+}
+
+fn append<T: Serialize>(
+    mut format: Format,
+    value: &T,
+    bytes: &mut Vec<u8>,
+) -> Result<FeatureLevel, EncodeError> {
     let start = bytes.len();
-    let mut format = Format::One;
     loop {
         bytes.push(format as u8);
         let write = || bincode::serde::encode_into_std_write(value, bytes, CONFIG);

@@ -17,7 +17,7 @@ use shoal_types::{
     wire::Farewell,
 };
 
-use crate::lag::Backlog;
+use crate::lag::{self, Backlog};
 
 /// The time that a node has to reconnect after its daemon shut down cleanly: long enough to install
 /// another build and start it on a busy machine. Its containers keep running meanwhile.
@@ -280,6 +280,7 @@ impl Liveness {
     ) -> (Vec<Change>, Option<Timestamp>) {
         let mut changes = Vec::new();
         let mut wake_at: Option<Timestamp> = None;
+        let lag_timeout = lag::timeout(state.networks().count());
         for node in state.nodes() {
             let contact = self.nodes.get(&node.id);
             let (alive, deadline) = match contact {
@@ -316,7 +317,7 @@ impl Liveness {
             let lags = wanted == NodeState::Ready
                 && contact.map_or_else(
                     || node.is_lagging(),
-                    |contact| contact.backlog.lags(node, contact.heard),
+                    |contact| contact.backlog.lags(node, contact.heard, lag_timeout),
                 );
             if has_new_notice
                 || lags != node.is_lagging()

@@ -2,10 +2,11 @@
 //!
 //! The backup is one tar archive: the leader's files, followed by the entries of an image archive.
 //! It stays in memory, so no secret is written to a disk. The images' blobs are separate files
-//! beside it, which restic reads only once. Releases up to 0.5.0 stored them inside the archive.
+//! beside it, which restic reads only once. While an older node needs it, they are inside instead.
 
 use std::{error::Error, io};
 
+use futures_util::TryFutureExt as _;
 use shoal_engine::{Engine, image::ProgressSink};
 use shoal_storage::restic::{Restic, Tags};
 use shoal_transport::{
@@ -18,7 +19,8 @@ use shoal_types::{
     text::error_chain,
     wire::{
         ImageFetch,
-        recovery::{Part, Request},
+        backup::Backup,
+        recovery::{Layout, Part, Request},
     },
 };
 use tokio::{
@@ -70,6 +72,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
             run,
             time,
             images,
+            layout,
         } => {
             // Opening the repository takes long enough for a preview to be removed.
             let mut leases = Vec::new();
@@ -85,7 +88,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
                 run,
                 time,
             };
-            let work = save(engine, peers, &restic, &tags, files, images);
+            let work = save(engine, peers, &restic, &tags, files, images, layout);
             let saved = until_closed(stream, work).await;
             drop(leases);
             saved
@@ -155,6 +158,7 @@ async fn save(
     tags: &Tags,
     files: Vec<u8>,
     images: Vec<String>,
+    layout: Layout,
 ) -> Result<Part> {
     let (mut leases, mut missing) = (Vec::new(), Vec::new());
     for image in images {
@@ -181,10 +185,34 @@ async fn save(
 
     let ids: Vec<String> = leases.iter().map(|image| image.id.to_string()).collect();
 
+    let _turn = SAVES.acquire().await?;
+    let backup = match layout {
+        Layout::SeparateBlobs => {
+            Box::pin(save_separately(engine, restic, tags, files, &ids)).await?
+        }
+        Layout::SingleArchive => {
+            Box::pin(save_as_stream(engine, restic, tags, &files, &ids)).await?
+        }
+    };
+
+    Ok(Part::Saved {
+        id: backup.id,
+        bytes: backup.bytes,
+        missing,
+    })
+}
+
+async fn save_separately(
+    engine: &Engine,
+    restic: &Restic,
+    tags: &Tags,
+    files: Vec<u8>,
+    images: &[String],
+) -> Result<Backup> {
     let mut manifests = Vec::new();
     let blobs = engine
         .images()
-        .save_without_blobs(&ids, &mut manifests)
+        .save_without_blobs(images, &mut manifests)
         .await?;
 
     let mut builder = tar::Builder::new(files);
@@ -194,16 +222,30 @@ async fn save(
     let mut archive = std::mem::take(builder.get_mut());
     archive.append(&mut manifests);
 
-    let _turn = SAVES.acquire().await?;
-    let backup = restic
+    Ok(restic
         .backup_archive((ARCHIVE, archive), blobs, tags)
-        .await?;
+        .await?)
+}
 
-    Ok(Part::Saved {
-        id: backup.id,
-        bytes: backup.bytes,
-        missing,
-    })
+async fn save_as_stream(
+    engine: &Engine,
+    restic: &Restic,
+    tags: &Tags,
+    files: &[u8],
+    images: &[String],
+) -> Result<Backup> {
+    // After an error, the pipe stays open until restic has been stopped. Otherwise restic would
+    // store the truncated archive as a complete backup.
+    let (mut writer, reader) = duplex(PIPE_BYTES);
+    let write = async {
+        writer.write_all(files).await?;
+        engine.images().save(images, &mut writer).await?;
+        Ok::<(), Failed>(writer.shutdown().await?)
+    };
+
+    let upload = restic.backup_stream(ARCHIVE, tags, reader);
+    let (backup, ()) = tokio::try_join!(upload.err_into::<Failed>(), write)?;
+    Ok(backup)
 }
 
 /// Writes an archive to `pipe`, and closes the pipe only if the archive is complete.

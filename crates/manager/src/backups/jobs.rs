@@ -146,7 +146,8 @@ impl<'a> Worker<'a> {
             if name == CLUSTER_BACKUP {
                 let _lock = hub.backups.lock(name).await;
                 let repository = repository::named(&self.config.body, name);
-                let saved = recovery::back_up(hub, &state, self.leader, repository, &run.id, None);
+                let saved =
+                    recovery::back_up(self.control, &state, self.leader, repository, &run.id, None);
                 results.insert(name.clone(), saved.await.map_err(Failure::other));
             } else {
                 common_run = Some(run);

@@ -264,7 +264,7 @@ impl Worker<'_> {
         );
         let _lock = hub.backups.lock(&name).await;
         let saved = recovery::back_up(
-            hub,
+            self.control,
             &objects,
             self.leader,
             repository,

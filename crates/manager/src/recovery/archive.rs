@@ -10,17 +10,18 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
+    format::FeatureLevel,
     object::{File, Point},
     wire::{
         Open,
         backup::Repository,
-        recovery::{Part, Request},
+        recovery::{Layout, Part, Request},
     },
 };
 use tokio::time::{Instant, sleep};
 
 use super::content::{self, Content, Files};
-use crate::{error_chain, hub::Hub};
+use crate::{Control, error_chain, hub::Hub};
 
 /// After an election, the agent must first connect to the new leader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,16 +31,23 @@ const POINT: &str = "point.json";
 
 /// Backs up `state`, for a project with its point and generation. Returns the ID and the size.
 pub(crate) async fn back_up(
-    hub: &Hub,
+    control: &Control,
     state: &State,
     node: NodeId,
     repository: Repository,
     run: &str,
     point: Option<(&Point, u64)>,
 ) -> Result<(String, u64), String> {
+    // An older node may become the leader, and must then be able to restore the backup.
+    let layout = if control.store.state().supports(FeatureLevel::LIFECYCLE) {
+        Layout::SeparateBlobs
+    } else {
+        Layout::SingleArchive
+    };
+
     let cluster = state.cluster().ok_or("there is no cluster")?.id;
     let state = &crate::projects::forks::without_forks(state);
-    let (mut files, images) = (content::encode(state)?, content::images(state));
+    let (mut files, images) = (content::encode(state, layout)?, content::images(state));
     if let Some((point, _)) = point {
         files.insert(POINT.to_owned(), content::to_json(point)?);
     }
@@ -51,8 +59,9 @@ pub(crate) async fn back_up(
         run: run.to_owned(),
         time: point.map_or_else(clock::now, |(point, _)| point.at),
         images: images.keys().cloned().collect(),
+        layout,
     };
-    let mut stream = open(hub, node, &request).await?;
+    let mut stream = open(&control.hub, node, &request).await?;
     let parts: Vec<Part> = files
         .into_iter()
         .map(|(path, data)| Part::File(path, File::new(data)))

@@ -25,7 +25,7 @@ use nix::{
 use rustix::thread::CapabilitySet;
 use shoal_types::wire::backup::{Failure, FailureKind};
 use tokio::{
-    process::{Child, Command},
+    process::{Child, ChildStdin, Command},
     runtime::Handle,
     sync::oneshot,
 };
@@ -70,7 +70,8 @@ pub(super) struct Sandbox {
 /// A running program, which is killed when this is dropped.
 pub(super) struct Process {
     pub(super) child: Child,
-
+    /// Dropped after `child`, so that the program cannot take a cancelled input for a complete one.
+    pub(super) stdin: Option<ChildStdin>,
     release: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 }
@@ -115,8 +116,9 @@ impl Sandbox {
             let _ = umount2("/", MntFlags::MNT_DETACH);
         })?;
 
-        let child: Child = started.await.map_err(io::Error::other)??;
+        let mut child: Child = started.await.map_err(io::Error::other)??;
         Ok(Process {
+            stdin: child.stdin.take(),
             child,
             release,
             released,
@@ -189,7 +191,7 @@ impl Sandbox {
             .args(&self.args)
             .env_clear()
             .envs(self.env.iter().cloned())
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);

@@ -19,6 +19,7 @@ pub enum Request {
         run: String,
         time: Timestamp,
         images: Vec<String>,
+        layout: Layout,
     },
     /// Sends the files of the backup `id`.
     Read { repository: Repository, id: String },
@@ -42,4 +43,13 @@ pub enum Part {
         missing: Vec<String>,
     },
     Failed(String),
+}
+
+/// The place of the images' blobs in a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Layout {
+    /// Inside the archive, where releases up to 0.5.0 look for them.
+    SingleArchive,
+    /// In files beside the archive, which restic reads only once.
+    SeparateBlobs,
 }

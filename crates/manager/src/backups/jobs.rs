@@ -125,7 +125,20 @@ impl<'a> Worker<'a> {
                 failures.insert(name.clone(), Err(failure));
                 continue;
             }
-            let created = |_: &str, record: &mut BackupState| record.is_created = true;
+
+            // A user has replaced a damaged repository if it has no backups now.
+            let is_replaced = record.is_some_and(|record| record.damage.is_some())
+                && list(
+                    &self.control.hub,
+                    self.leader,
+                    repository::named(settings, name),
+                )
+                .await
+                .is_ok_and(|backups| backups.is_empty());
+            let created = |_: &str, record: &mut BackupState| {
+                record.is_created = true;
+                record.damage.take_if(|_| is_replaced);
+            };
             self.update(std::slice::from_ref(name), &created).await?;
         }
         Ok(failures)

@@ -86,6 +86,11 @@ fn a_damaged_backup_never_replaces_the_volume() {
     );
     assert_eq!(fs::read(data(&host).join("rows")).unwrap(), b"newer");
     wait_for_cleanup(&host);
+
+    // These are the manual's steps for starting a new repository.
+    fs::rename(target.join("volumes/data"), target.join("damaged")).unwrap();
+    init_directory(&host);
+    shoal(&host, "backup run data");
 }
 
 #[test]

@@ -70,6 +70,11 @@ impl Control {
         self.store.leadership()
     }
 
+    /// Waits until [`Self::problems`] accounts for all changes in `state`.
+    pub async fn refresh_problems(&self, state: &State) {
+        crate::problems::refresh(&self.hub, state.version()).await;
+    }
+
     /// Returns a receiver of the current problems. It holds `None` unless this manager is the leader.
     pub fn problems(&self) -> watch::Receiver<Option<Arc<Problems>>> {
         self.hub.problems.subscribe()

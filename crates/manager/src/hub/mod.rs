@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
-    NodeId,
+    NodeId, Version,
     object::NodeFault,
     wire::{Assignments, NodeUsage, Open, TrafficReport, backup},
 };
@@ -57,8 +57,10 @@ pub(crate) struct Hub {
     pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
     /// The progress of the downloads for restores, by volume.
     pub(crate) restores: Mutex<BTreeMap<String, backup::Progress>>,
-    /// Wakes the list of problems at once, unlike other measurements.
-    pub(crate) rebooted: tokio::sync::Notify,
+    /// The version of the state that `problems` describes.
+    pub(crate) problems_version: watch::Sender<Version>,
+    /// Updates the list of problems without the usual delay.
+    pub(crate) problems_due: tokio::sync::Notify,
     shared: Mutex<SharedParts>,
 }
 
@@ -79,7 +81,8 @@ impl Hub {
             idle: Mutex::default(),
             problems: watch::Sender::default(),
             restores: Mutex::default(),
-            rebooted: tokio::sync::Notify::new(),
+            problems_version: watch::Sender::new(Version(0)),
+            problems_due: tokio::sync::Notify::new(),
             shared: Mutex::default(),
             usage: watch::Sender::default(),
             viewed_volumes: watch::Sender::default(),
@@ -138,7 +141,7 @@ impl Hub {
             }
             false
         });
-        self.rebooted.notify_one();
+        self.problems_due.notify_one();
     }
 
     pub(crate) fn note_faults(&self, node: NodeId, faults: &[NodeFault]) {

@@ -43,7 +43,7 @@ pub use self::{
     tasks::abandoned_tasks,
 };
 pub(crate) use self::{
-    run::run,
+    run::{refresh, run},
     time::{MAX_TIME_AHEAD, manager_ahead},
     tracker::Tracker,
 };

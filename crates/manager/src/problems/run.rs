@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use shoal_raft_store::{Commit, Commits, ObjectChange, RecvError, State, Store};
+use shoal_raft_store::{Commit, Commits, RecvError, State, Store};
 use shoal_transport::{clock, cluster::OutdatedPeers};
-use shoal_types::{Timestamp, object::Kind};
+use shoal_types::{Timestamp, Version};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +19,7 @@ use crate::{hub::Hub, time_zone};
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
 /// The same delay for measurements, which change more slowly.
 const USAGE_DELAY: Duration = Duration::from_secs(2);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps `hub.problems` up to date until `stop` is cancelled.
 pub(crate) async fn run(
@@ -44,6 +45,17 @@ pub(crate) async fn run(
     }
 }
 
+/// Waits until the list describes the state at `version`, or a later one. A manager that does not
+/// lead has no list, and returns at once.
+pub(crate) async fn refresh(hub: &Hub, version: Version) {
+    let mut checked = hub.problems_version.subscribe();
+    if *checked.borrow() < version && hub.problems.borrow().is_some() {
+        hub.problems_due.notify_one();
+        // After the timeout, the caller gets the last list, or learns that the term has ended.
+        let _ = timeout(REFRESH_TIMEOUT, checked.wait_for(|at| *at >= version)).await;
+    }
+}
+
 /// Runs one term. Returns when the store is closed.
 async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
     let state = store.state();
@@ -60,6 +72,7 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
             tracker.time = time_facts(&state, now, outdated, store.recent_elections());
             let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
             publish(hub, problems);
+            hub.problems_version.send_replace(state.version());
             wake_at.map(|at| at.since(now))
         };
         let measured = async {
@@ -68,34 +81,18 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
             let delay = crate::executor::interval(USAGE_DELAY, &store.state());
             sleep(delay.min(shoal_types::wire::NodeUsage::INTERVAL)).await;
         };
+        let committed = async {
+            if let Ok(commit) = feed.recv().await {
+                observe(&mut tracker, &commit);
+                sleep(COMMIT_DELAY).await;
+            }
+        };
         // All arms are cancel-safe: the next pass reads the newest state and measurements.
         tokio::select! {
-            next = feed.recv() => if let Ok(commit) = next {
-                observe(&mut tracker, &commit);
-                if !is_urgent(&commit) {
-                    // The timeout is the usual end of this wait.
-                    let _ = timeout(COMMIT_DELAY, until_urgent(&mut feed, &mut tracker)).await;
-                }
-            },
+            () = committed => {}
             () = measured => {}
-            () = hub.rebooted.notified() => {}
+            () = hub.problems_due.notified() => {}
             () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
-        }
-    }
-}
-
-/// A client that has waited for a deployment or an automatic update may ask for the problems at once.
-fn is_urgent(commit: &Commit) -> bool {
-    commit.changes.iter().any(|change| {
-        matches!(change, ObjectChange::Named { after: Some(new), .. } if matches!(new.kind(), Kind::Follow | Kind::Deployment))
-    })
-}
-
-async fn until_urgent(feed: &mut Commits, tracker: &mut Tracker) {
-    while let Ok(commit) = feed.recv().await {
-        observe(tracker, &commit);
-        if is_urgent(&commit) {
-            return;
         }
     }
 }

@@ -2,11 +2,32 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use cluster_tests::{Cluster, Connections, Load, Role, line::shoal, send, wait_for, wait_up_to};
+use cluster_tests::{
+    Cluster, Connections, Load, Role,
+    line::{shoal, try_shoal},
+    send, wait_for, wait_up_to,
+};
 use nix::sys::signal::Signal;
 
 const CREATE: &str = "service create -d --stop-grace-period 0s --label shoal.compose=true";
 const ON_WORKER: &str = "--constraint node.role==worker";
+
+#[test]
+fn the_problems_account_for_a_change_as_soon_as_it_is_committed() {
+    let mut cluster = Cluster::formed(1, 1);
+    cluster.host_mut(1).cut_power();
+    cluster.wait_status(0, 1, "Down");
+
+    let host = cluster.host(0);
+    for (availability, is_listed) in [("drain", false), ("active", true)].repeat(3) {
+        shoal(
+            host,
+            &format!("node update --availability {availability} node2"),
+        );
+        let kinds = try_shoal(host, "status --format {{.Kind}}").stdout;
+        assert_eq!(kinds.contains("node_down"), is_listed, "{kinds}");
+    }
+}
 
 #[test]
 fn the_task_of_a_project_skips_its_restart_delay_after_a_reboot() {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use shoal_engine::clock::now;
-use shoal_manager::{Problem, Problems};
+use shoal_manager::{Problem, Problems, State};
 use shoal_types::Timestamp;
 use tokio::time::{Instant, sleep};
 
@@ -43,7 +43,7 @@ pub(crate) async fn problems(
 ) -> ApiResult<Json<Vec<wire::Problem>>> {
     let manager = backend.manager()?;
     let selection = selection(&caller, &query)?;
-    let state = manager.state().await?;
+    let state = checked_state(&*manager).await?;
     let problems = current_problems(&*manager)?;
     let includes = selection.problem_filter(&state)?;
     let shown = problems.list.iter().filter(|problem| includes(problem));
@@ -60,7 +60,7 @@ pub(crate) async fn overview(
     let (tables, paging) = (requested_tables(&query)?, Paging::parse(&query)?);
     let leader = backend.managed_swarm()?.leader;
     let deadline = Instant::now() + MAX_WAIT;
-    let mut state = manager.state().await?;
+    let mut state = checked_state(&*manager).await?;
     loop {
         let list = manager.problems();
         let mut overview = {
@@ -98,6 +98,15 @@ pub(crate) async fn overview(
             }
         }
     }
+}
+
+/// Returns the state once the problems account for it, so that no failure has an empty list beside it.
+async fn checked_state(manager: &dyn Control) -> ApiResult<Arc<State>> {
+    let state = manager.state().await?;
+    if let Some(control) = manager.storage() {
+        control.refresh_problems(&state).await;
+    }
+    Ok(state)
 }
 
 /// Returns the leader's list, or the loss of the quorum.

@@ -239,7 +239,7 @@ fn containers_paused_for_a_backup_resume_after_a_daemon_crash() {
     );
 
     let find = format!(
-        "pgrep -P {} -f '^/restic backup .*/data$' || true",
+        "pgrep -P {} -f '^/restic backup .*/data( |$)' || true",
         host.daemon_pid()
     );
     let pid = wait_up_to(
@@ -332,7 +332,7 @@ fn connecting_to_an_unresponsive_backup_server_times_out() {
 
     refused(
         &output,
-        "timed out after 60 seconds without progress in \"restic key\"",
+        "timed out after 60 seconds without progress in \"restic snapshots\"",
     );
     wait_for_cleanup(&host);
 }

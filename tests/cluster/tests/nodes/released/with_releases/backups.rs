@@ -37,7 +37,7 @@ fn a_leader_of_release_0_5_0_restores_the_point_of_an_upgraded_leader() {
     let db = "image: 'busybox:1', command: sleep 1d, stop_signal: SIGKILL, volumes: ['data:/v'], \
               deploy: {update_config: {monitor: 200ms}}";
     let (compose, target, file) = (
-        new.path("compose.yaml"),
+        old.path("compose.yaml"),
         new.path("backups"),
         new.path("recovery"),
     );

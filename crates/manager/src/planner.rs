@@ -53,6 +53,8 @@ const CHANGES_PER_COMMAND: usize = 1000;
 
 /// A pass with this many changes proposes them before it processes more services.
 const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
+/// Raises that limit for each service in a group.
+const CHANGES_PER_GROUP: usize = 8;
 
 /// The placers of one pass, by service and spec.
 type Placers = IdMap<(ServiceId, Version), Placer>;
@@ -325,7 +327,9 @@ impl Planner {
             self.services.append(&mut self.unallocated);
         }
         let mut new_tasks = Vec::new();
-        while draft.len() + new_tasks.len() < CHANGES_PER_PASS
+        // A pass may plan all groups, so the number of passes must not grow with theirs.
+        let limit = CHANGES_PER_PASS.max(CHANGES_PER_GROUP * self.groups.len());
+        while draft.len() + new_tasks.len() < limit
             && let Some(id) = self.services.pop_first()
         {
             self.processed.0.insert(id);

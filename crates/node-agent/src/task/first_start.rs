@@ -101,9 +101,20 @@ impl FirstStart {
 
     /// Returns whether the task is filling a volume.
     pub(crate) fn is_writing(&self) -> bool {
-        self.watcher
+        match self
+            .watcher
             .as_ref()
-            .is_some_and(|(progress, _)| *progress.borrow() == Progress::Writing)
+            .map(|(progress, _)| *progress.borrow())
+        {
+            Some(Progress::Writing) => true,
+            // The first write may have followed the last scan.
+            Some(Progress::Empty) => on_disk(|| {
+                self.directories
+                    .iter()
+                    .any(|directory| newest_write(directory).is_some())
+            }),
+            Some(Progress::Over) | None => false,
+        }
     }
 
     /// Resolves when the progress changes. It is cancel-safe.
@@ -255,4 +266,23 @@ pub(crate) fn initializer(
         .elapsed()
         .unwrap_or_default();
     (owner != task.id || !seen.is_running || idle < IDLE_WHILE_LISTENING).then_some(owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_write_after_the_last_scan_counts_at_once() {
+        let volume = tempfile::tempdir().unwrap();
+        let (_sender, receiver) = watch::channel(Progress::Empty);
+        let first_start = FirstStart {
+            directories: [volume.path().to_owned()].into(),
+            watcher: Some((receiver, AbortOnDropHandle::new(tokio::spawn(async {})))),
+        };
+        assert!(!first_start.is_writing());
+
+        fs::write(volume.path().join("rows"), "1").unwrap();
+        assert!(first_start.is_writing());
+    }
 }

@@ -238,13 +238,15 @@ impl Workload for Worker {
             one_off::decide(task.desired, state, container, client)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
-            let is_filling = state == TaskState::Starting
-                && self
-                    .first_start
-                    .as_ref()
-                    .is_some_and(FirstStart::is_writing);
+            let is_filling = || {
+                state == TaskState::Starting
+                    && self
+                        .first_start
+                        .as_ref()
+                        .is_some_and(FirstStart::is_writing)
+            };
             let health = match self.readiness().combine(health) {
-                Some(HealthStatus::Unhealthy) if is_filling => Some(HealthStatus::Starting),
+                Some(HealthStatus::Unhealthy) if is_filling() => Some(HealthStatus::Starting),
                 health => health,
             };
             machine::decide(task.desired, state, container, health)

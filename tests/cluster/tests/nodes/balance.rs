@@ -3,7 +3,7 @@
 use std::{fs, thread, time::Duration};
 
 use cluster_tests::{
-    Cluster, Host, Role, busybox_tar,
+    Cluster, Host, Role, Server, Servers, busybox_tar,
     line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_up_to,
 };
@@ -119,4 +119,45 @@ fn a_task_that_fails_after_its_move_fails_the_command_and_returns() {
         &shoal(host, "node balance"),
         &["failed after its move to node2"],
     );
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn tasks_are_spread_evenly_after_node_add_and_a_rolling_reboot() {
+    let servers = Servers::new(3);
+    let sh = |script: &str| servers.try_sh(script).success(script);
+    let wait_until_even = |description: &str| {
+        let counts = || {
+            [1, 2, 3].map(|number| {
+                let list = format!("shoal node ps node{number} --format '{{{{.CurrentState}}}}'");
+                servers.try_sh(&list).stdout.matches("Running").count()
+            })
+        };
+        wait_up_to(Duration::from_mins(4), description, counts, |now| {
+            *now == [2; 3]
+        });
+    };
+
+    let workers = ["a", "b", "c"].map(|name| format!("{name}: {{{COMMON}, command: sleep 1d}}"));
+    let (file, image) = (
+        servers.home().join("compose.yaml"),
+        busybox_tar(servers.home()).unwrap(),
+    );
+    fs::write(&file, format!("services: {{{}}}", workers.join(", "))).unwrap();
+    sh("shoal node add --no-check root@node1");
+    sh(&format!("shoal import {} busybox:1", image.display()));
+    for name in ["shop", "blog"] {
+        sh(&format!(
+            "shoal deploy --yes -p {name} --file {}",
+            file.display()
+        ));
+    }
+
+    sh("shoal node add --no-check root@node2 root@node3");
+    wait_until_even("tasks on the new nodes");
+
+    servers.servers().iter().for_each(Server::simulate_systemd);
+    let output = sh("shoal node reboot --all --yes");
+    assert_eq!(output.matches("ready after").count(), 3, "{output}");
+    wait_until_even("tasks on the rebooted nodes");
 }

@@ -89,9 +89,9 @@ fn describe(manager: &ApiListener) -> String {
 }
 
 async fn enable(api: &Client, mut args: EnableArgs) -> Result {
-    if !args.no_token && args.limits.stack.is_none() {
+    if !args.no_token && args.limits.stack.is_empty() {
         let name = default_stack();
-        args.limits.stack = Some(name.map_err(|_| {
+        args.limits.stack.push(name.map_err(|_| {
             CliError::message("the token needs a stack: run this in the project's directory, or pass --stack NAME")
         })?);
     }
@@ -106,7 +106,8 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
 
     // The token comes first, so that wrong flags open no port.
     let mut created = None;
-    if let Some(stack) = args.limits.stack.clone() {
+    if !args.limits.stack.is_empty() {
+        let stack = args.limits.stack.join(", ");
         let taken: Vec<&str> = tokens.iter().map(|token| token.name.as_str()).collect();
         let name = args.name.unwrap_or_else(|| free_name(&stack, &taken));
         let text = token::create(api, name.clone(), "deploy".to_owned(), args.limits).await?;

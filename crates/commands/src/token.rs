@@ -60,9 +60,9 @@ pub(crate) struct Limits {
     /// Lifetime, such as 12h or 90d (default: the token does not expire)
     #[arg(long, value_name = "duration", value_parser = lifetime)]
     expires: Option<i64>,
-    /// Limit the token to this stack, or to a pattern such as 'pr-*'
-    #[arg(long, value_name = "string", value_parser = stack)]
-    pub(crate) stack: Option<String>,
+    /// Limit the token to these stacks, or to patterns such as 'pr-*'
+    #[arg(long, alias = "project", value_name = "list", value_delimiter = ',', value_parser = stack)]
+    pub(crate) stack: Vec<String>,
     /// Default and longest lifetime of the stacks of a pattern, such as 7d (default: no limit)
     #[arg(long, value_name = "duration", value_parser = lifetime)]
     stack_expires: Option<i64>,
@@ -76,7 +76,7 @@ pub(crate) fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
 }
 
 /// Rejects an empty name, which an unset shell variable produces, and which the API reads as all stacks.
-fn stack(text: &str) -> std::result::Result<String, BadValue> {
+pub(crate) fn stack(text: &str) -> std::result::Result<String, BadValue> {
     if text.is_empty() {
         return Err(BadValue::new("expected the name of a stack"));
     }
@@ -144,14 +144,10 @@ pub(crate) async fn create(
     role: String,
     limits: Limits,
 ) -> Result<String> {
-    let grant = Grant {
-        stack: limits.stack.clone(),
-        ..Grant::DISCOVER
-    };
     let spec = wire::TokenSpec {
         name,
         role,
-        stack: limits.stack.unwrap_or_default(),
+        stack: limits.stack.join(","),
         allow: limits.allow,
         expires_in: limits.expires.unwrap_or(0),
         stack_lifetime: limits.stack_expires.unwrap_or(0),
@@ -168,7 +164,11 @@ pub(crate) async fn create(
         .map_err(without_field)
         .map_err(explain)?;
 
-    if let Some(pattern) = grant.pattern() {
+    for pattern in limits.stack.iter().filter(|own| own.ends_with('*')) {
+        let grant = Grant {
+            stack: Some(pattern.clone()),
+            ..Grant::DISCOVER
+        };
         let services = api
             .services(&Filters::default(), false)
             .await

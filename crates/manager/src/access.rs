@@ -88,6 +88,8 @@ pub enum Denial {
         "access denied: the stack {stack:?} does not match the token's pattern {pattern}, where * stands for lowercase letters, digits and '-'"
     )]
     NoMatch { stack: String, pattern: String },
+    #[error("access denied: the stack {stack:?} is not one of the token's stacks {list}")]
+    NotListed { stack: String, list: String },
     #[error(
         "access denied: a fork of the stack {stack} needs a deploy token with --allow fork={stack}"
     )]
@@ -129,9 +131,10 @@ pub fn authenticate<'a>(
 /// Returns the grant for one of the stacks that `grant` covers.
 pub fn narrow(grant: &Grant, stack: &str) -> Result<Grant, Denial> {
     if !grant.covers(stack) {
-        return Err(Denial::NoMatch {
-            stack: stack.chars().take(100).collect(),
-            pattern: grant.stack.clone().unwrap_or_default(),
+        let stack = stack.chars().take(100).collect();
+        return Err(match grant.stack.clone().unwrap_or_default() {
+            list if list.contains(',') => Denial::NotListed { stack, list },
+            pattern => Denial::NoMatch { stack, pattern },
         });
     }
     Ok(Grant {

@@ -16,6 +16,7 @@ object! {
         name: String = "Name";
         /// `discover`, `read`, `deploy` or `admin`.
         role: String = "Role";
+        /// A name or a pattern such as `pr-*`, or up to 200 of them with commas.
         stack: String = "Stack" omitempty;
         allow: Vec<String> = "Allow" omitempty;
         /// The token's lifetime in nanoseconds. With 0, it does not expire.

@@ -14,6 +14,8 @@ use crate::{
 const MAX_ALLOW: usize = 64;
 /// Leaves room for the names of a branch and a service.
 const MAX_PREFIX: usize = 50;
+/// The maximum number of names and patterns in [`Grant::stack`].
+const MAX_STACKS: usize = 200;
 
 /// The role of an API client. Each role includes the roles before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,14 +65,15 @@ impl FromStr for AccessRole {
 pub struct Grant {
     pub role: AccessRole,
     /// The only stack that the client can see and change. `None` means all stacks. A token may
-    /// have a pattern such as `pr-*`, from which each request selects one stack.
+    /// have a pattern such as `pr-*`, or a comma-separated list of names and patterns, from which
+    /// each request selects one stack.
     #[serde(serialize_with = "serialize_stack")]
     pub stack: Option<String>,
     /// The exceptions to the restrictions of the deploy role.
     pub allow: Vec<Allow>,
 }
 
-/// An older manager would take a pattern for the name of a stack.
+/// An older manager would take a pattern or a list for the name of a stack.
 #[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn serialize_stack<S: serde::Serializer>(
     stack: &Option<String>,
@@ -78,6 +81,9 @@ fn serialize_stack<S: serde::Serializer>(
 ) -> Result<S::Ok, S::Error> {
     if stack.as_ref().is_some_and(|stack| stack.ends_with('*')) {
         format::require_level(FeatureLevel::WORKFLOWS);
+    }
+    if stack.as_ref().is_some_and(|stack| stack.contains(',')) {
+        format::require_level(FeatureLevel::LIFECYCLE);
     }
     stack.serialize(serializer)
 }
@@ -108,6 +114,8 @@ pub enum InvalidGrant {
     AllowWithoutDeploy,
     #[error("a token can have at most {MAX_ALLOW} values of --allow")]
     TooManyAllowed,
+    #[error("a token can have at most {MAX_STACKS} stacks: use a pattern such as 'acme-*'")]
+    TooManyStacks,
 }
 
 impl InvalidGrant {
@@ -115,7 +123,11 @@ impl InvalidGrant {
     pub fn field(self) -> &'static str {
         match self {
             Self::UnknownRole => "Role",
-            Self::MissingStack | Self::AdminWithStack | Self::StackName | Self::Pattern => "Stack",
+            Self::MissingStack
+            | Self::AdminWithStack
+            | Self::StackName
+            | Self::Pattern
+            | Self::TooManyStacks => "Stack",
             Self::AllowWithoutDeploy | Self::TooManyAllowed => "Allow",
         }
     }
@@ -134,35 +146,45 @@ impl Grant {
         }
     }
 
-    /// Returns the pattern, if the grant has one instead of a stack.
+    /// Returns the pattern or the list, if the grant has one instead of a single stack.
     pub fn pattern(&self) -> Option<&str> {
-        self.stack.as_deref().filter(|stack| stack.ends_with('*'))
+        self.stack
+            .as_deref()
+            .filter(|stack| stack.contains(['*', ',']))
     }
 
-    /// Returns whether `stack` is the grant's stack, or matches its pattern.
+    /// Returns the grant's names and patterns.
+    pub fn stacks(&self) -> impl Iterator<Item = &str> {
+        self.stack.iter().flat_map(|list| list.split(','))
+    }
+
+    /// Returns whether `stack` is one of the grant's stacks, or matches one of its patterns.
     ///
     /// `*` matches no underscore and no capital letter. The names of objects ignore case and start
     /// with `STACK_`, so two matching stacks can never want the same name.
     pub fn covers(&self, stack: &str) -> bool {
-        let Some(pattern) = self.pattern() else {
-            return self.stack.as_deref() == Some(stack);
-        };
         let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        let rest = stack.strip_prefix(pattern.trim_end_matches('*'));
-        check_stack_name(stack).is_ok() && rest.is_some_and(|rest| rest.bytes().all(is_plain))
+        self.stacks().any(|own| match own.strip_suffix('*') {
+            None => own == stack,
+            Some(prefix) => stack
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest.bytes().all(is_plain) && check_stack_name(stack).is_ok()),
+        })
     }
 
     pub fn validate(&self) -> Result<(), InvalidGrant> {
+        let invalid = self
+            .stacks()
+            .find(|own| check_stack_name(own).is_err() && !is_pattern(own));
         match (self.role, &self.stack) {
             (AccessRole::Deploy, None) => Err(InvalidGrant::MissingStack),
             (AccessRole::Admin, Some(_)) => Err(InvalidGrant::AdminWithStack),
-            (_, Some(stack)) if check_stack_name(stack).is_err() && !is_pattern(stack) => {
-                Err(if stack.contains(['*', '?', '[']) {
-                    InvalidGrant::Pattern
-                } else {
-                    InvalidGrant::StackName
-                })
-            }
+            _ if self.stacks().count() > MAX_STACKS => Err(InvalidGrant::TooManyStacks),
+            _ if let Some(stack) = invalid => Err(if stack.contains(['*', '?', '[']) {
+                InvalidGrant::Pattern
+            } else {
+                InvalidGrant::StackName
+            }),
             (AccessRole::Deploy, _) if self.allow.len() > MAX_ALLOW => {
                 Err(InvalidGrant::TooManyAllowed)
             }
@@ -207,6 +229,9 @@ mod tests {
             (Discover, Some("shop"), 0, Ok(())),
             (Deploy, Some("shop"), MAX_ALLOW, Ok(())),
             (Deploy, Some("pr-*"), 0, Ok(())),
+            (Deploy, Some("shop,pr-*,blog"), 0, Ok(())),
+            (Deploy, Some("shop,"), 0, Err(StackName)),
+            (Deploy, Some("shop,*"), 0, Err(Pattern)),
             (Deploy, Some("*"), 0, Err(Pattern)),
             (Deploy, Some("pr*"), 0, Err(Pattern)),
             (Deploy, Some("pr_*"), 0, Err(Pattern)),
@@ -240,6 +265,20 @@ mod tests {
             "", "pr", "pr-", "pr-*", "prod", "pr-1_x", "pr-A", "PR-1", "pr-1/a",
         ] {
             assert!(!grant.covers(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_list_covers_each_of_its_entries_and_nothing_else() {
+        let grant = Grant {
+            stack: Some("shop,pr-*,blog".to_owned()),
+            ..Grant::of(Deploy)
+        };
+        for stack in ["shop", "pr-1", "blog"] {
+            assert!(grant.covers(stack), "{stack}");
+        }
+        for stack in ["", "shop2", "pr-*", "shop,blog", "shop,pr-*,blog"] {
+            assert!(!grant.covers(stack), "{stack}");
         }
     }
 }

@@ -69,8 +69,8 @@ pub(in crate::server) fn check_selection(
     subject: Subject,
     path: &str,
 ) -> ApiResult<()> {
-    const LISTS: &str =
-        "/configs /networks /secrets /services /swarm/routes /swarm/stacks /tasks /volumes";
+    const LISTS: &str = "/configs /events /networks /secrets /services /swarm/overview \
+                         /swarm/problems /swarm/routes /swarm/stacks /tasks /volumes";
     match caller.grant().pattern() {
         Some(pattern)
             if subject == Subject::Filtered && !LISTS.split(' ').any(|list| list == path) =>

@@ -127,6 +127,9 @@ pub(crate) async fn token(
     {
         require(&backend, FeatureLevel::CHANGES)?;
     }
+    if spec.stack.contains(',') {
+        require(&backend, FeatureLevel::LIFECYCLE)?;
+    }
     if spec.stack.ends_with('*') || spec.stack_lifetime != 0 {
         require(&backend, FeatureLevel::WORKFLOWS)?;
     }

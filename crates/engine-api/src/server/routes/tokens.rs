@@ -1,6 +1,6 @@
 //! Access tokens. Docker lacks these endpoints.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use axum::extract::Path;
 use http::StatusCode;
@@ -8,7 +8,7 @@ use shoal_engine::clock::now;
 use shoal_manager::access::{Permission, Target};
 use shoal_types::{
     Allow, Id,
-    object::{AccessRole, Grant, NamedKind, Token, TokenState, kind},
+    object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind},
 };
 
 use super::{named::validated, stacks};
@@ -85,35 +85,44 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)))
 }
 
+/// Converts the fields of a token or a member. The grant is not validated.
+pub(super) fn parse_grant(role: &str, stacks: &str, allow: &[String]) -> ApiResult<Grant> {
+    let role = role.parse::<AccessRole>();
+    let role = role.map_err(|error| SpecError::invalid("Role", error.to_string()))?;
+    let allow: Result<Vec<Allow>, _> = allow.iter().map(|text| text.parse()).collect();
+    let allow = allow.map_err(|error| SpecError::invalid("Allow", error.to_string()))?;
+
+    let is_limited = !stacks.is_empty();
+    let stacks: BTreeSet<_> = stacks.split(',').collect();
+    for stack in &stacks {
+        if let Some(source) = Fork::rehearsed(stack) {
+            let message = format!("{stack} is the name of a rehearsal: use the stack {source}");
+            return Err(ApiError::bad_request(message).with_field("Stack"));
+        }
+    }
+
+    let stack = Some(Vec::from_iter(stacks).join(",")).filter(|_| is_limited);
+    Ok(Grant { role, stack, allow })
+}
+
 /// Converts a request. The digest is not set.
 fn new_token(spec: wire::TokenSpec) -> ApiResult<Token> {
-    let role = spec.role.parse::<AccessRole>();
-    let role = role.map_err(|error| SpecError::invalid("Role", error.to_string()))?;
-    let allow: Result<Vec<Allow>, _> = spec.allow.iter().map(|text| text.parse()).collect();
-    let allow = allow.map_err(|error| SpecError::invalid("Allow", error.to_string()))?;
-    if let Some(source) = shoal_types::object::Fork::rehearsed(&spec.stack) {
-        let message = format!(
-            "{} is the name of a rehearsal: use the stack {source}",
-            spec.stack
-        );
-        return Err(ApiError::bad_request(message).with_field("Stack"));
-    }
+    let grant = parse_grant(&spec.role, &spec.stack, &spec.allow)?;
+    let is_for_previews = grant.role == AccessRole::Deploy
+        && grant.pattern().is_some()
+        && grant.stacks().all(|own| own.ends_with('*'));
     let lifetime = u64::try_from(spec.expires_in).map_err(|_| {
         SpecError::invalid("ExpiresIn", "the lifetime cannot be negative".to_owned())
     })?;
     let body = TokenState {
         digest: [0; 32],
-        grant: Grant {
-            role,
-            stack: Some(spec.stack).filter(|stack| !stack.is_empty()),
-            allow,
-        },
+        grant,
         expires_at: (lifetime > 0).then(|| now().after(Duration::from_nanos(lifetime))),
     };
     let mut token = Token::new(Id::from_random(rand::random()), spec.name, body);
 
     if spec.stack_lifetime != 0 {
-        if role != AccessRole::Deploy || token.body.grant.pattern().is_none() {
+        if !is_for_previews {
             let message =
                 "--stack-expires needs the deploy role and a pattern, such as --stack 'pr-*'";
             return Err(ApiError::bad_request(message).with_field("StackLifetime"));

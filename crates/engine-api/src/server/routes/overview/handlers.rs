@@ -129,8 +129,8 @@ fn selection<'a>(caller: &'a Caller, query: &'a Query) -> ApiResult<Selection<'a
         return Err(ApiError::not_found("stack", stack));
     }
     Ok(Selection {
-        stack: caller.stack().or_else(|| parameter("stack")),
-        is_limited: caller.stack().is_some(),
+        caller,
+        stack: parameter("stack"),
         service: parameter("service"),
         node: parameter("node"),
     })

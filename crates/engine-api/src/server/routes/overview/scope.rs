@@ -11,6 +11,7 @@ use shoal_types::{
 
 use crate::{
     server::{
+        access::auth::Caller,
         error::{ApiError, ApiResult},
         find,
         routes::services,
@@ -18,19 +19,30 @@ use crate::{
     wire::{self, Amount, Condition},
 };
 
-/// The parameters that narrow a request. `stack` is always set for a token that is limited to one.
+/// The parameters that narrow a request.
 #[derive(Debug)]
 pub(super) struct Selection<'a> {
     pub(super) stack: Option<&'a str>,
-    /// The caller's token is limited to `stack`.
-    pub(super) is_limited: bool,
+    pub(super) caller: &'a Caller,
     pub(super) service: Option<&'a str>,
     pub(super) node: Option<&'a str>,
 }
 
 impl Selection<'_> {
     fn includes(&self, service: &Service) -> bool {
-        self.stack.is_none() || stack_of(&service.spec.labels) == self.stack
+        self.includes_stack(stack_of(&service.spec.labels))
+    }
+
+    pub(super) fn includes_stack(&self, stack: Option<&str>) -> bool {
+        (self.stack.is_none() || self.stack == stack) && self.may_see(stack)
+    }
+
+    fn may_see(&self, stack: Option<&str>) -> bool {
+        self.caller.stack().is_none() || self.caller.sees_stack(stack)
+    }
+
+    fn has_all_stacks(&self) -> bool {
+        self.stack.is_none() && self.caller.stack().is_none()
     }
 
     /// A service of another stack is reported like one that does not exist.
@@ -55,14 +67,10 @@ impl Selection<'_> {
         &'a self,
         state: &'a State,
     ) -> ApiResult<impl Fn(&Problem) -> bool + 'a> {
-        let (stack, service, node) = (
-            self.stack,
-            self.find_service(state)?,
-            self.find_node(state)?,
-        );
+        let (service, node) = (self.find_service(state)?, self.find_node(state)?);
         Ok(move |problem: &Problem| {
             problem.kind == ProblemKind::QuorumLost
-                || (stack.is_none_or(|stack| problem.stack == stack)
+                || (self.includes_stack(Some(&problem.stack))
                     && service.is_none_or(|service| problem.service == service.spec.name)
                     && node.is_none_or(|node| concerns_node(problem, node)))
         })
@@ -256,12 +264,10 @@ impl<'a> Scope<'a> {
             )
         });
         let nodes = state.nodes().map(|other| &**other).filter(|other| {
-            selection.stack.is_none() && node.is_none_or(|node| node.id == other.id)
+            selection.has_all_stacks() && node.is_none_or(|node| node.id == other.id)
         });
         let visible = problems.iter().filter(|problem| {
-            !selection.is_limited
-                || problem.kind == ProblemKind::QuorumLost
-                || selection.stack == Some(problem.stack.as_str())
+            problem.kind == ProblemKind::QuorumLost || selection.may_see(Some(&problem.stack))
         });
         Ok(Self {
             all_problems: visible.count() as u64,
@@ -275,7 +281,7 @@ impl<'a> Scope<'a> {
             services: services.collect(),
             nodes: nodes.collect(),
             node,
-            is_narrowed: selection.stack.is_some() || selected.is_some(),
+            is_narrowed: !selection.has_all_stacks() || selected.is_some(),
         })
     }
 

@@ -42,7 +42,6 @@ const WAIT: [&str; 2] = ["project/src/run/wait.rs", "project/src/run/retry.rs"];
 const SLEEPS: [&str; 15] = [
     "commands/src/container/attach.rs",
     "commands/src/deploy/silence.rs",
-    "commands/src/deploy/urls.rs",
     "commands/src/log_search.rs",
     "commands/src/migrate/source/journal.rs",
     "commands/src/migrate/source/mod.rs",
@@ -55,6 +54,7 @@ const SLEEPS: [&str; 15] = [
     "project/src/run/hazards.rs",
     "project/src/run/lease.rs",
     "project/src/run/rehearsal/mod.rs",
+    "project/src/run/urls.rs",
 ];
 
 pub(crate) fn check() -> anyhow::Result<()> {

@@ -2,12 +2,10 @@
 //!
 //! "A deployment" in `ARCHITECTURE.md` describes each step and its failures.
 
-mod certificate_wait;
 mod silence;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod unattended;
-pub(crate) mod urls;
 
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt as _;
@@ -19,7 +17,7 @@ use shoal_project::{
     },
     ops,
     plan::{proposal::Proposal, safety::Safety},
-    run::{context::Context, queue},
+    run::{context::Context, queue, urls},
 };
 
 use crate::{
@@ -350,6 +348,7 @@ async fn offer(
     let cx = &cx.for_stack(&proposal.survey.name);
     let report = urls::Report {
         checks: !args.no_check,
+        visits: true,
         quiet: args.quiet,
     };
     apply(cx, proposal, consent, report)

@@ -14,13 +14,13 @@ use shoal_api_types::{
     wire::{Map, RecoveryPlan, RecoveryRequest, Time},
 };
 use shoal_project::{
-    run::retry::retry,
+    run::{retry::retry, urls},
     text::{human, printable::one_line},
 };
 use shoal_types::object::RecoveryFile;
 
+pub(crate) use self::attempt::Attempt;
 use crate::{
-    deploy::urls,
     error::{CliError, Result},
     input_files,
     node::add::{self, ServerArgs},
@@ -29,8 +29,6 @@ use crate::{
     session::Session,
     time::{Clock, TimeError, TypedTime},
 };
-
-pub(crate) use self::attempt::Attempt;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArgs {

@@ -3,6 +3,7 @@
 pub mod anonymous;
 pub(crate) mod build_recipe;
 pub(crate) mod builds;
+mod certificate_wait;
 pub mod checks;
 pub mod completed;
 pub(crate) mod configs;
@@ -38,6 +39,7 @@ pub mod submit;
 pub mod survey;
 pub(crate) mod transaction;
 pub(crate) mod uploads;
+pub mod urls;
 pub mod variables;
 pub mod volumes;
 pub mod wait;

@@ -156,6 +156,7 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
         consent,
         super::urls::Report {
             checks: false,
+            visits: false,
             quiet: false,
         },
     )

@@ -9,25 +9,23 @@ use std::{
 
 use futures_util::future::join_all;
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::Filters,
     convert::options,
     wire::{CertificateState, Map, Problem, Route, RouteState, Router, RouterNode, Service},
-};
-use shoal_project::{
-    model::{changes::port_scope, event::ProgressLines as _, stack::Stack},
-    run::{
-        probe::{self, Answer, Request},
-        ready::is_broken,
-        retry::retry,
-        wait::Wait,
-    },
 };
 use tokio::time::{Instant, sleep};
 
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
     error::{CliError, Result, lower_os},
-    output::{self, Terminal, progress::Board},
+    model::{changes::port_scope, event::Channel, stack::Stack},
+    run::{
+        context::Context,
+        probe::{self, Answer, Request},
+        ready::is_broken,
+        retry::retry,
+        wait::Wait,
+    },
 };
 
 /// The timeout for the first certificate of a host.
@@ -40,7 +38,7 @@ const ATTEMPTS: usize = 3;
 const ROUTER_ATTEMPTS: usize = 15;
 
 /// The services and routes of a stack.
-pub(crate) struct Addresses {
+pub struct Addresses {
     services: Vec<Service>,
     routes: Vec<Route>,
     /// `None` if it could not be read. A stack without routes does not need it.
@@ -50,12 +48,13 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub(crate) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
+    pub async fn read(cx: &Context, stack: &Stack<'_>) -> Result<Self> {
+        let filters = Filters::default().with("stack", stack.0);
         let (services, routes, router, problems) = tokio::join!(
-            api.services(&stack.filters(), false),
-            read_routes(api, stack),
-            api.router(),
-            api.problems(stack.0),
+            cx.services(&stack.filters(), false),
+            read_routes(cx, &filters),
+            cx.router(),
+            cx.problems(stack.0),
         );
 
         // An older manager has no list of problems.
@@ -72,29 +71,26 @@ impl Addresses {
 
 /// The end of a deployment's output: its published ports and its URLs.
 #[derive(Clone, Copy)]
-pub(crate) struct Report {
+pub struct Report {
     /// Wait for certificates, and fail if a URL does not work.
-    pub(super) checks: bool,
-    pub(super) quiet: bool,
+    pub checks: bool,
+    /// The check also requests the URLs from this machine.
+    pub visits: bool,
+    pub quiet: bool,
 }
 
 impl Report {
     /// Starts from `known`, and reads the addresses again after a transient error.
-    pub(crate) async fn print(
-        self,
-        api: &Client,
-        stack: &Stack<'_>,
-        known: Result<Addresses>,
-    ) -> Result {
+    pub async fn print(self, cx: &Context, stack: &Stack<'_>, known: Result<Addresses>) -> Result {
         let mut known = Some(known);
-        retry(&Terminal, async |_| {
+        retry(cx, async |_| {
             let mut addresses = match known.take() {
                 Some(addresses) => addresses?,
-                None => Addresses::read(api, stack).await?,
+                None => Addresses::read(cx, stack).await?,
             };
             let closed = std::mem::take(&mut addresses.closed_ports);
-            let urls = report(api, stack, addresses, self).await;
-            let ports = report_closed_ports(api, &closed, self).await;
+            let urls = report(cx, stack, addresses, self).await;
+            let ports = report_closed_ports(cx, &closed, self).await;
             urls.and(ports)
         })
         .await
@@ -102,12 +98,12 @@ impl Report {
 }
 
 /// Fails if a port is closed on the only node. In a larger cluster, the other nodes may serve it.
-async fn report_closed_ports(api: &Client, closed: &[Problem], options: Report) -> Result {
+async fn report_closed_ports(cx: &Context, closed: &[Problem], options: Report) -> Result {
     for problem in closed {
-        output::note(format!("WARNING: {}", problem.message));
+        cx.note(format!("WARNING: {}", problem.message));
     }
 
-    if closed.is_empty() || !options.checks || api.nodes(&Filters::default()).await?.len() > 1 {
+    if closed.is_empty() || !options.checks || cx.nodes(&Filters::default()).await?.len() > 1 {
         return Ok(());
     }
     Err(CliError::message(
@@ -115,14 +111,13 @@ async fn report_closed_ports(api: &Client, closed: &[Problem], options: Report) 
     ))
 }
 
-async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: Report) -> Result {
+async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: Report) -> Result {
     let Addresses {
         services,
-        mut routes,
-        mut router,
+        routes,
+        router,
         ..
     } = addresses;
-    let checks = options.checks;
 
     let mut private = BTreeSet::new();
     for service in services {
@@ -134,31 +129,64 @@ async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: 
             .filter(|port| port.published_port != 0)
         {
             let (protocol, scope) = (port.protocol_and_mode().0, port_scope(&service.spec, port));
-            output::line(format!(
+            cx.line(format!(
                 "{}  port {}/{protocol} {scope}",
                 service.spec.name, port.published_port
             ))?;
         }
     }
 
-    if checks && routes.iter().any(is_broken) {
-        routes = wait_for_routes(api, stack, options.quiet).await?;
+    let filters = Filters::default().with("stack", stack.0);
+    if report_routes(cx, &filters, routes, router, &private, options).await? || !options.checks {
+        return Ok(());
+    }
+    Err(CliError::message(
+        "The services are deployed, but not every URL works. Fix the cause above, and run the same command again.\n\
+         If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
+         If the URLs are not meant to work from this machine, pass --no-check.",
+    ))
+}
+
+/// Waits for the routes of `host`, prints them, and returns whether they work.
+pub async fn check_host(cx: &Context, host: &str) -> Result<bool> {
+    let filters = Filters::default().with("host", host);
+    let routes = read_routes(cx, &filters).await?;
+    let options = Report {
+        checks: true,
+        visits: true,
+        quiet: false,
+    };
+    Ok(!routes.is_empty()
+        && report_routes(cx, &filters, routes, None, &BTreeSet::new(), options).await?)
+}
+
+/// Prints the `routes` that `filters` select, and returns whether they work.
+async fn report_routes(
+    cx: &Context,
+    filters: &Filters,
+    mut routes: Vec<Route>,
+    mut router: Option<Router>,
+    private: &BTreeSet<String>,
+    options: Report,
+) -> Result<bool> {
+    if options.checks && routes.iter().any(is_broken) {
+        routes = wait_for_routes(cx, filters, options).await?;
         router = None;
     }
     if routes.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
 
     let router = &match router {
         Some(router) => router,
-        None => api.router().await?,
+        None => cx.router().await?,
     };
-    let private = &private;
+
     let mut works = true;
     // In batches, to limit the open connections.
     for routes in routes.chunks(8) {
         let visits = routes.iter().map(|route| async move {
-            if checks && !private.contains(&route.url) {
+            if options.checks && options.visits && !private.contains(&route.url) {
                 visit(route, router).await
             } else {
                 None
@@ -170,30 +198,23 @@ async fn report(api: &Client, stack: &Stack<'_>, addresses: Addresses, options: 
                 .map(|answers| problems(route, &router.nodes, answers));
             let problems = found.unwrap_or_default();
             works &= problems.is_empty() && !is_broken(route);
-            output::line(format!("{}  {}", route.url, summary(route)))?;
+            cx.line(format!("{}  {}", route.url, summary(route)))?;
             for problem in route
                 .reasons
                 .iter()
                 .chain(&problems)
                 .chain(&hint(route, &answers.unwrap_or_default()))
             {
-                output::note(format!("  {problem}"));
+                cx.note(format!("  {problem}"));
             }
         }
     }
-    if works || !checks {
-        return Ok(());
-    }
-    Err(CliError::message(
-        "The services are deployed, but not every URL works. Fix the cause above, and run the same command again.\n\
-         If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
-         If the URLs are not meant to work from this machine, pass --no-check.",
-    ))
+    Ok(works)
 }
 
 /// Returns the URLs that admit only loopback addresses, such as that of a service that exists only
 /// for `forward-auth=`. They need no DNS records.
-pub(super) fn private_urls(labels: &Map) -> Vec<String> {
+pub fn private_urls(labels: &Map) -> Vec<String> {
     let mut routes = options::routes(labels).unwrap_or_default();
     routes.retain(|route| {
         !route.allow.is_empty() && route.allow.iter().all(|range| range.addr.is_loopback())
@@ -201,24 +222,27 @@ pub(super) fn private_urls(labels: &Map) -> Vec<String> {
     routes.iter().map(shoal_types::spec::Route::url).collect()
 }
 
-async fn read_routes(api: &Client, stack: &Stack<'_>) -> Result<Vec<Route>> {
-    match api.routes(&Filters::default().with("stack", stack.0)).await {
+async fn read_routes(cx: &Context, filters: &Filters) -> Result<Vec<Route>> {
+    match cx.routes(filters).await {
         // The manager runs a release without routes.
         Err(error) if error.is_not_found() => Ok(Vec::new()),
         routes => Ok(routes?),
     }
 }
 
-async fn wait_for_routes(api: &Client, stack: &Stack<'_>, quiet: bool) -> Result<Vec<Route>> {
-    let (mut board, since) = (Board::new(quiet), Instant::now());
+async fn wait_for_routes(cx: &Context, filters: &Filters, options: Report) -> Result<Vec<Route>> {
+    let (mut board, since) = (cx.board(Channel::Lines, options.quiet), Instant::now());
     let mut hosts: BTreeMap<String, CertificateWait> = BTreeMap::new();
-    Wait::unlimited(&Terminal)
+    Wait::unlimited(cx)
         .until(async |_| {
-            let routes = read_routes(api, stack).await?;
+            let routes = read_routes(cx, filters).await?;
             let mut is_pending = false;
             for route in routes.iter().filter(|route| is_broken(route)) {
                 let wait = hosts.entry(route.host.clone()).or_default();
-                let timeout = timeout(api, route, wait).await?;
+                if !options.visits {
+                    wait.is_reachable = Some(true);
+                }
+                let timeout = timeout(cx, route, wait).await?;
                 if since.elapsed() < timeout {
                     is_pending = true;
                     let reason = route.reasons.first().map_or("", String::as_str);
@@ -236,7 +260,7 @@ async fn wait_for_routes(api: &Client, stack: &Stack<'_>, quiet: bool) -> Result
 
 /// Returns how long to wait for a broken route. Requests a new order if its certificate has
 /// failed, because the user may just have fixed the DNS records or a firewall.
-async fn timeout(api: &Client, route: &Route, wait: &mut CertificateWait) -> Result<Duration> {
+async fn timeout(cx: &Context, route: &Route, wait: &mut CertificateWait) -> Result<Duration> {
     let retry_at = match route.certificate.as_ref().map(|c| (c.state, c.retry_at)) {
         Some((CertificateState::Valid, _)) | None => return Ok(ROUTER_TIMEOUT),
         Some((CertificateState::Pending, _)) => {
@@ -254,14 +278,14 @@ async fn timeout(api: &Client, route: &Route, wait: &mut CertificateWait) -> Res
     }
 
     if wait.is_reachable.is_none() {
-        let answers = visit(route, &api.router().await?).await;
+        let answers = visit(route, &cx.router().await?).await;
         wait.is_reachable =
             Some(answers.is_none_or(|found| problems(route, &[], &found).is_empty()));
     }
     match wait.after_failure(retry_at, route.host.starts_with('*')) {
         Action::GiveUp => return Ok(Duration::ZERO),
         Action::Wait => {}
-        Action::Retry => match api
+        Action::Retry => match cx
             .retry_certificate(&route.host)
             .await
             .map_err(CliError::from)
@@ -308,7 +332,7 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
     })
 }
 
-pub(crate) fn summary(route: &Route) -> String {
+pub fn summary(route: &Route) -> String {
     let tasks = match route.state {
         RouteState::Asleep => "asleep".to_owned(),
         _ if route.port == 0 => "redirects".to_owned(),
@@ -378,7 +402,7 @@ async fn visit(route: &Route, router: &Router) -> Option<Vec<(SocketAddr, Answer
 }
 
 /// Explains the answers from the addresses of a route's host. Each problem has its cause and the next step.
-pub(super) fn problems(
+pub fn problems(
     route: &Route,
     nodes: &[RouterNode],
     answers: &[(SocketAddr, Answer)],

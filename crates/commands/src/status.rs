@@ -7,6 +7,7 @@ use shoal_api_types::{
     wire::{Info, LocalNodeState, Maintenance, OverviewCounts, OverviewQuery, Problem, Severity},
 };
 use shoal_project::{
+    ops::maintenance::effect,
     run::expiry,
     text::{
         human::{self, plural},
@@ -18,7 +19,6 @@ use crate::{
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},
-    project::maintenance::effect,
     session::Session,
 };
 

@@ -1,25 +1,16 @@
 //! `shoal backup run`. The cluster performs the runs, so they continue if this command ends.
 
-use std::time::Duration;
-
 use clap::Args;
 use shoal_api_types::{
     client::Client,
-    wire::{BackupOverview, BackupRepository, BackupRunRequest},
+    wire::{BackupOverview, BackupRunRequest},
 };
-use shoal_project::{
-    model::event::{Fraction, ProgressLines as _},
-    run::wait::Wait,
-    text::human,
-};
+use shoal_project::ops::backup;
 
 use crate::{
     error::{CliError, Result},
     output::{Terminal, progress::Board},
 };
-
-/// How long the cluster may fail to answer, as during an election.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
@@ -43,7 +34,7 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
         accept_size: args.accept_size,
         projects: true,
     };
-    let mut pending = api.run_backups(&request).await?;
+    let pending = api.run_backups(&request).await?;
     if request.names.is_empty() {
         crate::backup::warn_of_uncovered(overview);
     }
@@ -54,74 +45,10 @@ pub(super) async fn run(api: &Client, overview: &BackupOverview, args: RunArgs) 
     }
 
     let mut board = Board::on_stderr(args.quiet);
-    let (mut saved, mut errors) = (Vec::new(), Vec::new());
-    Wait::unlimited(&Terminal)
-        .until(async |_| {
-            let overview = poll(api).await?;
-            let repositories = [overview.repositories, overview.projects].concat();
-            for (name, number) in std::mem::take(&mut pending) {
-                let found = repositories.iter().find(|r| r.name == name);
-                let ended = found.filter(|repository| repository.runs >= number);
-
-                if ended.is_none()
-                    && let Some(progress) = found.and_then(|r| r.progress.as_ref())
-                {
-                    let fraction = (progress.total_bytes > 0).then_some(Fraction {
-                        current: progress.bytes,
-                        total: progress.total_bytes,
-                        counts: true,
-                    });
-                    board.show(&name, &progress.phase, fraction)?;
-                    pending.insert(name, number);
-                    continue;
-                }
-
-                board.remove(&name);
-                match outcome(&name, ended) {
-                    Ok(line) => saved.push((name, line)),
-                    Err(error) => errors.push(error),
-                }
-            }
-            Ok(pending.is_empty().then_some(()))
-        })
-        .await?;
+    let (saved, errors) = backup::wait(api, &Terminal, &mut board, pending).await?;
 
     saved
         .iter()
         .try_for_each(|(name, line)| crate::backup::report(name, &request.names, line))?;
     CliError::all(errors)
-}
-
-async fn poll(api: &Client) -> Result<BackupOverview> {
-    Wait::within(&Terminal, OUTAGE_TIMEOUT)
-        .until(async |is_late| match api.backup_overview().await {
-            Ok(overview) => Ok(Some(overview)),
-            Err(_) if !is_late => Ok(None),
-            Err(error) => {
-                let hint = "\nThe backups may still complete: see \"shoal backup ls\"";
-                Err(CliError::from(error).wrap("", hint))
-            }
-        })
-        .await
-}
-
-fn outcome(name: &str, ended: Option<&BackupRepository>) -> Result<String> {
-    let problem = match ended {
-        None => "the run was cancelled, because the volume or the settings changed".to_owned(),
-        Some(ended) if !ended.error.is_empty() => ended.error.clone(),
-        // The new backup may share the damaged data.
-        Some(ended) if ended.status == "damaged" => ended.repository_error.clone(),
-        Some(BackupRepository {
-            last_id,
-            size: Some(size),
-            ..
-        }) => {
-            let (id, size) = (human::short_id(last_id), human::binary_size(*size));
-            return Ok(format!("{name}: saved {size} as backup {id}"));
-        }
-        Some(_) => "the volume was replaced during the run".to_owned(),
-    };
-    Err(CliError::message(format!(
-        "failed to back up {name}: {problem}"
-    )))
 }

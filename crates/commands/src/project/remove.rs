@@ -1,15 +1,10 @@
 //! `shoal project rm`: removes the project from every node, after confirmation.
 
 use clap::Args;
-use shoal_project::run::{expiry, survey::followed_source};
+use shoal_project::ops::remove::{self, Removal};
 
 use super::Project;
-use crate::{
-    error::Result,
-    opts::Confirmation,
-    output,
-    stack::{self, purge},
-};
+use crate::{error::Result, opts::Confirmation, output, stack};
 
 #[derive(Debug, Args)]
 pub(super) struct RemoveArgs {
@@ -25,21 +20,10 @@ pub(super) struct RemoveArgs {
 
 pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     let (session, name) = (project.session, &project.name);
-    let deletes_data = args.volumes || expiry::is_fork(&session.api, name).await;
-    let services = session
-        .api
-        .services(&project.stack().filters(), false)
-        .await?;
-    let mut lines: Vec<String> = services
-        .iter()
-        .map(|service| format!("remove service {}", project.short_name(&service.spec.name)))
-        .collect();
-    lines.sort();
-    let source = followed_source(&session.api, name).await?;
-    lines.extend(source.map(|source| format!("stop following {source}")));
-    if deletes_data {
-        lines.extend(purge::preview(session, name).await?);
-    }
+    let Removal {
+        lines,
+        deletes_data,
+    } = Box::pin(remove::plan(&session.engine(), name, args.volumes)).await?;
 
     // A script may repeat an interrupted removal, which can have left networks and secrets.
     let is_confirmed = args.confirmation.yes || args.force;
@@ -47,20 +31,14 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         return Err(project.not_deployed());
     }
 
-    let (rest, question) = if deletes_data {
-        (
-            "delete its stored variables, logs and images, and its restore points except for backups",
-            purge::question(name),
-        )
+    let question = if deletes_data {
+        stack::purge_question(name)
     } else {
-        (
-            "keep its volumes and stored variables (--volumes deletes them)",
-            format!("Remove {name}?"),
-        )
+        format!("Remove {name}?")
     };
     if !lines.is_empty() {
         output::line(format!(
-            "Plan for {name} on {}:\n  {}\n  remove its networks, secrets, configs and history\n  {rest}\n",
+            "Plan for {name} on {}:\n  {}\n",
             session.api.endpoint(),
             lines.join("\n  ")
         ))?;
@@ -70,7 +48,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     }
 
     if deletes_data {
-        Box::pin(purge::run(session, name)).await
+        Box::pin(stack::purge(session, name)).await
     } else {
         Box::pin(stack::remove_and_wait(session, name)).await
     }

@@ -5,32 +5,24 @@
 pub(crate) mod compose;
 pub(crate) mod deploy;
 
-pub(crate) mod objects;
-pub(crate) mod purge;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use shoal_api_types::client::{DataKind, Filters};
+use shoal_api_types::client::Filters;
 use shoal_project::{
     model::{
         desired,
         stack::{NAMESPACE, Stack},
     },
-    run::{
-        expiry,
-        stopped::{DownNodes, until_ended},
-        survey::followed_source,
-        wait::Wait,
-    },
+    ops::remove,
+    run::expiry,
     text::human,
 };
 
-use self::objects::{Kind, remove};
 use crate::{
     error::{CliError, Result},
     opts::{self, Confirmation, ListArgs, TableFormat},
-    output::{self, Columns, Row, Terminal, table},
+    output::{self, Columns, Row, table},
     service::{self, TaskListArgs},
     session::Session,
     suggest,
@@ -238,7 +230,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     // A script that captures the output may still have its user's terminal as input.
     if args.volumes && args.confirmation.is_interactive() && output::is_terminal() {
         for stack in &args.stacks {
-            let mut lines = purge::preview(session, stack).await?;
+            let mut lines = remove::purge::preview(&session.engine(), stack).await?;
             lines.push("remove its services, variables, logs and images".to_owned());
             output::line(format!(
                 "Plan for {stack} on {}:\n  {}\n",
@@ -246,82 +238,45 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
                 lines.join("\n  ")
             ))?;
             args.confirmation
-                .ask(&purge::question(stack), "Nothing was removed")?;
+                .ask(&purge_question(stack), "Nothing was removed")?;
         }
     }
     let mut errors = Vec::new();
     if args.volumes {
         for stack in &args.stacks {
-            errors.extend(Box::pin(purge::run(session, stack)).await.err());
+            errors.extend(Box::pin(purge(session, stack)).await.err());
         }
         return CliError::all(errors);
     }
 
-    let mut found = Vec::new();
-    let mut named = BTreeSet::new();
-    for stack in args.stacks.iter().filter(|stack| named.insert(*stack)) {
-        // The data of a fork is a copy, which must not outlast its isolation.
-        if expiry::is_fork(&session.api, stack).await {
-            errors.extend(Box::pin(purge::run(session, stack)).await.err());
-            continue;
-        }
-
-        let api = session.for_stack(stack).api;
-        if let Some(source) = followed_source(&api, stack).await? {
-            match api.unfollow(stack).await {
-                Ok(()) => output::note(format!("{stack} no longer follows {source}")),
-                Err(error) if error.status() == Some(403) => output::note(format!(
-                    "{stack} follows {source} until its last service is removed"
-                )),
-                Err(error) => return Err(error.into()),
-            }
-        }
-
-        let mut own = Vec::new();
-        let [secret, config] = DataKind::ALL.map(Kind::Data);
-        for kind in [Kind::Service, secret, config, Kind::Network] {
-            own.push((
-                kind,
-                stack,
-                kind.list(&session.for_stack(stack).api, &Stack(stack).filters())
-                    .await?,
-            ));
-        }
-        if own.iter().all(|(.., objects)| objects.is_empty()) {
-            warn_empty(session, stack).await;
-        }
-        found.extend(own);
+    let mut empty = Vec::new();
+    let result = Box::pin(remove::objects::run(
+        &session.engine(),
+        &args.stacks,
+        args.detach == Some(false),
+        &mut empty,
+    ))
+    .await;
+    for stack in empty {
+        warn_empty(session, stack).await;
     }
-    // Removing a network waits for its tasks, so the services of all stacks are removed first.
-    found.sort_by_key(|(kind, ..)| matches!(kind, Kind::Network));
-    let mut failed = BTreeSet::new();
-    for (kind, stack, objects) in found {
-        if !remove(&session.for_stack(stack).api, kind, objects).await? {
-            failed.insert(stack);
-        }
-    }
-    for stack in named {
-        // Docker and older releases have no variables.
-        let stored = session.for_stack(stack).api.variables(stack).await;
-        if stored.is_ok_and(|stored| !stored.is_empty()) {
-            output::note(format!(
-                "The stored variables of {stack} are kept, like its volumes. --volumes removes both"
-            ));
-        }
-    }
-    if args.detach == Some(false) {
-        for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
-            let (api, wait) = (session.for_stack(stack).api, Wait::unlimited(&Terminal));
-            until_ended(&api, wait, stack, DownNodes::Awaited, &|_| true).await?;
-        }
-    }
-    let error = |stack| format!("failed to remove some resources from stack: {stack}");
-    errors.extend(failed.into_iter().map(error).map(CliError::Message));
-    CliError::all(errors)
+    result
 }
 
 /// As in Docker, an empty stack is not an error.
 async fn warn_empty(session: &Session, stack: &str) {
     let printed = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
     output::note(suggest::with_names(&session.api, printed).await.to_string());
+}
+
+pub(crate) fn purge_question(stack: &str) -> String {
+    format!("Remove {stack} and delete its data? This cannot be undone.")
+}
+
+/// Removes a stack with its data.
+pub(crate) async fn purge(session: &Session, stack: &str) -> Result {
+    if !remove::purge::run(&session.engine(), stack).await? {
+        warn_empty(session, stack).await;
+    }
+    Ok(())
 }

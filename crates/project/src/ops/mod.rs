@@ -3,10 +3,13 @@
 pub mod adjust;
 pub mod adopt;
 mod apply;
+pub mod backup;
 pub mod deploy;
 pub mod follow;
 pub mod images;
+pub mod maintenance;
 pub mod preview;
+pub mod remove;
 pub mod rename;
 pub mod restore;
 pub mod rollback;

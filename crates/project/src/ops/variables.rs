@@ -17,12 +17,14 @@ use crate::{
 /// Plans to store `apply`. With `is_staged`, the services get it from their next deployment.
 ///
 /// Returns `None` if no service is affected, and the values have been stored at once.
+/// `before_store` then gets their description, and can prevent that.
 pub async fn plan(
     cx: &Context,
     survey: Survey,
     apply: VariableUpdate,
     is_staged: bool,
     options: Options,
+    before_store: &dyn Fn(Vec<String>) -> Result,
 ) -> Result<Option<Proposal>> {
     let (stack, before) = (&survey.stack(), survey.stored());
     let current = Current {
@@ -44,6 +46,7 @@ pub async fn plan(
 
     let update = effective(&apply, before, &after);
     if current.services().is_empty() || is_stopped || current.is_half_deployed() {
+        before_store(update.lines())?;
         cx.update_variables(stack.0, &apply).await?;
         update.lines().iter().try_for_each(|line| cx.line(line))?;
         if stack.0.ends_with('*') {
@@ -74,6 +77,7 @@ pub async fn plan(
         .extend(is_staged.then(|| "The services change with the next shoal deploy".to_owned()));
     if update.apply.changes.is_empty() && plan.steps.is_empty() {
         // An administrator approves a token's value by repeating it.
+        before_store(update.lines())?;
         cx.update_variables(stack.0, &apply).await?;
         cx.notes(&plan.notes);
         return cx.line(format!("No changes to {}", stack.0)).map(|()| None);

@@ -5,12 +5,11 @@ mod list;
 pub(crate) mod set;
 
 use clap::{Args, Subcommand};
-use shoal_api_types::wire::{Variable, VariableChange, VariableUpdate};
+use shoal_api_types::wire::{Variable, VariableUpdate};
 use shoal_project::{
-    model::{options::Options, survey::Survey, variables::values},
+    model::{options::Options, survey::Survey},
     ops, plan, run,
 };
-use shoal_types::variable::{MAX_NAME, is_name};
 
 use super::Project;
 use crate::{
@@ -20,7 +19,6 @@ use crate::{
         hazards::{self, SafetyArgs},
     },
     output,
-    spelling::nearest,
 };
 
 #[derive(Debug, Args)]
@@ -83,7 +81,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     let (stored, current) =
         tokio::try_join!(stored(project), Box::pin(Survey::read(cx, stack.0, false)))?;
     let changes = if let EnvCommand::Unset(args) = &args.command {
-        removals(project, args, &stored, &current)?
+        plan::variables::unset::changes(&args.names, &flags.scopes(), &stored, &current)?
     } else {
         let (local, services) = (
             set::local_uses(project, &mut given),
@@ -127,6 +125,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
         update,
         flags.stage,
         options,
+        &|_| Ok(()),
     ))
     .await?
     else {
@@ -169,73 +168,4 @@ impl ChangeFlags {
             .map(|name| name.replace('.', "-"))
             .collect()
     }
-}
-
-/// `place` describes the name. The name is not quoted, because it may be a misplaced value.
-fn check_name(name: &str, place: &str) -> Result {
-    if is_name(name) && !name.starts_with(|c: char| c.is_ascii_digit()) {
-        return Ok(());
-    }
-    Err(CliError::message(format!(
-        "invalid variable name in {place}: use at most {MAX_NAME} letters, digits and underscores, and do not start with a digit"
-    )))
-}
-
-fn removals(
-    project: &Project<'_>,
-    args: &UnsetArgs,
-    stored: &[Variable],
-    current: &Survey,
-) -> Result<Vec<VariableChange>> {
-    let mut changes = Vec::new();
-    for (index, name) in args.names.iter().enumerate() {
-        let named: Vec<_> = stored.iter().filter(|v| v.spec.name == *name).collect();
-        // After a rollback or an interruption, a service may have a value that is no longer stored.
-        let mut services = current.existing.services.iter();
-        let is_left = named.is_empty() && services.any(|s| values(&s.spec).contains_key(name));
-
-        for scope in args.flags.scopes() {
-            if let Some(inherited) = named
-                .iter()
-                .find(|v| v.spec.service == scope && !v.pattern.is_empty())
-            {
-                return Err(CliError::message(format!(
-                    "{name} is stored for all previews: pass --project-name '{}', or set another value for this one",
-                    inherited.pattern
-                )));
-            }
-            if is_left || named.iter().any(|variable| variable.spec.service == scope) {
-                let mut change = VariableChange::default();
-                (change.spec.name, change.spec.service) = (name.clone(), scope);
-                changes.push(change);
-                continue;
-            }
-
-            check_name(name, &format!("argument {}", index + 1))?;
-            let near = nearest(
-                name,
-                stored.iter().map(|variable| variable.spec.name.as_str()),
-            );
-            let hint = match (
-                named.first().map(|variable| variable.spec.service.as_str()),
-                near,
-            ) {
-                (Some(""), _) => "It is set for the whole project: omit --service".to_owned(),
-                (Some(service), _) => {
-                    format!("It is set for one service: pass --service {service}")
-                }
-                (None, Some(near)) => format!("Did you mean {near}?"),
-                (None, None) => "List the variables with: shoal project env ls".to_owned(),
-            };
-            let owner = if scope.is_empty() {
-                &project.name
-            } else {
-                &scope
-            };
-            return Err(CliError::message(format!(
-                "{owner} has no stored variable {name}\n{hint}"
-            )));
-        }
-    }
-    Ok(changes)
 }

@@ -7,10 +7,13 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::wire::{Variable, VariableChange, VariableSpec};
-use shoal_project::model::variables::{DEFAULT_FILE, Uses};
+use shoal_project::{
+    model::variables::{DEFAULT_FILE, Uses},
+    plan::variables::set::check_new_name,
+};
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
 
-use super::{ChangeFlags, check_name, generate};
+use super::{ChangeFlags, generate};
 use crate::{
     error::{CliError, Result},
     input_files, output,
@@ -60,12 +63,7 @@ pub(super) fn read(args: &SetArgs) -> Result<Vec<VariableChange>> {
         let (name, value) = text
             .split_once('=')
             .map_or((text.as_str(), None), |(n, v)| (n, Some(v)));
-        check_name(name, &format!("argument {}", index + 1))?;
-        if is_local(name) {
-            return Err(CliError::message(format!(
-                "{name} is a setting of the deploying machine, and cannot be stored"
-            )));
-        }
+        check_new_name(name, &format!("argument {}", index + 1))?;
         let value = match value {
             Some(_) if args.generate => {
                 return Err(CliError::message(format!(

@@ -129,7 +129,10 @@ pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result 
         quiet: true,
         ..Options::default()
     };
-    let Some(proposal) = Box::pin(variables::plan(cx, survey, update, false, options)).await?
+    let Some(proposal) = Box::pin(variables::plan(cx, survey, update, false, options, &|_| {
+        Ok(())
+    }))
+    .await?
     else {
         return Ok(());
     };

@@ -4,3 +4,4 @@ pub(crate) mod change;
 pub(crate) mod kept;
 pub(crate) mod recipients;
 pub mod set;
+pub mod unset;

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
 use shoal_compose::{
-    stored::{INDIRECT, TESTED},
+    stored::{INDIRECT, TESTED, is_local},
     variables::Uses,
 };
+use shoal_types::variable::{MAX_NAME, is_name};
 
 use super::recipients::{NO_FILE, Recipients};
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     model::{stack::Stack, variables::leftover_note},
 };
 
@@ -101,4 +102,25 @@ fn choose_visibility(
             "WARNING: deployments need {name} for {first}, so they must still have its value. If it is no secret, set it with --plain"
         )
     })
+}
+
+/// `place` describes the name. The name is not quoted, because it may be a misplaced value.
+pub(super) fn check_name(name: &str, place: &str) -> Result {
+    if is_name(name) && !name.starts_with(|c: char| c.is_ascii_digit()) {
+        return Ok(());
+    }
+    Err(CliError::message(format!(
+        "invalid variable name in {place}: use at most {MAX_NAME} letters, digits and underscores, and do not start with a digit"
+    )))
+}
+
+/// Fails unless the cluster can store a variable with this name.
+pub fn check_new_name(name: &str, place: &str) -> Result {
+    check_name(name, place)?;
+    if is_local(name) {
+        return Err(CliError::message(format!(
+            "{name} is a setting of the deploying machine, and cannot be stored"
+        )));
+    }
+    Ok(())
 }

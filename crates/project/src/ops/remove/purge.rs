@@ -2,20 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use shoal_project::{
-    error::unsupported,
-    run::{retry::retry, wait::Wait},
-};
-
 use crate::{
-    error::{CliError, Result},
-    output::{self, Terminal},
-    session::Session,
+    error::{CliError, Result, unsupported},
+    run::{context::Context, retry::retry, wait::Wait},
 };
 
 /// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
-pub(crate) async fn preview(session: &Session, stack: &str) -> Result<Vec<String>> {
-    let api = session.api.clone().with_stack(stack);
+pub async fn preview(cx: &Context, stack: &str) -> Result<Vec<String>> {
+    let api = cx.for_stack(stack);
     let plan = api
         .stack_removal(stack)
         .flag("plan", true)
@@ -30,14 +24,10 @@ pub(crate) async fn preview(session: &Session, stack: &str) -> Result<Vec<String
     Ok(deleted.chain(kept).collect())
 }
 
-pub(crate) fn question(stack: &str) -> String {
-    format!("Remove {stack} and delete its data? This cannot be undone.")
-}
-
-/// Removes the stack, and waits for all nodes that are up.
-pub(crate) async fn run(session: &Session, stack: &str) -> Result {
-    let api = session.api.clone().with_stack(stack);
-    retry(&Terminal, async |_| {
+/// Removes the stack, and waits for all nodes that are up. Returns whether it had anything.
+pub async fn run(cx: &Context, stack: &str) -> Result<bool> {
+    let api = cx.for_stack(stack);
+    retry(cx, async |_| {
         api.remove_stack(stack)
             .await
             .map_err(unsupported("--volumes"))
@@ -45,8 +35,8 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
     .await?;
 
     let mut printed = BTreeSet::new();
-    let explanation = "Waiting for the tasks to stop and the nodes to delete the data. This continues if you press Ctrl-C";
-    let removal = Wait::unlimited(&Terminal)
+    let explanation = "Waiting for the tasks to stop and the nodes to delete the data. This continues if you stop waiting";
+    let removal = Wait::unlimited(cx)
         .explained(explanation)
         .until(async |_| {
             let removal = match api.stack_removal(stack).await {
@@ -59,7 +49,7 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
             };
             for object in &removal.removed {
                 if printed.insert(object.clone()) {
-                    output::line(format!("Removed {object}"))?;
+                    cx.line(format!("Removed {object}"))?;
                 }
             }
             if !removal.is_running {
@@ -71,15 +61,12 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
         .await?;
 
     for (object, reason) in &removal.kept {
-        output::line(format!("Kept {object}: {reason}"))?;
+        cx.line(format!("Kept {object}: {reason}"))?;
     }
     for node in &removal.down_nodes {
-        output::note(format!(
+        cx.note(format!(
             "WARNING: {node} is down. It deletes its data of {stack} when it returns"
         ));
-    }
-    if removal == Default::default() {
-        crate::stack::warn_empty(session, stack).await;
     }
 
     let errors = removal.errors.iter().map(|(node, error)| {
@@ -87,5 +74,5 @@ pub(crate) async fn run(session: &Session, stack: &str) -> Result {
             "failed to delete the data of {stack} on {node}, which keeps trying: {error}"
         ))
     });
-    CliError::all(errors.collect())
+    CliError::all(errors.collect()).map(|()| removal != Default::default())
 }

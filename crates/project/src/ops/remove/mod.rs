@@ -1,0 +1,46 @@
+//! Removes a project, with or without its data.
+
+pub mod objects;
+pub mod purge;
+
+use crate::{
+    error::Result,
+    model::stack::Stack,
+    run::{context::Context, expiry, survey::followed_source},
+};
+
+pub struct Removal {
+    /// Empty if the project does not exist.
+    pub lines: Vec<String>,
+    /// Selects [`purge::run`] instead of [`objects::run`].
+    pub deletes_data: bool,
+}
+
+pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Removal> {
+    let stack = Stack(name);
+    let deletes_data = with_volumes || expiry::is_fork(cx, name).await;
+    let services = cx.services(&stack.filters(), false).await?;
+
+    let mut lines: Vec<String> = services
+        .iter()
+        .map(|service| format!("remove service {}", stack.short_name(&service.spec.name)))
+        .collect();
+    lines.sort();
+    let source = followed_source(cx, name).await?;
+    lines.extend(source.map(|source| format!("stop following {source}")));
+
+    let rest = if deletes_data {
+        lines.extend(purge::preview(cx, name).await?);
+        "delete its stored variables, logs and images, and its restore points except for backups"
+    } else {
+        "keep its volumes and stored variables (--volumes deletes them)"
+    };
+    if !lines.is_empty() {
+        lines
+            .extend(["remove its networks, secrets, configs and history", rest].map(str::to_owned));
+    }
+    Ok(Removal {
+        lines,
+        deletes_data,
+    })
+}

@@ -21,7 +21,7 @@ pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
 /// The name prefix for the gateway end of a veth pair. The rest of the name is the container's address in hexadecimal.
 pub(crate) const INTERFACE_PREFIX: &str = "v";
 /// The index of the loopback interface in every namespace.
-const LOOPBACK: u32 = 1;
+pub(crate) const LOOPBACK: u32 = 1;
 
 /// The container that is being attached.
 pub(crate) struct Target<'a> {

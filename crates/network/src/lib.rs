@@ -49,6 +49,7 @@ mod netlink;
 mod options;
 mod overlay;
 mod path;
+mod private_port;
 mod proxy;
 mod reach;
 mod reserved;
@@ -75,6 +76,7 @@ pub use model::{
     host_addresses_overlap,
 };
 pub use netlink::{KernelError, KernelWork, Net};
+pub use private_port::listen_inside;
 pub use proxy::{PROXY_PROCESS, proxy_main};
 pub use reserved::{
     HostBinding, HostPort, PortUser, bind_host_port, hold_port, hold_port_at, tcp_listeners,

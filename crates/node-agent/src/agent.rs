@@ -229,7 +229,13 @@ impl Agent {
             }),
         };
         let log = inner.router_log.clone();
-        let router = Router::new(inner.engine.clone(), &config.volatile, log, reports);
+        let router = Router::new(
+            inner.engine.clone(),
+            &config.volatile,
+            log,
+            reports,
+            inner.context.images.dialer.subscribe(),
+        );
         *inner.loops.lock() = vec![
             tokio::spawn(router.run(
                 inner.router_target.subscribe(),

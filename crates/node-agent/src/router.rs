@@ -4,6 +4,7 @@
 
 mod log;
 mod networks;
+mod page;
 mod rates;
 mod table;
 mod tally;
@@ -36,6 +37,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::{self, Instant},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::networks::{Networks, NetworksError};
@@ -80,6 +82,9 @@ pub(crate) struct Router {
     engine: Engine,
     processes: Processes,
     networks: Networks,
+    sessions: page::Sessions,
+    /// The relay for the web page.
+    page: Option<AbortOnDropHandle<()>>,
     reports: Reports,
     state: State,
     /// The last table that was applied, or `None` if the next one must be applied even if it is the same.
@@ -104,13 +109,21 @@ pub async fn stop_router(volatile: &Path) -> Result<(), ProcessError> {
 }
 
 impl Router {
-    pub(crate) fn new(engine: Engine, volatile: &Path, log: PathBuf, reports: Reports) -> Self {
+    pub(crate) fn new(
+        engine: Engine,
+        volatile: &Path,
+        log: PathBuf,
+        reports: Reports,
+        sessions: page::Sessions,
+    ) -> Self {
         let directory = volatile.join(DIRECTORY);
         Self {
             networks: Networks::new(engine.datapath().clone(), &directory),
             processes: Processes::new(directory, log),
             engine,
             reports,
+            sessions,
+            page: None,
             state: State::Inherited,
             table: None,
             status: None,
@@ -224,15 +237,18 @@ impl Router {
             let [http, https] = Route::PORTS;
             let (http, https) = (self.bind(http).await?, self.bind(https).await?);
             self.processes.listen(http, https)?;
+            self.page = None;
         }
         // The table is applied even if a network fails, so that the other networks' routes work.
         let attached = match self.processes.namespace() {
             Some(namespace) => self.networks.attach(namespace, &assignment.addresses).await,
             None => Ok(()),
         };
+        let relayed = self.relay_page(assignment.page.is_some());
+        let attached = attached.map_err(RouterError::from).and(relayed);
         if keeps_table {
             info!("kept the router's table until a manager sends a current one");
-            return Ok(attached?);
+            return attached;
         }
         let table = target.table(assignment);
         if self.table.as_ref() != Some(&table) {
@@ -240,7 +256,19 @@ impl Router {
             self.processes.apply(&table).await?;
             self.table = Some(table);
         }
-        Ok(attached?)
+        attached
+    }
+
+    fn relay_page(&mut self, is_wanted: bool) -> Result<(), RouterError> {
+        match self.processes.namespace().filter(|_| is_wanted) {
+            Some(_) if self.page.is_some() => {}
+            Some(namespace) => {
+                let started = page::start(namespace, self.sessions.clone());
+                self.page = Some(started.map_err(|error| RouterError::Bind(page::PORT, error))?);
+            }
+            None => self.page = None,
+        }
+        Ok(())
     }
 
     async fn bind(&mut self, port: u16) -> Result<OwnedFd, RouterError> {
@@ -262,6 +290,7 @@ impl Router {
     async fn stop(&mut self) -> Result<(), RouterError> {
         if self.state != State::Stopped {
             self.table = None;
+            self.page = None;
             self.networks.detach().await;
             self.processes.stop().await?;
             self.state = State::Stopped;

@@ -101,6 +101,10 @@ pub enum Rejection {
         publisher: String,
         routed: String,
     },
+    #[error(
+        "service {service} and the cluster's web page cannot both use {what}: change the service, or see shoal team --help"
+    )]
+    PageConflict { service: String, what: String },
 }
 
 impl Rejection {

@@ -12,13 +12,12 @@ use shoal_types::{
 };
 use tokio::sync::mpsc;
 
+pub use crate::managers::Managers;
 use crate::{
     cluster::{ClusterTls, ConnectError},
     session,
     stream::Stream,
 };
-
-pub use crate::managers::Managers;
 
 /// The number of connections that may wait to be accepted. An agent has one session at a time, plus
 /// reply streams.
@@ -109,6 +108,12 @@ impl Dialer {
             Purpose::Reply { .. } | Purpose::Image => {
                 let session = self.session.lock().clone();
                 vec![session.ok_or(DialError::NoSession)?]
+            }
+            // Only the leader holds sessions, and without one any manager can show the page.
+            Purpose::Page => {
+                let (mut routes, session) = (self.routes(), self.session.lock().clone());
+                routes.sort_by_key(|route| Some(route) != session.as_ref());
+                routes
             }
             _ => self.routes(),
         };

@@ -116,6 +116,7 @@ extensions! {
         230 => retirements: Vec<crate::object::Retirement>, level CHANGES;
         /// Docker's `ElectionTick` and `HeartbeatTick`, or 0 for the default. They are only shown.
         250 => raft_ticks: [u32; 2], level EXTENSIONS;
+        280 => team: Box<crate::object::team::Team>, level LIFECYCLE;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -328,6 +329,14 @@ extensions! {
         270 => facts: Option<Box<crate::behavior::Facts>>, level EXTENSIONS;
         /// The services of projects that last wrote to a volume.
         271 => writers: Vec<crate::behavior::Writer>, level EXTENSIONS;
+        /// Who has created a token. If this is set, every use of the token has been noticed.
+        280 => creator: Option<Box<crate::object::team::Creator>>, level EXTENSIONS;
+        /// The approximate time of a token's last use.
+        281 => used_at: Option<crate::Timestamp>, level EXTENSIONS;
+        /// The token stands for a person who has signed in.
+        282 => person: Option<Box<crate::object::team::Person>>, level LIFECYCLE;
+        /// The logins of a token, oldest first.
+        283 => logins: Vec<crate::object::team::Login>, level LIFECYCLE;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

@@ -23,6 +23,7 @@ pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
 mod stack;
+pub mod team;
 mod token;
 mod updates;
 pub(crate) mod volume;
@@ -33,25 +34,6 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,
-    TaskStatus, Timestamp, Version,
-    extension::{
-        ClusterExtensions, NodeDescriptionExtensions, NodeExtensions, ServiceExtensions,
-        TaskExtensions,
-    },
-    format,
-    spec::{
-        Availability, EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform,
-        PortConfig, Role, ServiceMode, ServiceSpec, TaskSpec,
-    },
-};
-
-pub use self::{
-    certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
-};
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use backup::{
     BackupFailure, BackupRun, BackupSettings, BackupState, CLUSTER_BACKUP, LastBackup,
@@ -74,12 +56,30 @@ pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replicatio
 pub use retirement::Retirement;
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
+use serde::{Deserialize, Serialize};
 pub use stack::{
     ApiListeners, Expiry, PurgeReport, PurgeRequest, PurgeVerdict, StackData, StackRemoval,
     StackState,
 };
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};
 pub use updates::{Candidate, CandidateStage, ImageWatch, Recipe, RecipeService, UpdatePolicy};
+
+pub use self::{
+    certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
+};
+use crate::{
+    ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,
+    TaskStatus, Timestamp, Version,
+    extension::{
+        ClusterExtensions, NodeDescriptionExtensions, NodeExtensions, ServiceExtensions,
+        TaskExtensions,
+    },
+    format,
+    spec::{
+        Availability, EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform,
+        PortConfig, Role, ServiceMode, ServiceSpec, TaskSpec,
+    },
+};
 
 /// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

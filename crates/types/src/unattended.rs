@@ -131,6 +131,11 @@ pub struct Report {
     pub hazards: Vec<OpenHazard>,
     /// The exceptions that the grant lacks.
     pub missing: Vec<Allow>,
+    /// The variables that a plan lacks, each with whether deployments must read its value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_variables: BTreeMap<String, bool>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing_env_files: Vec<String>,
     /// The project needs something that no exception permits.
     pub needs_admin: bool,
     /// The images were not tried, and can be after a deployment from files.

@@ -84,6 +84,8 @@ pub enum Purpose {
     /// One [`NatCheck`](crate::nat::NatCheck) and its answer. It needs no certificate. Managers
     /// up to release 0.4.0 refuse it.
     NatCheck,
+    /// The HTTP requests that a router has received for the web page.
+    Page,
 }
 
 /// A separate connection for one class of Raft messages, so that they do not wait behind others.

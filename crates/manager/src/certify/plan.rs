@@ -201,12 +201,7 @@ impl Certifier {
 
 /// Returns the hosts of HTTPS routes, except the catch-all and those with an own certificate.
 fn managed_hosts(state: &State) -> BTreeSet<&str> {
-    let routes = || {
-        state
-            .routes()
-            .map(|(_, route)| route)
-            .filter(|route| route.https)
-    };
+    let routes = || state.https_routes();
     let mut hosts: BTreeSet<&str> = routes().map(|route| &*route.host).collect();
     for route in routes().filter(|route| route.cert.is_some()) {
         hosts.remove(&*route.host);

@@ -67,8 +67,10 @@ impl Port {
             (Purpose::Farewell, Some(caller)) => {
                 farewell::serve(self, &caller, remote, stream).await
             }
-            // The daemon serves API and image connections itself.
-            (Purpose::Api | Purpose::Image, _) | (_, None) => Err(CallError::Unauthorised),
+            // The daemon serves API, image and page connections itself.
+            (Purpose::Api | Purpose::Image | Purpose::Page, _) | (_, None) => {
+                Err(CallError::Unauthorised)
+            }
         };
         if let Err(error) = result {
             tracing::debug!(

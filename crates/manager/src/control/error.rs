@@ -114,9 +114,9 @@ impl From<Rejection> for ControlError {
                 });
                 Self::invalid("Labels", message + &rename.unwrap_or_default())
             }
-            Rejection::RouteTaken { .. } | Rejection::RouterPortTaken { .. } => {
-                Self::invalid("Labels", message)
-            }
+            Rejection::RouteTaken { .. }
+            | Rejection::PageConflict { .. }
+            | Rejection::RouterPortTaken { .. } => Self::invalid("Labels", message),
             Rejection::SubnetOverlap { .. } => Self::invalid("IPAM.Config.Subnet", message),
             Rejection::ModeChange { .. } => Self::NotSupported {
                 message: "service mode change is not allowed".to_owned(),

@@ -164,6 +164,9 @@ pub(super) fn validate_replacement(state: &State, new: &AnyNamed) -> Checked {
     let AnyNamed::Secret(secret) = new else {
         return Ok(());
     };
+    if let Some(page) = state.page_route() {
+        check_secret(page, secret)?;
+    }
     state.routes().try_for_each(|(service, route)| {
         check_secret(route, secret).map_err(|error| {
             ControlError::invalid("Data", format!("service {}: {error}", service.spec.name))
@@ -172,7 +175,7 @@ pub(super) fn validate_replacement(state: &State, new: &AnyNamed) -> Checked {
 }
 
 /// Checks `secret` for each use that `route` makes of it.
-fn check_secret(route: &Route, secret: &Secret) -> Checked {
+pub(super) fn check_secret(route: &Route, secret: &Secret) -> Checked {
     let (name, data) = (&secret.name, &secret.body.data);
     let is_used = |option: &Option<String>| {
         option

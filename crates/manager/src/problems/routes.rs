@@ -78,7 +78,13 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     for (host, (service, secret)) in hosts {
         match secret {
             Some(secret) => check_own(findings, Some(service), host, secret),
-            None => check_managed(findings, service, host),
+            None => check_managed(findings, Some(service), host),
+        }
+    }
+    if let Some(page) = state.page_route() {
+        match &page.cert {
+            Some(secret) => check_own(findings, None, &page.host, secret),
+            None => check_managed(findings, None, &page.host),
         }
     }
     if let Some(secret) = default_certificate(state) {
@@ -211,7 +217,7 @@ fn check_own(findings: &mut Findings<'_>, service: Option<&Service>, host: &str,
 }
 
 /// Checks a certificate that the leader orders and renews.
-fn check_managed(findings: &mut Findings<'_>, service: &Service, host: &str) {
+fn check_managed(findings: &mut Findings<'_>, service: Option<&Service>, host: &str) {
     let state = findings.state;
     let Some(stored) = state.get_by_name::<kind::Certificate>(host) else {
         return;
@@ -234,10 +240,10 @@ fn check_managed(findings: &mut Findings<'_>, service: &Service, host: &str) {
         }
     };
     let command = format!("shoal route ls --filter host={}", quoted(host));
-    findings
-        .add(kind, host, &message, command)
-        .affects(service)
-        .delay(DELAY);
+    let finding = findings.add(kind, host, &message, command).delay(DELAY);
+    if let Some(service) = service {
+        finding.affects(service);
+    }
 }
 
 fn describe_expiry(findings: &mut Findings<'_>, expiry: Timestamp) -> (ProblemKind, String) {

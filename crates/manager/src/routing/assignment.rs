@@ -29,7 +29,7 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
     });
     // If any route of a host has its own certificate, all routes of the host use it.
     let mut hosts: BTreeMap<&str, Option<&Secret>> = BTreeMap::new();
-    for (_, route) in state.routes().filter(|(_, route)| route.https) {
+    for route in state.https_routes() {
         let own = hosts.entry(&route.host).or_default();
         *own = own.or_else(|| secret(state, route.cert.as_ref()?));
     }
@@ -53,6 +53,7 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
     RouterAssignment {
         services: services.collect(),
         certificates: certificates.collect(),
+        page: state.page_route().map(|page| page.host.clone()),
         trusted_proxies: proxies.filter_map(|text| text.parse().ok()).collect(),
         access_log: settings.is_some_and(|settings| settings.access_log),
         listener: state

@@ -87,6 +87,11 @@ impl Target {
                 });
             }
         }
+        if let Some(host) = &router.page {
+            // A service may have been created at the same moment as the page's route.
+            table.routes.retain(|route| route.host != *host);
+            table.routes.push(super::page::route(host));
+        }
         for entry in &router.certificates {
             let certificate = |key: &CertifiedKey| Certificate {
                 host: entry.host.clone(),

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use shoal_types::{
     ServiceId,
-    object::{Kind, Network, Node, Service, kind},
+    object::{Kind, Network, Node, Service, kind, team::Team},
     spec::{Constraint, ForwardAuth, Protocol, PublishMode, Route, STACK_LABEL, ServiceSpec},
 };
 
@@ -25,6 +25,30 @@ impl State {
             let routes = service.spec.extensions.routes.iter();
             routes.map(move |route| (service, route))
         })
+    }
+
+    pub fn team(&self) -> Option<&Team> {
+        Some(&self.cluster()?.extensions.team)
+    }
+
+    /// Returns the route of the web page, which belongs to no service.
+    pub fn page_route(&self) -> Option<&Route> {
+        self.team()?.page.as_ref()
+    }
+
+    /// Returns the routes that need a certificate, including that of the web page.
+    pub fn https_routes(&self) -> impl Iterator<Item = &Route> {
+        let all = self
+            .routes()
+            .map(|(_, route)| route)
+            .chain(self.page_route());
+        all.filter(|route| route.https)
+    }
+
+    /// Checks that no service has the host or the ports that the web page would need.
+    pub fn check_page(&self, page: &Route) -> Result<(), Rejection> {
+        self.services()
+            .try_for_each(|service| check_beside_page(page, &service.spec))
     }
 
     pub fn route_count(&self) -> usize {
@@ -67,7 +91,7 @@ impl State {
     }
 
     pub fn has_routes(&self) -> bool {
-        !self.routed.is_empty()
+        !self.routed.is_empty() || self.page_route().is_some()
     }
 
     /// Returns whether `node` runs a router while a route exists.
@@ -100,6 +124,9 @@ impl State {
     /// Checks `spec`, of service `id` or of a new service, against the routes and published ports of the other services.
     pub fn check_routes(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Result<(), Rejection> {
         self.check_router_ports(id, spec)?;
+        if let Some(page) = self.page_route() {
+            check_beside_page(page, spec)?;
+        }
         let routes = &spec.extensions.routes;
         let mut secrets = routes.iter().flat_map(Route::secrets);
         if let Some(name) = secrets.find(|name| self.get_by_name::<kind::Secret>(name).is_none()) {
@@ -160,6 +187,26 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// A wildcard may cover the page's host, because routers prefer the exact name.
+fn check_beside_page(page: &Route, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let what = match Route::PORTS.into_iter().find(|port| publishes(spec, *port)) {
+        Some(port) => format!("port {port}"),
+        None if spec
+            .extensions
+            .routes
+            .iter()
+            .any(|own| own.host == page.host) =>
+        {
+            format!("the host {}", page.host)
+        }
+        None => return Ok(()),
+    };
+    Err(Rejection::PageConflict {
+        service: spec.name.clone(),
+        what,
+    })
 }
 
 fn publishes(spec: &ServiceSpec, port: u16) -> bool {

@@ -99,6 +99,7 @@ pub(super) fn admit(
         | Purpose::Session
         | Purpose::Reply { .. }
         | Purpose::Image
+        | Purpose::Page
         | Purpose::Farewell => false,
     };
     if for_managers && identity.role != Role::Manager {

@@ -54,6 +54,7 @@ impl fmt::Display for Deployer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.user.as_str(), self.token.as_str()) {
             ("", "") => f.write_str("an unknown user"),
+            (_, person) if super::team::is_address(person) => f.write_str(person),
             ("", token) => write!(f, "token {token}"),
             (user, "") => f.write_str(user),
             (user, token) => write!(f, "{user} (token {token})"),

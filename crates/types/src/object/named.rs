@@ -319,7 +319,9 @@ fn check_certificate(certificate: &Certificate) -> Result<(), InvalidObject> {
 }
 
 fn check_token(token: &Token) -> Result<(), InvalidObject> {
-    check_file_name(&token.name, MAX_NAME)?;
+    if token.extensions.person.is_none() {
+        check_file_name(&token.name, MAX_NAME)?;
+    }
     token.body.grant.validate().map_err(|error| InvalidObject {
         field: error.field(),
         message: error.to_string(),

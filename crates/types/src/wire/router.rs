@@ -24,6 +24,9 @@ pub struct RouterAssignment {
     pub services: Vec<Arc<RoutedService>>,
     /// Sorted by host. The default certificate has the host `*`.
     pub certificates: Vec<Arc<RouterCertificate>>,
+    /// The host name of the web page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
     pub trusted_proxies: Vec<Cidr>,
     pub access_log: bool,
     pub listener: ListenerSettings,

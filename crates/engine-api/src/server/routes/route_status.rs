@@ -83,6 +83,34 @@ pub(super) fn route(
     }
 }
 
+/// Describes the route of the web page, whose backends are the managers.
+pub(super) fn page(state: &State, route: &Route, now: Timestamp) -> wire::Route {
+    let mut reasons = Vec::new();
+    let has_routers = check_routers(state, None, &mut reasons);
+    let certificate = certificate(state, route, now);
+    reasons.extend(certificate_problem(route, &certificate, now));
+
+    let managers = || state.nodes().filter(|node| node.is_manager());
+    wire::Route {
+        url: route.url(),
+        host: route.host.clone(),
+        port: route.port,
+        service: "(web page)".to_owned(),
+        state: if has_routers && certificate.state == CertificateState::Valid {
+            RouteState::Ready
+        } else {
+            RouteState::Waiting
+        },
+        ready_tasks: managers()
+            .filter(|node| node.status.state != NodeState::Down)
+            .count() as u64,
+        desired_tasks: managers().count() as u64,
+        certificate: Some(certificate),
+        reasons,
+        ..wire::Route::default()
+    }
+}
+
 /// Returns the reason why the service of `forward-auth=` cannot answer.
 fn auth_problem(state: &State, route: &Route) -> Option<String> {
     let auth = route.proxy.forward_auth.as_ref()?;
@@ -199,7 +227,7 @@ pub(super) struct OwnCertificates<'a>(BTreeMap<&'a str, &'a str>);
 impl<'a> OwnCertificates<'a> {
     pub(super) fn of(state: &'a State) -> Self {
         let mut by_host = BTreeMap::new();
-        for (_, route) in state.routes().filter(|(_, route)| route.https) {
+        for route in state.https_routes() {
             if let Some(secret) = &route.cert {
                 by_host
                     .entry(route.host.as_str())
@@ -304,7 +332,7 @@ fn certificate_problem(
 /// Returns a warning for each certificate that is missing after an error, has not been renewed, or is about to expire.
 pub(super) fn certificate_warnings(state: &State, now: Timestamp) -> Vec<String> {
     let (certificates, mut warnings) = (OwnCertificates::of(state), Vec::new());
-    for (_, route) in state.routes().filter(|(_, route)| route.https) {
+    for route in state.https_routes() {
         let route = &certificates.add_to(route);
         let certificate = certificate(state, route, now);
         if certificate.state != CertificateState::Pending {

@@ -49,7 +49,16 @@ pub(crate) async fn routes(
     let (certificates, now) = (route_status::OwnCertificates::of(&state), now());
     let routes = wanted
         .map(|(service, route)| route_status::route(&state, &certificates, service, route, now));
-    Ok(Json(routes.collect()))
+
+    let page = state.page_route().filter(|page| {
+        caller.stack().is_none()
+            && filters.any("host", |host| host.eq_ignore_ascii_case(&page.host))
+            && ["service", "stack"]
+                .iter()
+                .all(|key| filters.get(key).is_empty())
+    });
+    let page = page.map(|page| route_status::page(&state, page, now));
+    Ok(Json(routes.chain(page).collect()))
 }
 
 /// Ends the backoff of the certificate of `host`, if the caller has a route for that host.
@@ -60,7 +69,8 @@ pub(crate) async fn retry(backend: Backend, caller: Caller, query: Query) -> Api
     let is_routed = state
         .routes()
         .any(|(service, route)| route.host == host && caller.sees(&service.spec.labels));
-    if !is_routed {
+    let is_page = caller.is_admin() && state.page_route().is_some_and(|page| page.host == host);
+    if !is_routed && !is_page {
         let message = format!("invalid host {host:?}: expected the host of one of your routes");
         return Err(ApiError::bad_request(message).with_field("host"));
     }

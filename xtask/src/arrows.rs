@@ -45,6 +45,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-router", &["shoal-process"]),
     ("shoal-storage", &["shoal-types"]),
     ("shoal-acme", &["shoal-types"]),
+    ("shoal-oidc", &["shoal-types"]),
     ("shoal-network", &["shoal-process", "shoal-types"]),
     (
         "shoal-engine",
@@ -84,6 +85,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-api-types",
             "shoal-engine",
             "shoal-manager",
+            "shoal-oidc",
             "shoal-types",
             "shoal-web",
         ],
@@ -162,6 +164,7 @@ const KNOWN_TO_ONE: &[(&str, &str)] = &[
     ("openraft", "shoal-raft-store"),
     ("bincode", "shoal-transport"),
     ("instant-acme", "shoal-acme"),
+    ("openidconnect", "shoal-oidc"),
 ];
 
 /// Fails with every arrow that points where it may not.

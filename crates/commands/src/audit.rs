@@ -102,6 +102,7 @@ pub(crate) async fn run(session: &Session, args: AuditArgs) -> Result {
 
 fn row(entry: &AuditEntry) -> Row {
     let caller = match entry.uid {
+        _ if shoal_types::object::team::is_address(&entry.token) => entry.token.clone(),
         _ if !entry.token.is_empty() => format!("token {}", entry.token),
         Some(uid) => format!("uid {uid}"),
         None => entry.address.clone(),

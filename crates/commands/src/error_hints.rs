@@ -38,6 +38,11 @@ const FLAGS: &[(&str, &[&str])] = &[
 /// Adds a hint to a connection that was lost while a token was in use. The daemon closes it without a reason when the token ends.
 pub(crate) fn add_for_token(error: CliError, endpoint: &Endpoint) -> CliError {
     match (&error, endpoint) {
+        (CliError::Refused { status: 401, .. }, Endpoint::Token(..))
+            if std::env::var_os("SHOAL_TOKEN").is_none() =>
+        {
+            error.wrap("", "\nTo sign in again, run: shoal team login")
+        }
         (CliError::Client(ClientError::Lost(_)), Endpoint::Token(..)) => error.wrap(
             "",
             "\nThe connection was closed. The token may have expired or been revoked",

@@ -59,6 +59,7 @@ mod status;
 mod suggest;
 mod swarm;
 mod system;
+mod team;
 mod template;
 mod time;
 mod token;
@@ -71,13 +72,9 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use futures_util::FutureExt as _;
 use shoal_compose::{input_files, spelling};
-
-use crate::{
-    cli::{Cli, Extension, Global, Refusal, TopCommand},
-    error::{CliError, Result},
-    remote::Target,
-    session::Session,
-};
+#[cfg(unix)]
+pub use shoal_project::platform::rootless_exec_root;
+pub use shoal_project::{error, model::spec::capability, text::tabs};
 
 pub use self::{
     cli::{command, shape},
@@ -85,9 +82,12 @@ pub use self::{
     deploy::unattended::run as deploy_unattended,
     system::version::COMMIT,
 };
-#[cfg(unix)]
-pub use shoal_project::platform::rootless_exec_root;
-pub use shoal_project::{error, model::spec::capability, text::tabs};
+use crate::{
+    cli::{Cli, Extension, Global, Refusal, TopCommand},
+    error::{CliError, Result},
+    remote::Target,
+    session::Session,
+};
 
 /// Runs the command line `words`, which starts with the program's name.
 ///
@@ -187,6 +187,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Stack(command) => Box::pin(stack::run(session, command)).await,
         TopCommand::Swarm(command) => swarm::run(session, command).await,
         TopCommand::System(command) => system::run(session, command).await,
+        TopCommand::Team(command) => Box::pin(team::run(session, command)).await,
         TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(deploy::run(session, &args)).await,

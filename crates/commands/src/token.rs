@@ -8,8 +8,11 @@ use shoal_api_types::{
     client::{Client, ClientError, Filters},
     wire::{self, Time},
 };
-use shoal_project::{error, text::human};
-use shoal_types::{object::Grant, spec::stack_of};
+use shoal_project::{error, platform::local_user, text::human};
+use shoal_types::{
+    object::{Grant, team::is_address},
+    spec::stack_of,
+};
 
 use crate::{
     error::{CliError, Result},
@@ -93,8 +96,10 @@ const COLUMNS: Columns = Columns {
         ("Allow", "ALLOW"),
         ("CreatedAt", "CREATED"),
         ("Expires", "EXPIRES"),
+        ("Creator", "CREATOR"),
+        ("LastUsed", "LAST USED"),
     ],
-    table: "{{.Name}}\t{{.Role}}\t{{.Stack}}\t{{.CreatedAt}}\t{{.Expires}}\t{{.Allow}}",
+    table: "{{.Name}}\t{{.Role}}\t{{.Stack}}\t{{.CreatedAt}}\t{{.Expires}}\t{{.Allow}}\t{{.Creator}}\t{{.LastUsed}}",
 };
 
 pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
@@ -132,6 +137,11 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
                     "expected the name of a token instead of the token itself: see shoal token ls",
                 ));
             }
+            for name in names.iter().filter(|name| is_address(name)) {
+                output::note(format!(
+                    "WARNING: this only ends the logins of {name}. To prevent new ones, use shoal team rm"
+                ));
+            }
             for_each_name(&names, false, |name| api.remove_token(name)).await
         }
     }
@@ -149,6 +159,7 @@ pub(crate) async fn create(
         role,
         stack: limits.stack.join(","),
         allow: limits.allow,
+        user: local_user(),
         expires_in: limits.expires.unwrap_or(0),
         stack_lifetime: limits.stack_expires.unwrap_or(0),
     };
@@ -189,7 +200,7 @@ pub(crate) async fn create(
 }
 
 /// Removes the name of the API field from errors about the stack and the exceptions, whose messages are written for the command line.
-fn without_field(mut error: ClientError) -> ClientError {
+pub(crate) fn without_field(mut error: ClientError) -> ClientError {
     if let ClientError::Refused { body, .. } = &mut error
         && let Some(field) = body
             .field
@@ -230,6 +241,11 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
             human::duration(seconds).to_lowercase()
         ),
     };
+    let last_used = match token.used_at.to_jiff() {
+        None if token.creator.is_empty() => "unknown".to_owned(),
+        None => "never".to_owned(),
+        at => human::ago(at, now),
+    };
     Row::default()
         .with("ID", &token.id)
         .with("Name", &token.name)
@@ -238,6 +254,8 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
         .with("Allow", token.allow.join(", "))
         .with("CreatedAt", human::ago(token.created_at.to_jiff(), now))
         .with("Expires", expires)
+        .with("Creator", &token.creator)
+        .with("LastUsed", last_used)
 }
 
 /// Tells the user of a token that it expires soon, because a CI job never sees `shoal status`.
@@ -246,6 +264,7 @@ pub(crate) fn warn_of_expiry(caller: &shoal_api_types::wire::Identity) {
 
     let notice = jiff::Timestamp::now() + shoal_types::object::TokenState::EXPIRY_NOTICE;
     if let Some(end) = caller.expires_at
+        && !is_address(&caller.name)
         && end.to_jiff().is_some_and(|end| end <= notice)
     {
         WARNED.call_once(|| {

@@ -194,6 +194,13 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
     });
+    let page: Arc<OnceLock<api::RoutedPage>> = Arc::default();
+    let serving = page.clone();
+    let serve_page: Serve = Arc::new(move |stream| {
+        if let Some(page) = serving.get() {
+            tokio::spawn(page.clone().serve(stream));
+        }
+    });
     let checks = tokio::spawn(self_check::run(
         agent.clone(),
         dirs.data.clone(),
@@ -201,7 +208,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     ));
     let registries = api::NodeRegistries(agent.engine().images().clone());
     let runner = follow::Runner::open(&dirs, registries);
-    let node = Node::open(dirs, agent, serve_api, runner.clone()).await?;
+    let node = Node::open(dirs, agent, serve_api, serve_page, runner.clone()).await?;
     if config.local && node.member().is_none() && !node.is_locked() {
         node.init(Addresses::default(), |_options| {}).await?;
     }
@@ -220,6 +227,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         serving.spawn(api::serve(listener, api, stop.clone()));
     }
     let api = runner.api.get_or_init(|| api::Api::new(backend));
+    page.get_or_init(|| api::RoutedPage::new(api.clone()));
     serving.spawn(ci_listener::run(
         membership.clone(),
         api.clone(),

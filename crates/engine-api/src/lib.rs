@@ -16,7 +16,8 @@ mod node_info;
 mod server;
 pub mod swarm;
 
-use shoal_api_types::wire;
-
 pub use node_info::NodeInfo;
-pub use server::{Api, Backend, Listener, NodeRegistries, Peer, serve, serve_stream, serve_tokens};
+pub use server::{
+    Api, Backend, Listener, NodeRegistries, Peer, RoutedPage, serve, serve_stream, serve_tokens,
+};
+use shoal_api_types::wire;

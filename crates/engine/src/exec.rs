@@ -4,6 +4,10 @@ pub(crate) mod table;
 
 use std::{sync::Arc, time::Duration};
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use shoal_runtime::{
     ExecError, ExecStart, ExecStreams, ExecTerminal, OperationError, Phase, TerminalSize,
 };
@@ -212,6 +216,15 @@ impl Engine {
             execs.remove(id);
         }
         Ok(state)
+    }
+
+    /// Sends SIGHUP to the process, as a terminal does when its connection is lost.
+    pub fn hang_up_exec(&self, id: &str) {
+        let running = self.exec(id).ok().filter(|exec| exec.is_running);
+        if let Some(Ok(pid @ 1..)) = running.map(|exec| i32::try_from(exec.pid)) {
+            // The process may just have ended.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGHUP);
+        }
     }
 
     pub fn resize_exec(&self, id: &str, size: TerminalSize) -> Result<(), EngineError> {

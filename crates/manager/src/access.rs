@@ -1,6 +1,8 @@
 //! Decides who may do what. Every API request passes [`decide`].
 
 pub mod forks;
+pub mod leavers;
+pub mod team;
 
 use std::sync::Arc;
 
@@ -112,15 +114,31 @@ impl Denial {
     }
 }
 
-/// Returns the valid token whose text has the SHA-256 `digest`. The time that the search takes reveals nothing about the text.
-pub fn authenticate<'a>(
-    state: &'a State,
+/// Returns the valid token that has a text with the SHA-256 `digest`. The time that the search takes reveals nothing about the text.
+///
+/// For a login, the result has the login's digest and expiry.
+pub fn authenticate(
+    state: &State,
     digest: &[u8; 32],
     now: Timestamp,
-) -> Result<&'a Arc<Token>, Denial> {
-    let mut tokens = state.list::<kind::Token>();
-    let found = tokens.find(|token| token.body.digest == *digest);
-    let token = found.ok_or(Denial::UnknownToken)?;
+) -> Result<Arc<Token>, Denial> {
+    let found = state.list::<kind::Token>().find_map(|token| {
+        if token.body.digest == *digest {
+            return Some(token.clone());
+        }
+
+        let login = token
+            .extensions
+            .logins
+            .iter()
+            .find(|own| own.digest == *digest)?;
+        let mut token = Token::clone(token);
+        (token.body.digest, token.body.expires_at) = (login.digest, Some(login.expires_at));
+        Some(Arc::new(token))
+    });
+    let token = found
+        .filter(|token| team::is_current(state, token))
+        .ok_or(Denial::UnknownToken)?;
     if token.body.expires_at.is_some_and(|end| end <= now) {
         let name = token.name.clone();
         return Err(Denial::Expired { name });

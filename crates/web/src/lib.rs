@@ -12,5 +12,7 @@ mod server;
 mod terminal;
 mod views;
 
-pub use self::deployer::finish_rollbacks;
-pub use self::server::{Body, LocalServer, Site, is_page_path};
+pub use self::{
+    deployer::finish_rollbacks,
+    server::{Attempt, Body, Gate, LocalServer, Site, is_page_path},
+};

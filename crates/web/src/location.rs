@@ -156,6 +156,13 @@ impl Location {
         is_complete.then_some(location)
     }
 
+    /// Returns the view that `url` names, or else the overview. Only such a result is redirected to.
+    pub(crate) fn of_url(url: &str) -> Self {
+        let (path, query) = url.split_once('?').unwrap_or((url, ""));
+        let path = path.rsplit('/').next().unwrap_or("");
+        Self::parse(path, &Fields::parse(query)).unwrap_or_default()
+    }
+
     /// The request for the rows that the view shows.
     pub(crate) fn overview_query(&self) -> OverviewQuery {
         let mut query = OverviewQuery {

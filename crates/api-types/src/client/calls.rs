@@ -19,6 +19,7 @@ mod snapshots;
 mod stacks;
 mod swarm;
 mod system;
+mod team;
 mod tokens;
 mod usage;
 mod variables;

@@ -42,6 +42,7 @@ mod stats;
 mod swarm;
 mod system;
 mod task;
+mod team;
 mod time;
 mod token;
 mod traffic;
@@ -84,6 +85,7 @@ pub use self::{
     swarm::*,
     system::*,
     task::*,
+    team::*,
     time::*,
     token::*,
     traffic::*,

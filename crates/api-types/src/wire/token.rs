@@ -19,6 +19,8 @@ object! {
         /// A name or a pattern such as `pr-*`, or up to 200 of them with commas.
         stack: String = "Stack" omitempty;
         allow: Vec<String> = "Allow" omitempty;
+        /// The name of the user who creates the token. It is not verified.
+        user: String = "User" omitempty;
         /// The token's lifetime in nanoseconds. With 0, it does not expire.
         expires_in: i64 = "ExpiresIn" omitempty;
         /// The default and the longest lifetime of a pattern's stacks, in nanoseconds.
@@ -33,6 +35,11 @@ object! {
         stack: String = "Stack" omitempty;
         allow: Vec<String> = "Allow" omitempty;
         created_at: Time = "CreatedAt";
+        /// The token or person that created it, or else the user name that its client reported.
+        /// Absent if a node ran a release before 0.6.0 at that time.
+        creator: String = "Creator" omitempty;
+        /// Up to ten minutes before the last request.
+        used_at: Time = "UsedAt" omitempty;
         expires_at: Option<Time> = "ExpiresAt" omitempty;
         /// The default and the longest lifetime of a pattern's stacks, in nanoseconds.
         stack_lifetime: i64 = "StackLifetime" omitempty;
@@ -96,6 +103,15 @@ impl AccessToken {
     /// Returns the digest by which the cluster knows the token.
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.reveal().as_bytes()).into()
+    }
+
+    /// Returns the token with its secret XORed with `key`. Repeating that restores it.
+    #[must_use]
+    pub fn masked(&self, key: &[u8; 20]) -> Self {
+        Self {
+            authority: self.authority,
+            secret: std::array::from_fn(|index| self.secret[index] ^ key[index]),
+        }
     }
 
     /// Returns the token's text.

@@ -129,6 +129,9 @@ pub(crate) enum TopCommand {
     /// Manage the daemon's data and show its status
     #[command(subcommand)]
     System(SystemCommand),
+    /// Manage the web page's address and the people who sign in
+    #[command(subcommand)]
+    Team(crate::team::TeamCommand),
     /// Manage access tokens
     #[command(subcommand)]
     Token(crate::token::TokenCommand),

@@ -19,7 +19,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Cluster",
-        "alert audit backup ci events migrate node recover router swarm token",
+        "alert audit backup ci events migrate node recover router swarm team token",
     ),
     (
         "Container",

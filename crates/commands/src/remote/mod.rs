@@ -11,5 +11,5 @@ mod target;
 pub(crate) use self::{
     search::uses_fallback,
     store::{Context, DEFAULT, Store},
-    target::{Reach, Selection, Target, TlsFlags, default_host},
+    target::{Reach, Selection, Target, TlsFlags, default_host, parse_list},
 };

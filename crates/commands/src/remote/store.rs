@@ -14,7 +14,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use shoal_api_types::client::TlsFiles;
+use shoal_api_types::{client::TlsFiles, wire::AccessToken};
 use shoal_image_name::digest::Digest;
 
 use super::{
@@ -31,6 +31,8 @@ pub(crate) const DEFAULT: &str = "default";
 
 const MAX_NAME: usize = 255;
 const MAX_FALLBACKS: usize = 16;
+/// The file of a login, in the directory of its context's certificates.
+const LOGIN: &str = "shoal-login";
 
 /// A named daemon address. Fields that other programs have added are preserved.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -239,6 +241,19 @@ impl Store {
     /// The paths of a context's certificates. The files may not exist.
     pub(crate) fn tls_files(&self, name: &str) -> TlsFiles {
         TlsFiles::in_directory(&self.path("tls", name).join("docker"))
+    }
+
+    /// Returns the token that `shoal team login` has stored. It is removed with the certificates.
+    pub(crate) fn login(&self, name: &str) -> Result<Option<AccessToken>> {
+        let path = self.path("tls", name).join(LOGIN);
+        Ok(if_exists(fs::read_to_string(&path), &path)?.and_then(|text| text.parse().ok()))
+    }
+
+    pub(crate) fn save_login(&self, name: &str, token: &AccessToken) -> Result {
+        write_private(
+            &self.path("tls", name).join(LOGIN),
+            token.reveal().as_bytes(),
+        )
     }
 
     pub(crate) fn remove_tls_files(&self, name: &str) -> Result {

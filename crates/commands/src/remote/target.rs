@@ -74,7 +74,7 @@ impl Reach {
             Some((
                 "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "migrate" | "node"
                 | "project" | "route" | "router" | "secret" | "service" | "stack" | "status"
-                | "token" | "web",
+                | "team" | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {
@@ -294,6 +294,15 @@ impl<'a> Target<'a> {
 
     fn context_endpoint(&self, store: &Store, name: &str) -> Result<Endpoint> {
         let context = store.get(name)?;
+        if self.token()?.is_none()
+            && let Some(token) = store.login(name)?
+        {
+            return Ok(Endpoint::Token(
+                parse_list(context.host())?.join(","),
+                Box::new(token),
+            ));
+        }
+
         let files = store.tls_files(name);
         let has_tls = files.ca.exists() || files.cert.exists() || context.skips_tls_verify();
         self.endpoint(
@@ -390,7 +399,7 @@ fn is_list(host: &str) -> bool {
 }
 
 /// Parses the comma-separated addresses at which managers accept tokens.
-fn parse_list(hosts: &str) -> Result<Vec<String>> {
+pub(crate) fn parse_list(hosts: &str) -> Result<Vec<String>> {
     let parse = |(index, host): (usize, &str)| match parse_host(host) {
         Ok(Endpoint::Tcp(address)) if index < MAX_ADDRESSES => Ok(secure_port(&address, host)),
         _ => Err(CliError::message(format!(

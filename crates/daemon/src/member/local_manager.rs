@@ -21,6 +21,7 @@ pub(super) struct LocalManager {
     /// `false` while the manager's request to join the Raft group is unanswered.
     pub(super) is_confirmed: bool,
     image_server: PeerServer,
+    serve_page: Serve,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -31,6 +32,7 @@ impl LocalManager {
         manager: Manager,
         port: Option<ClusterListener>,
         serve_api: Serve,
+        serve_page: Serve,
         image_server: PeerServer,
         failure: watch::Sender<Option<String>>,
     ) -> Self {
@@ -41,13 +43,19 @@ impl LocalManager {
             failure.send_replace(Some(error_chain(&error)));
         })];
         if let Some(port) = port {
-            let handler = handler(manager.clone(), serve_api, image_server.clone());
+            let handler = handler(
+                manager.clone(),
+                serve_api,
+                serve_page.clone(),
+                image_server.clone(),
+            );
             let serving = port.run(handler, stop.clone());
             tasks.push(tokio::spawn(serving.instrument(info_span!("cluster_port"))));
         }
         Self {
             manager,
             is_confirmed: true,
+            serve_page,
             image_server,
             stop,
             tasks,
@@ -58,8 +66,14 @@ impl LocalManager {
     pub(super) fn serve_in_process(&mut self) -> Dialer {
         let (dialer, mut listener) = dial::local();
         let (manager, server) = (self.manager.clone(), self.image_server.clone());
+        let serve_page = self.serve_page.clone();
         let accept = async move {
             while let Some((purpose, stream)) = listener.accept().await {
+                if purpose == Purpose::Page {
+                    serve_page(stream);
+                    continue;
+                }
+
                 let (manager, server) = (manager.clone(), server.clone());
                 let serving = async move {
                     if purpose == Purpose::Image {
@@ -91,6 +105,7 @@ impl LocalManager {
 fn handler(
     manager: Manager,
     serve_api: Serve,
+    serve_page: Serve,
     server: PeerServer,
 ) -> Arc<dyn Fn(Incoming) + Send + Sync> {
     Arc::new(move |incoming: Incoming| {
@@ -102,6 +117,8 @@ fn handler(
                 incoming.stream,
             );
             tokio::spawn(serving.in_current_span());
+        } else if incoming.purpose == Purpose::Page {
+            serve_page(incoming.stream);
         } else if incoming.purpose != Purpose::Api {
             let manager = manager.clone();
             tokio::spawn(async move { manager.serve(incoming).await }.in_current_span());

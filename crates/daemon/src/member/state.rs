@@ -36,6 +36,8 @@ pub(crate) struct Parts {
     pub(crate) agent: Agent,
     /// Serves API requests that other managers forward to this node.
     pub(crate) serve_api: Serve,
+    /// Serves the requests that routers have received for the web page.
+    pub(crate) serve_page: Serve,
     pub(crate) follow: Arc<dyn shoal_manager::FollowIo>,
     /// Set when the manager can no longer store its state.
     pub(crate) failure: watch::Sender<Option<String>>,
@@ -254,7 +256,14 @@ impl Member {
         let manager = Manager::open(config).await?;
         let (serve_api, failure) = (self.parts.serve_api.clone(), self.parts.failure.clone());
         let images = self.parts.agent.image_server();
-        Ok(LocalManager::new(manager, port, serve_api, images, failure))
+        Ok(LocalManager::new(
+            manager,
+            port,
+            serve_api,
+            self.parts.serve_page.clone(),
+            images,
+            failure,
+        ))
     }
 
     /// Makes an opened manager available to this node's API and agent.

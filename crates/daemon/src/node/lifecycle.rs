@@ -32,12 +32,14 @@ impl Node {
         dirs: Directories,
         agent: Agent,
         serve_api: Serve,
+        serve_page: Serve,
         follow: Arc<dyn shoal_manager::FollowIo>,
     ) -> Result<Arc<Self>, InitError> {
         let node = Self::new(Parts {
             dirs: Arc::new(dirs),
             agent,
             serve_api,
+            serve_page,
             follow,
             failure: watch::Sender::default(),
         });

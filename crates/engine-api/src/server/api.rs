@@ -11,6 +11,7 @@ use super::{
     access::{
         audit::Peer,
         auth::{Caller, Origin},
+        last_use,
         token_client::TokenClient,
     },
     backend::Backend,
@@ -26,8 +27,9 @@ pub struct Api {
     caller: Caller,
     /// If set, each request needs a token, which replaces `caller`.
     tokens: Option<Arc<TokenClient>>,
-    peer: Peer,
-    /// The web page, which only `--api-addr` serves.
+    pub(super) peer: Peer,
+    uses: Arc<last_use::Reports>,
+    /// The web page, on the ports for tokens and for the routers.
     pub(super) site: Option<Site>,
 }
 
@@ -52,6 +54,7 @@ impl Api {
             caller: Caller::new(Origin::Client, Grant::DISCOVER),
             tokens: None,
             peer: Peer::Unknown,
+            uses: Arc::default(),
             site: None,
         }
     }
@@ -91,12 +94,17 @@ impl Api {
         Some(self.tokens.as_ref()?.authenticated.clone())
     }
 
+    pub(super) fn backend(&self) -> &Backend {
+        self.router.backend()
+    }
+
     fn for_origin(backend: &Backend, origin: Origin) -> Self {
         Self {
             router: Router::new(backend, routes::table::routes()),
             caller: Caller::new(origin, Grant::ADMIN),
             tokens: None,
             peer: Peer::Unknown,
+            uses: Arc::default(),
             site: None,
         }
     }
@@ -109,6 +117,15 @@ impl Api {
             (None, Origin::Client) => None,
         };
         let caller = caller.unwrap_or_else(|| self.caller.clone());
+        if self.tokens.is_some()
+            && let Some(report) = self.uses.due(&*self.backend().membership, &caller)
+        {
+            let (router, caller) = (self.router.clone(), caller.clone());
+            tokio::spawn(async move {
+                version::negotiate(report, |request| router.call(caller, request)).await
+            });
+        }
+
         let mut response =
             version::negotiate(request, |request| self.router.call(caller, request)).await;
         if self.tokens.is_some() && response.status() == StatusCode::UNAUTHORIZED {

@@ -1,9 +1,17 @@
 //! Accept loops.
 
-use std::{convert::Infallible, fmt, future::Future, io, pin::pin, sync::Arc};
+use std::{
+    convert::Infallible,
+    fmt,
+    future::Future,
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+};
 
 use axum::body::Body;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -20,7 +28,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    access::audit::Peer,
+    access::{audit::Peer, sign_in::ProviderGate},
     api::Api,
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
@@ -134,10 +142,7 @@ where
         async move {
             let answer = match &api.site {
                 Some(site) if is_page_path(request.uri().path()) => {
-                    let endpoint = Endpoint::Custom(Arc::new(PageDialer(api.clone())));
-                    Box::pin(site.respond(request, Client::new(endpoint)))
-                        .await
-                        .map(Body::new)
+                    show_page(site, &api, request).await.map(Body::new)
                 }
                 _ => api.answer(request.map(Body::new)).await,
             };
@@ -161,6 +166,62 @@ where
         }
         // Streams may never end, so shutdown does not wait for them.
         () = stop.cancelled() => {}
+    }
+}
+
+fn show_page(
+    site: &Site,
+    api: &Api,
+    request: http::Request<Incoming>,
+) -> BoxFuture<'static, http::Response<shoal_web::Body>> {
+    let client = match api.peer {
+        Peer::Address(address) => address.ip(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    site.respond(
+        request,
+        Client::new(Endpoint::Custom(Arc::new(PageDialer(api.clone())))),
+        client,
+    )
+}
+
+/// The web page at its host name. It serves no route of the API.
+#[derive(Clone)]
+pub struct RoutedPage {
+    site: Site,
+    api: Api,
+}
+
+impl RoutedPage {
+    pub fn new(api: Api) -> Self {
+        Self {
+            site: Site::for_team(Arc::new(ProviderGate(api.backend().clone()))),
+            api,
+        }
+    }
+
+    /// Serves a connection that an agent relays from its router, and that many browsers share.
+    pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+        let control = self.api.backend().membership.control();
+        if control.is_none_or(|own| own.local_state().page_route().is_none()) {
+            return;
+        }
+
+        let service = service_fn(move |request: http::Request<Incoming>| {
+            // The router replaces any such header of the client.
+            let client = request
+                .headers()
+                .get("x-real-ip")
+                .and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
+            let peer = client.map_or(Peer::Unknown, |ip| Peer::Address(SocketAddr::new(ip, 0)));
+            show_page(&self.site, &self.api.clone().with_peer(peer), request)
+                .map(Ok::<_, Infallible>)
+        });
+        let connection = hyper::server::conn::http1::Builder::new()
+            .serve_connection(TokioIo::new(stream), service);
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "a connection to the web page closed early");
+        }
     }
 }
 

@@ -26,6 +26,7 @@ mod router_listener;
 mod routes;
 pub(crate) mod service;
 mod snapshot;
+mod team;
 mod traffic;
 pub(crate) mod usage;
 pub(crate) mod validate;

@@ -58,6 +58,7 @@ impl Control {
             return Err(ControlError::InUse { kind, message });
         }
         router_listener::validate_removal(&self.local_state(), &object)?;
+        super::team::validate_removal(&self.local_state(), &object)?;
         let change = Change::remove_named(kind, object.id());
         self.send(vec![change]).await.map_err(|error| match error {
             // This message is the same as Docker's.

@@ -215,6 +215,8 @@ impl Import<'_> {
 
             let mut object = Named::<K>::clone(old);
             edit(&mut object.body);
+            // A login may have ended since the backup.
+            object.extensions.logins.clear();
             if let Some(other) = draft.state.get_by_name::<K>(&old.name).map(|own| own.id) {
                 match K::KIND {
                     // A leader of release 0.5.0 creates this during the import, without its source.

@@ -43,6 +43,12 @@ pub(super) fn list(
                 .to_owned(),
         );
     }
+    if lost.team().is_some_and(|team| !team.members.is_empty()) {
+        warnings.push(
+            "colleagues who were removed after this backup can sign in again: see shoal team ls"
+                .to_owned(),
+        );
+    }
     if lost.encrypts_traffic() && !state.encrypts_traffic() {
         warnings.push(
             "unlike the lost swarm, the new one does not encrypt the traffic between nodes"

@@ -226,7 +226,7 @@ document.addEventListener("submit", (event) => {
 });
 
 document.addEventListener("formdata", (event) => {
-  if (closest(event, "[action=download]")) event.formData.set("key", sessionKey());
+  if (closest(event, "[action=download], [action=sign-out]")) event.formData.set("key", sessionKey());
 });
 
 document.addEventListener("input", (event) => {

@@ -33,3 +33,11 @@ pub(super) fn cookies<'a>(request: &'a Parts, name: &'a str) -> impl Iterator<It
         .flat_map(|header| header.split(';'))
         .filter_map(move |cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
 }
+
+/// Browsers send no `Origin` with a GET request, but say whether another site has caused it.
+pub(super) fn is_from_elsewhere(request: &Parts) -> bool {
+    matches!(
+        header_text(request, HeaderName::from_static("sec-fetch-site")),
+        "same-site" | "cross-site"
+    )
+}

@@ -57,7 +57,8 @@ impl LocalServer {
             let _ = stream.set_nodelay(true);
             let (site, api) = (self.site.clone(), self.api.clone());
             let service = service_fn(move |request| {
-                site.respond(request, api.clone()).map(Ok::<_, Infallible>)
+                site.respond(request, api.clone(), Ipv4Addr::LOCALHOST.into())
+                    .map(Ok::<_, Infallible>)
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())

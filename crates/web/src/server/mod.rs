@@ -1,6 +1,8 @@
 //! The page's HTTP server.
 
+mod attempts;
 mod details;
+mod entrance;
 mod guard;
 mod live;
 mod load;
@@ -8,6 +10,7 @@ mod local;
 mod log_search;
 mod logs;
 mod perform;
+mod provider;
 mod response;
 mod sessions;
 mod shell;
@@ -17,6 +20,7 @@ mod tests;
 
 pub use self::{
     local::LocalServer,
+    provider::{Attempt, Gate},
     response::Body,
     site::{Site, is_page_path},
 };

@@ -1,4 +1,7 @@
 //! The viewers who are signed in. Sessions exist only in memory, and the browser gets a random ID instead of the token.
+//!
+//! At the page's host name, the ID and the key together encode a login. Any manager can therefore
+//! continue such a session, while neither value is of use alone.
 
 use std::{collections::HashMap, future, sync::Arc, time::Duration};
 
@@ -80,8 +83,34 @@ pub(super) struct Sessions(Mutex<HashMap<String, Arc<Session>>>);
 impl Sessions {
     /// Opens a session. If the token has too many sessions, its oldest one ends.
     pub(super) fn open(&self, viewer: Identity, token: Option<AccessToken>) -> Arc<Session> {
+        self.insert(viewer, token, secret(), secret())
+    }
+
+    /// Opens the session of a login, which [`login_of`] can recover.
+    pub(super) fn open_login(
+        &self,
+        viewer: Identity,
+        login: AccessToken,
+        key: [u8; 20],
+    ) -> Arc<Session> {
+        let id = login.masked(&key).reveal().replacen("shoal_", "", 1);
+        self.insert(viewer, Some(login), id, hex::encode(key))
+    }
+
+    fn insert(
+        &self,
+        viewer: Identity,
+        token: Option<AccessToken>,
+        id: String,
+        key: String,
+    ) -> Arc<Session> {
         let mut sessions = self.0.lock();
         sessions.retain(|_, session| !session.is_expired());
+        // Several tabs continue a session at the same time.
+        if let Some(known) = sessions.get(&id).filter(|known| known.key == key) {
+            return known.clone();
+        }
+
         let own = || {
             sessions
                 .values()
@@ -93,8 +122,8 @@ impl Sessions {
             sessions.remove(&oldest.id);
         }
         let session = Arc::new(Session {
-            id: secret(),
-            key: secret(),
+            id,
+            key,
             viewer,
             token,
             opened_at: Instant::now(),
@@ -115,4 +144,16 @@ impl Sessions {
         session.open.close();
         self.0.lock().remove(&session.id);
     }
+}
+
+/// Returns the login and the key that the two values of a session encode.
+pub(super) fn login_of(id: &str, key: &str) -> Option<(AccessToken, [u8; 20])> {
+    let key = hex::decode(key).ok()?.try_into().ok()?;
+    Some((
+        format!("shoal_{id}")
+            .parse::<AccessToken>()
+            .ok()?
+            .masked(&key),
+        key,
+    ))
 }

@@ -54,7 +54,7 @@ enum ShellError {
 }
 
 pub(super) fn open(
-    mut request: Parts,
+    request: &mut Parts,
     fields: &Fields,
     api: Client,
     session: Arc<Session>,

@@ -1,35 +1,34 @@
-//! Routes the page's requests, and signs viewers in and out.
+//! Routes the page's requests.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use http::{Method, Request, StatusCode, header, request::Parts};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use shoal_api_types::{
-    client::Client,
-    wire::{AccessToken, Identity},
-};
+use shoal_api_types::{client::Client, wire::Identity};
+use shoal_types::spec::stack_of;
 use tokio::time::timeout;
 
 use super::{
-    guard::{self, header_text},
+    entrance::{Access, Entrance, Visit},
+    guard::{self},
     live,
     load::{call, load},
     log_search,
     perform::perform,
+    provider::Gate,
     response::{self, Response, html, redirect, text, with},
-    sessions::{Session, Sessions, secret},
+    sessions::{Session, secret},
     shell,
 };
 use crate::{
-    location::Location,
+    location::{Location, View},
     query::Fields,
-    views::{self, Frame, Page, SignIn},
+    views::{self, Frame, Page},
 };
 
-const COOKIE: &str = "shoal-session";
 const MAX_FORM: usize = 4096;
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,25 +42,20 @@ pub fn is_page_path(path: &str) -> bool {
 pub struct Site(Arc<Shared>);
 
 struct Shared {
-    /// The path of the overview, with a slash at both ends.
-    base: String,
-    access: Access,
+    entrance: Entrance,
     /// See [`Frame::context`].
     context: String,
-    sessions: Sessions,
-}
-
-enum Access {
-    /// Viewers sign in with a token, over HTTPS.
-    Tokens,
-    /// One viewer signs in with a link, over HTTP on the loopback interface. The link's code is removed when it is used.
-    Link(Mutex<HashMap<String, Identity>>),
 }
 
 impl Site {
     /// Creates the page of a manager. It must be served over TLS.
     pub fn for_tokens() -> Self {
         Self::new("/ui/".to_owned(), Access::Tokens, String::new())
+    }
+
+    /// Creates the page that the routers serve at its host name.
+    pub fn for_team(gate: Arc<dyn Gate>) -> Self {
+        Self::new("/ui/".to_owned(), Access::Team(gate), String::new())
     }
 
     /// Creates the page of `shoal web`, and returns it with the path of its one-time link.
@@ -75,29 +69,28 @@ impl Site {
 
     fn new(base: String, access: Access, context: String) -> Self {
         Self(Arc::new(Shared {
-            base,
-            access,
+            entrance: Entrance::new(base, access),
             context,
-            sessions: Sessions::default(),
         }))
     }
 
     /// Handles a request. The viewer's token is added to `api`, which for a manager's page must have no privileges of its own.
     /// The connection must support upgrades.
-    pub fn respond(&self, request: Request<Incoming>, api: Client) -> BoxFuture<'static, Response> {
+    pub fn respond(
+        &self,
+        request: Request<Incoming>,
+        api: Client,
+        client: IpAddr,
+    ) -> BoxFuture<'static, Response> {
         let shared = self.0.clone();
-        Box::pin(async move { shared.respond(request, api).await })
+        Box::pin(async move { shared.respond(request, api, client).await })
     }
 }
 
 impl Shared {
-    fn uses_tokens(&self) -> bool {
-        matches!(self.access, Access::Tokens)
-    }
-
-    async fn respond(&self, request: Request<Incoming>, api: Client) -> Response {
+    async fn respond(&self, request: Request<Incoming>, api: Client, client: IpAddr) -> Response {
         let (request, body) = request.into_parts();
-        if !self.uses_tokens() && !guard::has_loopback_host(&request) {
+        if self.entrance.is_local() && !guard::has_loopback_host(&request) {
             return text(
                 StatusCode::FORBIDDEN,
                 "This page is served only at 127.0.0.1 and localhost.",
@@ -106,15 +99,16 @@ impl Shared {
         let Some(path) = request
             .uri
             .path()
-            .strip_prefix(&self.base)
+            .strip_prefix(&self.entrance.base)
             .map(str::to_owned)
         else {
-            return match self.access {
-                Access::Tokens => redirect(&self.base),
-                Access::Link(_) => text(
+            return if self.entrance.is_local() {
+                text(
                     StatusCode::NOT_FOUND,
                     "Open the link that \"shoal web\" printed.",
-                ),
+                )
+            } else {
+                redirect(&self.entrance.base)
             };
         };
         let is_post = request.method == Method::POST;
@@ -122,8 +116,17 @@ impl Shared {
             let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "Use GET or POST.");
             return with(refusal, header::ALLOW, "GET, POST");
         }
-        let scheme = if self.uses_tokens() { "https" } else { "http" };
-        if (is_post || path == "terminal") && !guard::is_same_origin(&request, scheme) {
+        let scheme = if self.entrance.is_local() {
+            "http"
+        } else {
+            "https"
+        };
+        let is_foreign = if is_post || path == "terminal" {
+            !guard::is_same_origin(&request, scheme)
+        } else {
+            path.starts_with("stream/") && guard::is_from_elsewhere(&request)
+        };
+        if is_foreign {
             return text(
                 StatusCode::FORBIDDEN,
                 "The request's Origin header does not match this page.",
@@ -144,46 +147,32 @@ impl Shared {
         } else {
             Fields::parse(request.uri.query().unwrap_or(""))
         };
-        let session = guard::cookies(&request, COOKIE).find_map(|id| self.sessions.find(id));
-        match (&self.access, session, path.as_str()) {
-            (Access::Tokens, _, "sign-in") if is_post => self.sign_in(&request, &fields, api).await,
-            (_, Some(_), "sign-in") | (_, None, "sign-out") => redirect("./"),
-            (Access::Link(codes), None, "sign-in") => {
-                let Some(viewer) = codes.lock().remove(fields.get("code")) else {
-                    return self.sign_in_page(None);
-                };
-                // After a redirect, the browser would withhold the cookie if another site had shown the link.
-                let session = self.sessions.open(viewer, None);
-                let target = format!("0; url=./#key={}", session.key);
-                let opened = with(
-                    text(StatusCode::OK, "Opening Shoal…"),
-                    header::REFRESH,
-                    &target,
-                );
-                self.with_cookie(opened, &session.id)
-            }
-            (_, None, path) if path.starts_with("stream/") => live::only("signed-out"),
-            (_, None, _) => self.sign_in_page(None),
-            (_, Some(session), _) => {
-                let api = session.client(api);
-                let response = self.signed_in(request, &path, &fields, api, &session).await;
-                if response.status() == StatusCode::UNAUTHORIZED {
-                    self.sessions.close(&session);
-                    return self.sign_in_page(Some("The token has expired or was revoked."));
-                }
-                response
-            }
+
+        let mut visit = Visit {
+            request,
+            path,
+            fields,
+            api,
+            client,
+        };
+        let session = match self.entrance.admit(&visit).await {
+            Ok(session) => session,
+            Err(response) => return response,
+        };
+        let response = Box::pin(self.signed_in(&mut visit, &session)).await;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            return self.entrance.refuse(
+                &visit,
+                Some(&session),
+                Some("The login or token has expired or was revoked."),
+            );
         }
+        response
     }
 
-    async fn signed_in(
-        &self,
-        request: Parts,
-        path: &str,
-        fields: &Fields,
-        api: Client,
-        session: &Arc<Session>,
-    ) -> Response {
+    async fn signed_in(&self, visit: &mut Visit, session: &Arc<Session>) -> Response {
+        let (request, path, fields) = (&mut visit.request, visit.path.as_str(), &visit.fields);
+        let api = session.client(visit.api.clone());
         let frame = |location| Frame {
             location,
             viewer: session.viewer.clone(),
@@ -197,17 +186,14 @@ impl Shared {
         };
         let is_post = request.method == Method::POST;
         match (is_post, path) {
-            (true, "sign-out") => {
-                self.sessions.close(session);
-                return self.with_cookie(redirect("./"), "");
-            }
             (true, "action" | "download") | (false, "terminal")
                 if fields.get("key") != session.key =>
             {
                 return text(StatusCode::UNAUTHORIZED, "");
             }
             (true, "action") => {
-                return match perform(&api, fields, !self.uses_tokens()).await {
+                let api = for_service(api, session, fields.get("target")).await;
+                return match perform(&api, fields, self.entrance.is_local()).await {
                     Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
                     Err(error) => html(error.status(), views::notice(false, &error.to_string())),
                 };
@@ -220,7 +206,7 @@ impl Shared {
                 let Some(permit) = session.reserve_stream() else {
                     return too_many();
                 };
-                let api = narrowed(api, &location);
+                let api = narrowed(api, session, &location).await;
                 let file = log_search::download(&api, &location, session.clone(), permit).await;
                 return file.unwrap_or_else(|error| {
                     html(
@@ -230,6 +216,7 @@ impl Shared {
                 });
             }
             (false, "terminal") => {
+                let api = for_service(api, session, fields.get("name")).await;
                 let open = |permit| shell::open(request, fields, api, session.clone(), permit);
                 return session.reserve_stream().map_or_else(too_many, open);
             }
@@ -243,22 +230,21 @@ impl Shared {
                 None => not_found(path, &frame(Location::default())),
             };
         };
-        let api = narrowed(api, &location);
+        let api = narrowed(api, session, &location).await;
         let frame = frame(location);
         if streamed.is_some() {
             if fields.get("key") != session.key {
-                self.sessions.close(session);
-                return live::only("signed-out");
+                return text(StatusCode::UNAUTHORIZED, "");
             }
             let open = |permit| live::open(api, frame, session.clone(), permit);
             return session.reserve_stream().map_or_else(too_many, open);
         }
-        let page = if self.uses_tokens() {
-            // The cookie alone must reveal nothing, so the stream brings the content.
-            call(api.whoami()).await.map(|_| Page::Loading)
-        } else {
+        let page = if self.entrance.is_local() {
             let data = load(&api, &frame.location).await;
             data.map(|data| Page::Loaded(Box::new(data)))
+        } else {
+            // The cookie alone must reveal nothing, so the stream brings the content.
+            call(api.whoami()).await.map(|_| Page::Loading)
         };
         let (status, page) = match page {
             Ok(page) => (StatusCode::OK, page),
@@ -266,57 +252,26 @@ impl Shared {
         };
         html(status, views::document(&frame, &page))
     }
+}
 
-    async fn sign_in(&self, request: &Parts, form: &Fields, api: Client) -> Response {
-        let Ok(token) = form.get("token").parse::<AccessToken>() else {
-            return self.sign_in_page(Some(
-                "This is not a complete token. A token starts with shoal_.",
-            ));
-        };
-        match call(api.with_token(&token).whoami()).await {
-            Ok(viewer) => {
-                let session = self.sessions.open(viewer, Some(token));
-                let target = format!("{}#key={}", referrer(request), session.key);
-                self.with_cookie(redirect(&target), &session.id)
-            }
-            Err(error) => self.sign_in_page(Some(&error.to_string())),
-        }
-    }
-
-    fn sign_in_page(&self, error: Option<&str>) -> Response {
-        let page = match self.access {
-            Access::Tokens => SignIn::Token { error },
-            Access::Link(_) => SignIn::LinkUsed,
-        };
-        html(StatusCode::UNAUTHORIZED, views::sign_in(page))
-    }
-
-    /// Sets the session cookie, or removes it if `id` is empty.
-    fn with_cookie(&self, response: Response, id: &str) -> Response {
-        let secure = if self.uses_tokens() { "; Secure" } else { "" };
-        let removal = if id.is_empty() { "; Max-Age=0" } else { "" };
-        let base = &self.base;
-        let cookie =
-            format!("{COOKIE}={id}; Path={base}; HttpOnly; SameSite=Strict{secure}{removal}");
-        with(response, header::SET_COOKIE, &cookie)
+/// Selects the project on which a token for several projects acts.
+async fn narrowed(api: Client, session: &Session, location: &Location) -> Client {
+    match location.view {
+        view if view.is_of_stack() => api.with_stack(&location.name),
+        View::Logs => for_service(api, session, &location.name).await,
+        _ => api,
     }
 }
 
-/// Selects the stack on which a token for a pattern acts.
-fn narrowed(api: Client, location: &Location) -> Client {
-    if location.view.is_of_stack() {
-        api.with_stack(&location.name)
-    } else {
-        api
+/// Selects the project of a service. If the viewer cannot see that, the next request says so.
+async fn for_service(api: Client, session: &Session, name: &str) -> Client {
+    if session.viewer.stack.contains(['*', ','])
+        && let Ok(service) = call(api.service(name, false)).await
+        && let Some(stack) = stack_of(&service.spec.labels)
+    {
+        return api.with_stack(stack);
     }
-}
-
-/// Returns the view that showed the sign-in form. Only a parsed location is ever redirected to.
-fn referrer(request: &Parts) -> Location {
-    let url = header_text(request, header::REFERER);
-    let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    let path = path.rsplit('/').next().unwrap_or("");
-    Location::parse(path, &Fields::parse(query)).unwrap_or_default()
+    api
 }
 
 fn not_found(path: &str, frame: &Frame) -> Response {

@@ -202,19 +202,17 @@ pub(crate) fn notice(ok: bool, text: &str) -> Markup {
 
 pub(crate) fn sign_in(page: SignIn) -> Markup {
     let content = match page {
-        SignIn::Token { error } => html! {
+        SignIn::Token { error, provider } => html! {
             h1 { "Sign in" }
-            form method="post" action="sign-in" {
-                label {
-                    "Access token"
-                    input type="password" name="token" required autofocus autocomplete="current-password"
-                        aria-invalid=[error.map(|_| "true")];
-                }
-                @if let Some(error) = error { p role="alert" { (error) } }
-                button.button.primary type="submit" { "Sign in" }
+            @if let Some(error) = error { p role="alert" { (error) } }
+            @if let Some(provider) = provider {
+                a.button.primary href="login" autofocus { "Sign in with " (provider) }
+                details { summary { "Use an access token" } (token_form(false)) }
+            } @else {
+                (token_form(true))
+                p.muted { "An administrator can create a token on a manager:" }
+                div.command { code { "shoal token create --role read NAME" } }
             }
-            p.muted { "An administrator can create a token on a manager:" }
-            div.command { code { "shoal token create --role read NAME" } }
         },
         SignIn::LinkUsed => html! {
             h1 { "This link has expired" }
@@ -227,6 +225,18 @@ pub(crate) fn sign_in(page: SignIn) -> Markup {
         html lang="en" {
             head { (head("Sign in")) }
             body { main.sign-in { div.brand { (brand()) } div.card { (content) } } }
+        }
+    }
+}
+
+fn token_form(is_only_way: bool) -> Markup {
+    html! {
+        form method="post" action="sign-in" {
+            label {
+                "Access token"
+                input type="password" name="token" required autofocus[is_only_way] autocomplete="current-password";
+            }
+            button.button.primary[is_only_way] type="submit" { "Sign in" }
         }
     }
 }

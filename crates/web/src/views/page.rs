@@ -77,7 +77,11 @@ pub(crate) struct LogLine {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SignIn<'a> {
     /// A form for a token, with the reason why the last one was refused.
-    Token { error: Option<&'a str> },
+    Token {
+        error: Option<&'a str>,
+        /// The host name of the provider, if people can sign in with one.
+        provider: Option<&'a str>,
+    },
     /// The page of `shoal web`, whose link works only once.
     LinkUsed,
 }

@@ -4,7 +4,10 @@ use shoal_api_types::wire::{self, Condition};
 use shoal_types::{Timestamp, object::AccessRole};
 
 use super::*;
-use crate::location::{Location, View};
+use crate::{
+    job::{Job, Operation, Reply, Review, Step},
+    location::{Location, View},
+};
 
 const HOSTILE: &str = r#""'><img src=x onerror=alert(1)>"#;
 
@@ -189,6 +192,41 @@ fn sample(text: &str) -> Data {
         }))),
         history: Some(history),
         events: [event].into(),
+        operations: vec![
+            Operation {
+                id: text(),
+                owner: wire::Identity::default(),
+                job: Job::Stop,
+                target: text(),
+                command: text(),
+                started_at: at(0),
+                lines: [text()].into(),
+                progress: [(text(), text())].into(),
+                result: Some(Err(text())),
+            }
+            .into(),
+        ],
+        team: wire::Team {
+            members: vec![wire::Member {
+                spec: wire::MemberSpec {
+                    name: text(),
+                    stack: text(),
+                    ..Default::default()
+                },
+                creator: text(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        },
+        tokens: vec![wire::Token {
+            creator: text(),
+            ..Default::default()
+        }],
+        alerts: vec![wire::Alert {
+            name: text(),
+            error: text(),
+            ..Default::default()
+        }],
     }
 }
 
@@ -241,10 +279,40 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
             task: HOSTILE.into(),
             search: HOSTILE.into(),
             sort: HOSTILE.into(),
+            item: HOSTILE.into(),
+            job: Some(Job::SetVariable),
             ..view.of(HOSTILE)
         };
         render(location, AccessRole::Admin, sample(HOSTILE))
     }));
+    let text = || HOSTILE.to_owned();
+    let reply = Reply {
+        keys: wire::FollowKeys {
+            deploy_key: text(),
+            host_key: text(),
+            fingerprint: text(),
+        },
+        lacks: wire::UpdateResult {
+            missing: vec![text()],
+            missing_env_files: vec![text()],
+            missing_variables: [(text(), true)].into(),
+            ..Default::default()
+        },
+        error: Some((400, text())),
+        step: Step::Review(Review {
+            lines: vec![text()],
+            hazards: vec![(text(), text())],
+            notes: vec![text()],
+            command: text(),
+            deletes_data: true,
+            basis: None,
+            digest: text(),
+        }),
+    };
+    for job in Job::ALL {
+        pages.push(render(job.of(HOSTILE), AccessRole::Admin, sample(HOSTILE)));
+        pages.push(super::reply(*job, HOSTILE, &reply).into_string());
+    }
     let line = LogLine {
         task: HOSTILE.into(),
         text: HOSTILE.into(),
@@ -258,6 +326,7 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
         log_line(&line),
         notice(false, HOSTILE),
         sign_in(SignIn::Token {
+            provider: None,
             error: Some(HOSTILE),
         }),
         body(&Frame::default(), &error),

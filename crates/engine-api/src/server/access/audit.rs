@@ -1,6 +1,9 @@
 //! Records changes, access to containers and denials in the audit log of the manager that receives the request.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use axum::{body::Body, extract::Request};
 use http::{Method, StatusCode};
@@ -127,6 +130,10 @@ fn is_action(route: &Route) -> bool {
         route.path,
         "/audit"
             | "/swarm/check"
+            | "/swarm/login"
+            | "/swarm/team"
+            | "/swarm/members/check"
+            | "/swarm/tokens/use"
             | "/swarm/variables/check"
             | "/host-paths/check"
             | "/swarm/leases/{id}/renew"
@@ -198,6 +205,34 @@ async fn new_name(route: &Route, request: &mut Request) -> ApiResult<String> {
     };
     let query = Query::parse(request.uri().query().unwrap_or_default());
     Ok(query.text(parameter).to_owned())
+}
+
+/// Records a sign-in with the provider. `person` is empty if the provider has identified nobody.
+pub(in crate::server) async fn record_sign_in(
+    backend: &Backend,
+    client: IpAddr,
+    person: &str,
+    status: StatusCode,
+) {
+    let Some(log) = backend.audit_log.clone() else {
+        return;
+    };
+    let entry = AuditEntry {
+        id: format!("{:016x}", rand::random::<u64>()),
+        time: now().into(),
+        node: backend.info.borrow().hostname.clone(),
+        token: person.to_owned(),
+        address: client.to_canonical().to_string(),
+        action: "SIGN IN".to_owned(),
+        ..AuditEntry::default()
+    };
+    Record {
+        log,
+        entry,
+        is_action: status.is_success(),
+    }
+    .finish(status)
+    .await;
 }
 
 #[cfg(test)]

@@ -52,6 +52,9 @@ struct TokenUsed {
     id: String,
     name: String,
     expires_at: Option<Timestamp>,
+    /// The digest of the login that was used instead of the token's own text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<[u8; 32]>,
 }
 
 /// The sender of a request. The router adds it to every request, and handlers take it as an argument.
@@ -84,6 +87,12 @@ impl Caller {
             id: token.id.to_string(),
             name: token.name.clone(),
             expires_at: token.body.expires_at,
+            login: token
+                .extensions
+                .logins
+                .iter()
+                .map(|own| own.digest)
+                .find(|own| *own == token.body.digest),
         };
         let (grant, token) = (token.body.grant.clone(), Some(used));
         Self::of(Origin::Client, Identity { grant, token })
@@ -95,6 +104,7 @@ impl Caller {
             id: String::new(),
             name: caller_name(stack),
             expires_at: None,
+            login: None,
         });
         Self::of(Origin::Client, Identity { grant, token })
     }
@@ -221,6 +231,25 @@ impl Caller {
         Some(&self.identity.token.as_ref()?.name)
     }
 
+    pub(crate) fn token_id(&self) -> Option<Id<kind::Token>> {
+        self.identity.token.as_ref()?.id.parse().ok()
+    }
+
+    pub(crate) fn login(&self) -> Option<[u8; 32]> {
+        self.identity.token.as_ref()?.login
+    }
+
+    /// Returns `false` if the caller has used a login that its `token` no longer has.
+    pub(crate) fn has_text_of(&self, token: &Token) -> bool {
+        self.login().is_none_or(|digest| {
+            token
+                .extensions
+                .logins
+                .iter()
+                .any(|own| own.digest == digest)
+        })
+    }
+
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
         self.identity.token.as_ref()?.expires_at
     }
@@ -273,11 +302,12 @@ impl Caller {
 
     /// Fails if the caller's token is not in `state`. The manager that authenticated the caller may have missed the revocation.
     pub(in crate::server) fn check_revocation(&self, state: &State) -> ApiResult<()> {
-        let (Some(token), None) = (&self.identity.token, self.followed()) else {
+        let (Some(_), None) = (&self.identity.token, self.followed()) else {
             return Ok(());
         };
-        let id = token.id.parse::<Id<kind::Token>>().ok();
-        id.and_then(|id| state.get(id))
+        self.token_id()
+            .and_then(|id| state.get(id))
+            .filter(|token| self.has_text_of(token))
             .ok_or(Denial::UnknownToken)?;
         Ok(())
     }

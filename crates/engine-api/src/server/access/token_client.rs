@@ -92,7 +92,7 @@ impl TokenClient {
             ApiError::unavailable("this node cannot check tokens now: use another manager")
         })?;
         let state = control.local_state();
-        Ok(access::authenticate(&state, digest, now())?.clone())
+        Ok(access::authenticate(&state, digest, now())?)
     }
 
     fn watch(self: &Arc<Self>, digest: [u8; 32]) {

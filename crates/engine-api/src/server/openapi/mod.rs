@@ -11,6 +11,7 @@ mod document;
 mod operation;
 mod page;
 mod sections;
+mod team;
 
 use std::{collections::BTreeSet, env, fs, path::Path};
 

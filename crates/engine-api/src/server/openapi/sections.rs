@@ -82,6 +82,11 @@ pub(super) fn sections() -> Vec<Section> {
             guides: "See [tokens](access.md) and the [audit log](audit.md).",
             operations: access(),
         },
+        Section {
+            title: "Team",
+            guides: "See [logins for a team](team.md).",
+            operations: super::team::operations(),
+        },
     ]
 }
 

@@ -10,9 +10,9 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, feature_gate, follow, forks, host_paths,
     images::{self, cluster, transfer},
-    log_search, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
+    log_search, logins, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
     plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks, swarm,
-    swarm_router, swarm_volumes, system, tasks, tokens, traffic, updates, usage, variables,
+    swarm_router, swarm_volumes, system, tasks, team, tokens, traffic, updates, usage, variables,
     volume_snapshots, volumes,
 };
 use crate::server::{
@@ -243,6 +243,18 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
         POST   "/swarm/tokens/create"  both(feature_gate::token),      Admin   => tokens::create;
         DELETE "/swarm/tokens/{id}"    both(feature_gate::operations), Admin   => tokens::remove;
+        POST   "/swarm/tokens/use"                both(team::gate), Inspect(Shared) => tokens::record_use;
+        POST   "/swarm/login"                     both(team::gate), Inspect(Shared) => logins::create;
+        DELETE "/swarm/login"                     both(team::gate), Inspect(Shared) => logins::end;
+        GET    "/swarm/team"                      both(team::gate), Admin => team::inspect;
+        POST   "/swarm/team/page"                 both(team::gate), Admin => team::set_page;
+        DELETE "/swarm/team/page"                 both(team::gate), Admin => team::remove_page;
+        POST   "/swarm/team/provider"             both(team::gate), Admin => team::set_provider;
+        DELETE "/swarm/team/provider"             both(team::gate), Admin => team::remove_provider;
+        POST   "/swarm/members/check"             both(team::gate), Admin => team::check;
+        POST   "/swarm/members/create"            both(team::gate), Admin => team::add;
+        GET    "/swarm/members/{name}/removal"    both(team::gate), Admin => team::removal;
+        DELETE "/swarm/members/{name}"            both(team::gate), Admin => team::remove;
         GET    "/swarm/api-authority"  both(feature_gate::operations), Inspect(Shared) => tokens::authority;
         GET    "/swarm/api-access"     both(feature_gate::workflows),  Read    => api_access::inspect;
         POST   "/swarm/api-access"     both(feature_gate::workflows),  Admin   => api_access::update;

@@ -5,23 +5,27 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::extract::Path;
 use http::StatusCode;
 use shoal_engine::clock::now;
-use shoal_manager::access::{Permission, Target};
+use shoal_manager::{
+    State,
+    access::{Permission, Target},
+};
 use shoal_types::{
     Allow, Id,
-    object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind},
+    format::FeatureLevel,
+    object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind, team::Creator},
 };
 
-use super::{named::validated, stacks};
+use super::{deployments::check_text, logins, named::validated, stacks, volume_snapshots::storage};
 use crate::{
     convert::{self, SpecError},
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, last_use},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,
     },
-    wire::{self, AccessToken},
+    wire::{self},
 };
 
 /// The maximum number of tokens, including expired ones. Authentication searches all of them.
@@ -41,41 +45,68 @@ pub(crate) async fn whoami(caller: Caller) -> Json<wire::Identity> {
 
 pub(crate) async fn list(backend: Backend) -> ApiResult<Json<Vec<wire::Token>>> {
     let state = backend.manager()?.state().await?;
-    let tokens = state.list::<kind::Token>().map(|token| {
-        let grant = &token.body.grant;
-        wire::Token {
+    let tokens = state.list::<kind::Token>().filter_map(|token| {
+        let (grant, extensions) = (&token.body.grant, &token.extensions);
+        // A person is listed until their last login ends.
+        let expires_at = match extensions.person {
+            Some(_) => Some(
+                extensions
+                    .logins
+                    .iter()
+                    .map(|own| own.expires_at)
+                    .filter(|end| now() < *end)
+                    .max()?,
+            ),
+            None => token.body.expires_at,
+        };
+        let creator = extensions
+            .creator
+            .as_ref()
+            .map(|own| own.name())
+            .or_else(|| extensions.person.as_ref().map(|_| "sign-in"));
+        Some(wire::Token {
             id: token.id.to_string(),
             name: token.name.clone(),
             role: grant.role,
             stack: grant.stack.clone().unwrap_or_default(),
             allow: grant.allow.iter().map(Allow::to_string).collect(),
             created_at: convert::created(&token.meta),
-            expires_at: token.body.expires_at.map(Into::into),
-            stack_lifetime: stacks::as_nanos(token.extensions.stack_lifetime),
-        }
+            creator: creator.unwrap_or_default().to_owned(),
+            used_at: wire::Time(extensions.used_at),
+            expires_at: expires_at.map(Into::into),
+            stack_lifetime: stacks::as_nanos(extensions.stack_lifetime),
+        })
     });
     Ok(Json(tokens.collect()))
 }
 
 pub(crate) async fn create(
     backend: Backend,
+    caller: Caller,
     Json(spec): Json<wire::TokenSpec>,
 ) -> ApiResult<(StatusCode, Json<wire::TokenCreated>)> {
     let manager = backend.manager()?;
+    let state = manager.basis().await?;
+    let creator = creator(&state, &caller, &spec.user)?;
     let mut token = new_token(spec)?;
+    token.extensions.creator = state
+        .supports(FeatureLevel::LIFECYCLE)
+        .then(|| Box::new(creator));
+
     // Invalid input must not create the authority.
     validated(token.clone())?;
-    if manager.basis().await?.list::<kind::Token>().count() >= MAX_TOKENS {
+    if state
+        .list::<kind::Token>()
+        .filter(|own| own.extensions.person.is_none())
+        .count()
+        >= MAX_TOKENS
+    {
         let message = format!(
             "the cluster has {MAX_TOKENS} tokens, which is the limit: remove one with \"shoal token rm\""
         );
         return Err(ApiError::bad_request(message));
     }
-    let text = AccessToken::new(&manager.api_authority().await?, rand::random());
-    let text = text.ok_or_else(|| {
-        let message = "failed to read the certificate of the API authority";
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
-    })?;
+    let text = logins::new_text(&backend).await?;
     token.body.digest = text.digest();
     let created = wire::TokenCreated {
         id: token.id.to_string(),
@@ -139,7 +170,16 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let token = find::named::<kind::Token>(&state, &id)?.clone();
-    manager.remove_named(kind::Token::erase(token)).await?;
+    if token.extensions.person.is_some() {
+        storage(&backend)?
+            .update_token(token.id, &|own| {
+                own.extensions.logins.clear();
+                Ok(())
+            })
+            .await?;
+    } else {
+        manager.remove_named(kind::Token::erase(token)).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -152,4 +192,36 @@ pub(crate) async fn authority(backend: Backend) -> ApiResult<Json<wire::ApiAutho
     })?;
     let certificate = authority.chain.clone();
     Ok(Json(wire::ApiAuthority { certificate }))
+}
+
+/// `user` is the name that the client has reported.
+pub(super) fn creator(state: &State, caller: &Caller, user: &str) -> ApiResult<Creator> {
+    /// The start of a longer chain is kept, because it names the person.
+    const MAX_CHAIN: usize = 15;
+    check_text("User", user)?;
+
+    let parent = caller
+        .token_id()
+        .and_then(|id| state.get(id)?.extensions.creator.clone());
+    let mut tokens = parent.unwrap_or_default().tokens;
+    tokens.truncate(MAX_CHAIN);
+    tokens.extend(caller.token_name().map(str::to_owned));
+    Ok(Creator {
+        user: if user.is_empty() { "unknown" } else { user }.to_owned(),
+        tokens,
+    })
+}
+
+pub(crate) async fn record_use(backend: Backend, caller: Caller) -> ApiResult<()> {
+    let Some(id) = caller.token_id() else {
+        return Ok(());
+    };
+    Ok(storage(&backend)?
+        .update_token(id, &|token| {
+            if last_use::is_outdated(token) {
+                token.extensions.used_at = Some(now());
+            }
+            Ok(())
+        })
+        .await?)
 }

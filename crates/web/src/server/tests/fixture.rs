@@ -161,8 +161,10 @@ impl Browser {
         let (near, far) = tokio::io::duplex(1 << 16);
         let api = Client::new(Endpoint::Custom(Arc::new(self.daemon.clone())));
         let site = self.site.clone();
-        let service =
-            service_fn(move |request| site.respond(request, api.clone()).map(Ok::<_, Infallible>));
+        let service = service_fn(move |request| {
+            site.respond(request, api.clone(), [192, 0, 2, 1].into())
+                .map(Ok::<_, Infallible>)
+        });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(far), service);
         tokio::spawn(connection.with_upgrades());
         near

@@ -258,8 +258,11 @@ pub(crate) async fn start_exec(
     if !request.headers().contains_key(header::UPGRADE) {
         return Ok(output_of(engine, id, streams, is_framed));
     }
-    let serve =
-        async move |client: Client| serve_exec(engine, id, client, streams, &keys, is_framed).await;
+    // Docker leaves a shell running when its client is gone, but none may outlast a login.
+    let hangs_up = caller.login().is_some() && exec.start.stdin;
+    let serve = async move |client: Client| {
+        serve_exec(engine, id, client, streams, &keys, is_framed, hangs_up).await;
+    };
     let answer = hijack(&mut request, is_framed, serve);
     answer.ok_or_else(|| ApiError::bad_request("this connection cannot be upgraded"))
 }
@@ -290,6 +293,7 @@ async fn serve_exec(
     streams: ExecStreams,
     keys: &DetachKeys,
     is_framed: bool,
+    hangs_up: bool,
 ) {
     let (mut reader, mut writer) = tokio::io::split(client);
     match streams {
@@ -297,6 +301,9 @@ async fn serve_exec(
             let (output, input) = tokio::io::split(terminal);
             let incoming = async {
                 if !copy_input(&mut reader, input, keys).await {
+                    if hangs_up {
+                        engine.hang_up_exec(&id);
+                    }
                     std::future::pending::<()>().await;
                 }
             };

@@ -11,6 +11,9 @@ use crate::variables::text::{Expression, split};
 /// The warning about a variable that is used but not set.
 pub(super) const UNSET: &str = "is not set, and defaults to an empty string";
 
+/// The text before and after the name in the error about `${NAME:?}`.
+pub(super) const REQUIRED: [&str; 2] = ["required variable ", " is missing a value: "];
+
 /// Looks up a variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -190,7 +193,7 @@ fn value(
         Some('+') => Ok(String::new()),
         Some('?') if given.is_none() => {
             let (message, _) = split(&expansion.substitute(chars.as_str(), lookup)?);
-            let message = format!("required variable {name} is missing a value: {message}");
+            let message = REQUIRED.join(name) + &message;
             Err(ExpandError::Missing(message))
         }
         Some('?') => Ok(given.unwrap_or_default()),

@@ -134,6 +134,24 @@ impl Report {
         all.any(|(subject, message)| subject == name && message == super::interpolate::UNSET)
     }
 
+    /// Returns the variables that are not set, and that a file requires or uses without a default.
+    pub fn unset_variables(&self) -> BTreeSet<&str> {
+        let [before, after] = super::interpolate::REQUIRED;
+        let required = self
+            .problems
+            .iter()
+            .filter_map(|problem| Some(problem.message.split_once(before)?.1.split_once(after)?.0));
+        let warned = self
+            .warnings
+            .iter()
+            .flat_map(|(_, warnings)| warnings.0.keys())
+            .map(|(subject, _)| subject.as_str());
+        warned
+            .filter(|name| self.is_unset(name))
+            .chain(required)
+            .collect()
+    }
+
     /// Records fields with invalid values, to suppress the errors that follow from them.
     pub(super) fn unparsed(&mut self, faults: &Faults) {
         let faults = faults.clone().sorted().into_iter();

@@ -65,8 +65,18 @@ pub fn file_name(path: &str) -> String {
 
 /// Reads an env file to import. Returns each value with the variables that it was computed from.
 pub fn read_env_file(path: &str) -> Result<BTreeMap<String, (String, Vec<String>)>> {
-    let shell = |name: &str| std::env::var(name).ok();
-    let parsed = dotenv::parse_marked(&input_files::read(path)?, &shell)
+    parse_env_file(path, &input_files::read(path)?, &|name| {
+        std::env::var(name).ok()
+    })
+}
+
+/// Like [`read_env_file`], for the `content` of a file. `shell` supplies the other variables.
+pub fn parse_env_file(
+    path: &str,
+    content: &str,
+    shell: &dyn Fn(&str) -> Option<String>,
+) -> Result<BTreeMap<String, (String, Vec<String>)>> {
+    let parsed = dotenv::parse_marked(content, shell)
         .map_err(|error| LoadError::message(format!("{path}:{}: {}", error.line, error.why)))?;
 
     let mut variables = BTreeMap::new();

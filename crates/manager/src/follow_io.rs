@@ -32,6 +32,11 @@ pub trait FollowIo: Debug + Send + Sync {
         credentials: &'a GitCredentials,
     ) -> BoxFuture<'a, Result<Refs, GitError>>;
 
+    /// Returns the end of the output of the running deployment of `stack`.
+    fn output(&self, _stack: &str) -> String {
+        String::new()
+    }
+
     /// Closes the connections that polls have left open, and deletes their keys.
     fn disconnect(&self);
 

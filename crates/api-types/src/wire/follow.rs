@@ -84,6 +84,8 @@ object! {
         checked_at: Time = "CheckedAt" omitempty;
         /// The revision that is queued or being deployed.
         pending: String = "Pending" omitempty;
+        /// The end of the output of the running deployment. It needs the deploy role.
+        output: String = "Output" omitempty;
         last_commit: Option<UpdateResult> = "LastCommit" omitempty;
         last_images: Option<UpdateResult> = "LastImages" omitempty;
         /// Describes the new image of each service that has one, and what happens to it.
@@ -113,6 +115,10 @@ object! {
         /// The values of `Allow` that the project needs and lacks.
         missing: Vec<String> = "Missing" omitempty;
         needs_admin: bool = "NeedsAdmin" omitempty;
+        /// In a plan, the variables that have no value, each with whether it must be plain.
+        missing_variables: std::collections::BTreeMap<String, bool> = "MissingVariables" omitempty;
+        /// In a plan, the env files that neither the repository nor the cluster has.
+        missing_env_files: Vec<String> = "MissingEnvFiles" omitempty;
     }
 
     SyncRequest {

@@ -11,8 +11,12 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use shoal_engine_api::{self as api, Api};
-use shoal_types::unattended::{COMMAND, Job, Outcome, Report, SOCKET};
+use shoal_types::{
+    unattended::{COMMAND, Job, Outcome, Report, SOCKET},
+    variable::is_name,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixListener,
@@ -31,7 +35,13 @@ const MAX_TEXT: usize = 8 << 10;
 const MAX_ITEMS: usize = 64;
 
 /// Runs `job` in `directory` of the checkout in `root`.
-pub(super) async fn run(root: &Path, directory: &str, job: &Job, api: Api) -> io::Result<Report> {
+pub(super) async fn run(
+    root: &Path,
+    directory: &str,
+    job: &Job,
+    api: Api,
+    tail: &Tail,
+) -> io::Result<Report> {
     let stop = CancellationToken::new();
     tokio::spawn(api::serve(
         shoal_engine::on_disk(|| listen(root, SOCKET))?,
@@ -56,12 +66,12 @@ pub(super) async fn run(root: &Path, directory: &str, job: &Job, api: Api) -> io
         .kill_on_drop(true)
         .spawn()?;
 
-    let (request, mut answer, mut tail) = (serde_json::to_vec(job)?, Vec::new(), Vec::new());
+    let (request, mut answer) = (serde_json::to_vec(job)?, Vec::new());
     let exchange = async {
         control.write_all(&request).await?;
         control.take(MAX_REPORT).read_to_end(&mut answer).await
     };
-    let all = async { tokio::join!(child.wait(), exchange, keep_tail(output, &mut tail)).0 };
+    let all = async { tokio::join!(child.wait(), exchange, tail.keep(output)).0 };
     let status = timeout(TIMEOUT, all).await.ok().transpose()?;
 
     let mut report: Report = serde_json::from_slice(&answer).unwrap_or_else(|_| {
@@ -83,9 +93,20 @@ pub(super) async fn run(root: &Path, directory: &str, job: &Job, api: Api) -> io
             ..Report::default()
         }
     });
-    report.output = printable(&String::from_utf8_lossy(&tail), MAX_TEXT);
+    report.output = tail.text();
     report.error = printable(&report.error, MAX_TEXT);
     report.missing.truncate(MAX_ITEMS);
+    let variables = std::mem::take(&mut report.missing_variables).into_iter();
+    report.missing_variables = variables
+        .filter(|(name, _)| is_name(name))
+        .take(MAX_ITEMS)
+        .collect();
+    report.missing_env_files = report
+        .missing_env_files
+        .iter()
+        .take(MAX_ITEMS)
+        .map(|path| printable(path, 256))
+        .collect();
     report.hazards.truncate(MAX_ITEMS);
     for hazard in &mut report.hazards {
         (hazard.id, hazard.text) = (printable(&hazard.id, 1000), printable(&hazard.text, 1000));
@@ -102,10 +123,23 @@ pub(super) fn listen(root: &Path, name: &str) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn keep_tail(mut output: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
-    tail.reserve(2 * MAX_TEXT);
-    while let Ok(1..) = output.read_buf(tail).await {
-        tail.drain(..tail.len().saturating_sub(MAX_TEXT));
+/// The end of a deployment's output.
+#[derive(Debug, Default)]
+pub(super) struct Tail(Mutex<Vec<u8>>);
+
+impl Tail {
+    async fn keep(&self, mut output: impl AsyncRead + Unpin) {
+        let mut piece = Vec::with_capacity(MAX_TEXT);
+        while let Ok(1..) = output.read_buf(&mut piece).await {
+            let mut tail = self.0.lock();
+            tail.append(&mut piece);
+            let excess = tail.len().saturating_sub(MAX_TEXT);
+            tail.drain(..excess);
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        printable(&String::from_utf8_lossy(&self.0.lock()), MAX_TEXT)
     }
 }
 

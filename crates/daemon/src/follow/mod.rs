@@ -10,12 +10,14 @@ mod scratch;
 mod stored;
 
 use std::{
+    collections::HashMap,
     io,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_engine_api::{Api, NodeRegistries};
 use shoal_manager::{FollowIo, Revision, projects::updates::Registries};
 use shoal_types::{
@@ -38,6 +40,8 @@ pub(crate) struct Runner {
     /// Has the keys, which must not reach a disk.
     volatile: PathBuf,
     poller: Arc<Poller>,
+    /// The output of the running deployments, by stack.
+    tails: Mutex<HashMap<String, Weak<child::Tail>>>,
     registries: NodeRegistries,
     /// Set after the manager has opened, because the API refers to it.
     pub(crate) api: OnceLock<Api>,
@@ -53,6 +57,7 @@ impl Runner {
             data,
             volatile,
             poller: Arc::default(),
+            tails: Mutex::default(),
             registries,
             api: OnceLock::new(),
         })
@@ -127,8 +132,14 @@ impl Runner {
                 None => std::future::pending().await,
             }
         };
+        let tail = Arc::default();
+        if !job.plan_only {
+            let mut tails = self.tails.lock();
+            tails.retain(|_, tail| tail.strong_count() > 0);
+            tails.insert(job.stack.clone(), Arc::downgrade(&tail));
+        }
         let result = tokio::select! {
-            result = child::run(&root, directory, &job, api) => result,
+            result = child::run(&root, directory, &job, api, &tail) => result,
             newer = Box::pin(replaced) => {
                 *report = newer?;
                 return Ok(());
@@ -147,6 +158,11 @@ impl Runner {
 impl FollowIo for Runner {
     fn registries(&self) -> &dyn Registries {
         &self.registries
+    }
+
+    fn output(&self, stack: &str) -> String {
+        let tail = self.tails.lock().get(stack).and_then(Weak::upgrade);
+        tail.map(|tail| tail.text()).unwrap_or_default()
     }
 
     fn disconnect(&self) {

@@ -4,7 +4,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id,
     object::{
-        Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind,
+        AccessRole, Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind,
         project::Action,
     },
     spec::STACK_LABEL,
@@ -140,4 +140,19 @@ pub(crate) fn pause(state: &State, stack: &str, reason: Pause) -> Vec<Change> {
     edit(state, stack, |following| {
         (following.pause, following.attempt) = (Some(reason), None);
     })
+}
+
+/// Returns whether `caller` could deploy everything that the automatic updates of `stack` can.
+/// Only such a caller may resume them, or accept their hazards.
+pub fn may_decide(state: &State, stack: &str, caller: &Grant) -> bool {
+    let of_git = of(state, stack).and_then(|own| Some(own.git.as_ref()?.grant.clone()));
+    let is_used =
+        of_git.is_none() || recipe::of(state, stack).is_some_and(|own| own.token.is_some());
+    let mut grants = of_git
+        .into_iter()
+        .chain(grant(state, stack).filter(|_| is_used));
+
+    let is_covered = |needed| caller.allow.iter().any(|own| own.covers(&needed));
+    caller.role == AccessRole::Admin
+        || grants.all(|own| own.role <= caller.role && own.allow.into_iter().all(is_covered))
 }

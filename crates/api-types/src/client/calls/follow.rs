@@ -35,6 +35,12 @@ impl Client {
             .decode()
     }
 
+    /// Plans the deployment of the newest commit of a followed project.
+    pub fn plan_sync(&self, stack: &str) -> Call<UpdateResult> {
+        self.post(&["swarm", "stacks", stack, "sync", "plan"])
+            .decode()
+    }
+
     /// Stores the project's login for `registry`. `auth` is a value of `X-Registry-Auth`.
     pub fn store_login(&self, stack: &str, registry: &str, auth: &str) -> Call<()> {
         self.post(&["swarm", "stacks", stack, "logins", registry])

@@ -125,7 +125,16 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
         {
             return Ok(());
         }
-        ops::deploy::plan(cx, sources, Some(name), options, consent).await?
+        let planned = ops::deploy::plan(cx, sources, Some(name), options, consent).await;
+        if planned.is_err() && job.plan_only {
+            let mut own = report.take();
+            // The plan's error says more than a second one would.
+            let _ = ops::follow::questions::find_missing(cx, sources, name, &mut own)
+                .boxed_local()
+                .await;
+            report.replace(own);
+        }
+        planned?
     } else {
         ops::images::plan(cx, name, &job.images, options, consent)
             .boxed_local()

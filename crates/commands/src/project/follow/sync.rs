@@ -1,16 +1,10 @@
 //! `shoal project sync`: checks for a new revision now, and waits for its deployment.
 
-use std::{
-    io::{self, IsTerminal},
-    time::Duration,
-};
+use std::io::{self, IsTerminal};
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
 use shoal_api_types::wire::{FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult};
-use shoal_project::{
-    run::{retry::retry, wait::Wait},
-    text::printable,
-};
+use shoal_project::{ops::follow, run::retry::retry, text::printable};
 
 use super::{flags, needs, show, status};
 use crate::{
@@ -19,8 +13,6 @@ use crate::{
     output::{self, Terminal},
     project::Project,
 };
-
-const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").multiple(true).conflicts_with("resume")))]
@@ -105,19 +97,16 @@ pub(super) fn open(status: &FollowStatus) -> impl Iterator<Item = &UpdateResult>
 }
 
 async fn wait(project: &Project<'_>, first: FollowStatus) -> Result<FollowStatus> {
-    let (mut first, mut shown) = (Some(first), String::new());
-    Wait::unlimited(&Terminal).every(POLL).until(async |_| {
-let now = match first.take() { Some(first) => first, None => status(project).await?, };
-if now.phase != FollowPhase::Deploying { return Ok(Some(now)); }
-
-
+    let mut shown = String::new();
+    let mut show = |now: FollowStatus| {
         if shown != now.pending {
             shown = now.pending;
             output::note(format!(
                 "Deploying {shown}. Its output follows when it ends, which can take minutes. The cluster continues if you end this command"
             ));
         }
-        Ok(None) }).await
+    };
+    follow::sync::wait(&project.session.engine(), &project.name, first, &mut show).await
 }
 
 /// Waits for the deployment, and prints the results. Fails unless the newest revision is live.

@@ -439,6 +439,9 @@ fn following() -> Vec<Operation> {
             .doc("Polls the repository now, and returns without waiting for the deployment.")
             .accepts(json::<wire::SyncRequest>())
             .returns(200, json::<wire::FollowStatus>()),
+        Operation::new("POST /swarm/stacks/{name}/sync/plan", "planSync")
+            .doc("Plans the deployment of the newest commit.")
+            .returns(200, json::<wire::UpdateResult>()),
         Operation::new("DELETE /swarm/stacks/{name}/follow", "unfollowRepository")
             .doc("Forgets the repository and its credentials, and cancels its deployment."),
         Operation::new(

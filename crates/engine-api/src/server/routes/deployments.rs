@@ -154,6 +154,9 @@ pub(crate) async fn acquire(
 
     let id = LeaseId::from_random(rand::random());
     let state = backend.manager()?.basis().await?;
+    let requester = caller
+        .followed()
+        .and_then(|stack| backend.manager().ok()?.storage()?.follow_requester(stack));
     let request = LeaseRequest::Acquire(Acquisition {
         action: spec.action,
         is_admin: caller.is_admin(),
@@ -161,7 +164,7 @@ pub(crate) async fn acquire(
         data: data_entries(&state, &caller, &spec)?,
         stack: spec.name,
         holder: Deployer {
-            user: spec.user,
+            user: requester.unwrap_or(spec.user),
             token: caller.token_name().unwrap_or_default().to_owned(),
         },
         restore: Some(spec.restore).filter(|id| !id.is_empty()),

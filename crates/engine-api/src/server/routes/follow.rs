@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::extract::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use http::StatusCode;
 use shoal_engine::clock::now;
 use shoal_manager::{
     Confinement, Control, ControlError, State,
@@ -21,6 +22,7 @@ use shoal_types::{
     spec::check_stack_name,
     unattended::{Outcome, Report},
 };
+use tokio::sync::Semaphore;
 
 use super::{
     deployment_history::show_commit,
@@ -75,6 +77,7 @@ pub(crate) async fn status(
 
     // A plan shows the values of variables and options.
     if !caller.sees_secrets() {
+        status.output.clear();
         let last = status.last_commit.iter_mut().chain(&mut status.last_images);
         last.chain(&mut status.open_images)
             .for_each(|result| result.output.clear());
@@ -113,6 +116,7 @@ pub(crate) async fn plan(
 
 pub(crate) async fn start(
     backend: Backend,
+    caller: Caller,
     Path(stack): Path<String>,
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::FollowStatus>> {
@@ -128,15 +132,16 @@ pub(crate) async fn start(
     };
     let (git, _) = settings(&control, &stack, body).await?;
     Box::pin(control.follow(&stack, &git, &consent)).await?;
-    show(&control, &stack).await.map(Json)
+    requested(&control, &caller, &stack).await
 }
 
 pub(crate) async fn sync(
     backend: Backend,
+    caller: Caller,
     Path(stack): Path<String>,
     Json(body): Json<wire::SyncRequest>,
 ) -> ApiResult<Json<wire::FollowStatus>> {
-    check_text("name", &stack)?;
+    check_stack(&caller, "name", &stack)?;
     check_text("Revision", &body.revision)?;
     check_count("Accept", &body.accept)?;
     if body.revision.is_empty() && (body.carry_data || body.no_rehearse || !body.accept.is_empty())
@@ -148,6 +153,9 @@ pub(crate) async fn sync(
     }
 
     let control = storage(&backend)?;
+    if body.resume || !body.revision.is_empty() {
+        check_may_decide(&*control.state().await?, &caller, &stack)?;
+    }
     let consent = Consent {
         resume: body.resume,
         revision: body.revision,
@@ -156,7 +164,57 @@ pub(crate) async fn sync(
         skips_rehearsal: body.no_rehearse,
     };
     Box::pin(control.sync(&stack, &consent)).await?;
-    show(&control, &stack).await.map(Json)
+    requested(&control, &caller, &stack).await
+}
+
+pub(crate) async fn plan_sync(
+    backend: Backend,
+    caller: Caller,
+    Path(stack): Path<String>,
+) -> ApiResult<Json<wire::UpdateResult>> {
+    /// Each plan is a process on the leader.
+    static PLANS: Semaphore = Semaphore::const_new(4);
+    check_stack(&caller, "name", &stack)?;
+    let control = storage(&backend)?;
+
+    // A plan builds the commit, which a pause may be meant to prevent.
+    let state = control.state().await?;
+    if follow::of(&state, &stack).is_some_and(|own| follow::pause_of(&state, own).is_some()) {
+        check_may_decide(&state, &caller, &stack)?;
+    }
+
+    let _turn = PLANS.acquire().await;
+    Ok(Json(show_report(
+        Box::pin(control.plan_sync(&stack)).await?,
+    )))
+}
+
+fn check_may_decide(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
+    // A deployment must not approve itself.
+    if caller.followed().is_none() && follow::may_decide(state, stack, caller.grant()) {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        StatusCode::FORBIDDEN,
+        format!(
+            "access denied: the automatic updates of {stack} have more access than you, so this decision requires the admin role"
+        ),
+    ))
+}
+
+/// Returns the status after a request, whose deployment the history attributes to the caller.
+async fn requested(
+    control: &Control,
+    caller: &Caller,
+    stack: &str,
+) -> ApiResult<Json<wire::FollowStatus>> {
+    let status = show(control, stack).await?;
+    control.note_follow_request(
+        stack,
+        &status.pending,
+        caller.token_name().unwrap_or_default(),
+    );
+    Ok(Json(status))
 }
 
 pub(crate) async fn end(
@@ -453,6 +511,7 @@ async fn show(control: &Control, stack: &str) -> ApiResult<wire::FollowStatus> {
         git: git.map(show_settings),
         deploy_key: key.map(|key| key.public.clone()).unwrap_or_default(),
         head: following.head.clone(),
+        output: control.follow_output(stack),
         checked_at: wire::Time(git.and_then(|_| control.follow_checked_at(stack))),
         pending: pending
             .as_ref()
@@ -556,6 +615,8 @@ fn show_report(report: Report) -> wire::UpdateResult {
             .collect(),
         missing: report.missing.iter().map(ToString::to_string).collect(),
         needs_admin: report.needs_admin,
+        missing_variables: report.missing_variables,
+        missing_env_files: report.missing_env_files,
         ..wire::UpdateResult::default()
     }
 }

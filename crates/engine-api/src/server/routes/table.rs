@@ -191,7 +191,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/stacks/{name}/follow/plan" both(points::gate),        Admin            => follow::plan;
         POST   "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_in;
         DELETE "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_out;
-        POST   "/swarm/stacks/{name}/sync"    both(points::gate),            Admin            => follow::sync;
+        POST   "/swarm/stacks/{name}/sync"    both(points::gate),            Deploy(Filtered) => follow::sync;
+        POST   "/swarm/stacks/{name}/sync/plan" both(points::gate), Deploy(Filtered) => follow::plan_sync;
         GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
         POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;
         POST   "/swarm/variables/update"          Cluster,     Deploy(Filtered) => variables::update;

@@ -24,4 +24,4 @@ pub use self::{
     manual::Consent,
 };
 pub(crate) use super::following::own_lease;
-pub use super::following::{is_followed, of, pause_of};
+pub use super::following::{is_followed, may_decide, of, pause_of};

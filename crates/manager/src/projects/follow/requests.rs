@@ -33,6 +33,48 @@ impl Control {
         self.hub.follow.checked_at.lock().get(stack).copied()
     }
 
+    /// Returns the end of the output of the running deployment of `stack`.
+    pub fn follow_output(&self, stack: &str) -> String {
+        self.follow_io()
+            .map(|io| io.output(stack))
+            .unwrap_or_default()
+    }
+
+    /// Records that `name` has asked for the deployment of `revision`, for its entry in the history.
+    pub fn note_follow_request(&self, stack: &str, revision: &str, name: &str) {
+        let (mut requests, state) = (self.hub.follow.requests.lock(), self.store.state());
+        requests.retain(|stack, _| is_followed(&state, stack));
+        requests.insert(stack.to_owned(), (revision.to_owned(), name.to_owned()));
+    }
+
+    /// Returns who has asked this leader for the running deployment of `stack`.
+    pub fn follow_requester(&self, stack: &str) -> Option<String> {
+        let running =
+            attempt::short_id(&of(&self.store.state(), stack)?.attempt.as_ref()?.revision);
+        let (revision, name) = self.hub.follow.requests.lock().get(stack)?.clone();
+        (revision == running && !name.is_empty()).then_some(name)
+    }
+
+    /// Plans the deployment that [`Self::sync`] would cause, and changes nothing.
+    pub async fn plan_sync(&self, stack: &str) -> Result<Report, ControlError> {
+        let state = self.state().await?;
+        check_may_update(&state, stack)?;
+        let Some((following, git)) =
+            of(&state, stack).and_then(|own| Some((own, own.git.as_ref()?)))
+        else {
+            return Err(ControlError::precondition(format!(
+                "{stack} follows no repository: run shoal project follow URL"
+            )));
+        };
+
+        let mut job = Job {
+            plan_only: true,
+            ..attempt::checkout_job(stack, git, Some(following))
+        };
+        job.is_first |= crate::projects::following::pause_of(&state, following).is_some();
+        Ok(run::deploy(self.follow_io()?, job, &git.grant, Some(git)).await)
+    }
+
     /// Adds the credentials that `git` lacks. Returns the fingerprint of a host key that is new.
     pub async fn complete_credentials(
         &self,

@@ -35,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) io: OnceLock<Arc<dyn FollowIo>>,
     /// The last successful poll of each project.
     pub(super) checked_at: Mutex<BTreeMap<String, Timestamp>>,
+    /// The revision that a person last asked for in each project, and their name.
+    pub(super) requests: Mutex<BTreeMap<String, (String, String)>>,
 }
 
 enum Event {

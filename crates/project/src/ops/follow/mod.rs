@@ -1,6 +1,8 @@
 //! Finds everything that the cluster needs, beyond the repository, to deploy the live project.
 
+pub mod questions;
 mod repository;
+pub mod sync;
 mod variables;
 
 use std::{

@@ -1,0 +1,128 @@
+//! Finds the values that a repository lacks, and turns a person's answers into variables.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::wire::{VariableChange, VariableSpec};
+use shoal_compose::{
+    Sources,
+    stored::{INDIRECT, TESTED, is_local, parse_env_file},
+    variables::find,
+};
+use shoal_types::{object::Sensitive, unattended::Report};
+
+use crate::{
+    error::Result,
+    plan::variables::{recipients::NO_FILE, set::check_new_name},
+    run::context::Context,
+    translate::variables::load,
+};
+
+/// Adds the variables and env files that neither the checkout nor the cluster has to `report`.
+pub async fn find_missing(
+    cx: &Context,
+    sources: &Sources,
+    name: &str,
+    report: &mut Report,
+) -> Result {
+    let stored = cx.variables(name).await?;
+    let read = |assumes_variables| {
+        let mut sources = sources.clone();
+        sources.assumes_variables = assumes_variables;
+        load(&sources, Some(name), None, stored.clone(), &[], &drop)
+    };
+    let (loaded, assumed) = (read(false)?, read(true)?);
+
+    // Only a value in a service's environment can stay hidden from the deployment.
+    let found = &loaded.report.variables;
+    let is_read = |name: &str| {
+        let mut keys = found
+            .uses
+            .values()
+            .filter_map(|uses| uses.fixed.get(name))
+            .flatten();
+        keys.any(|key| ![INDIRECT, TESTED].contains(&key.as_str()))
+            || assumed.report.unset_variables().contains(name)
+    };
+    let hidden = stored
+        .iter()
+        .filter(|own| own.value.is_none())
+        .map(|own| own.spec.name.as_str());
+    let unset = loaded
+        .report
+        .unset_variables()
+        .into_iter()
+        .filter(|name| *name != "HOME" && !is_local(name) && find(&stored, "", name).is_none());
+    report.missing_variables = unset
+        .chain(hidden.filter(|name| is_read(name)))
+        .map(|name| (name.to_owned(), is_read(name)))
+        .collect();
+
+    let files = found.missing.iter().filter(|(file, is_required)| {
+        **is_required && stored.iter().all(|own| own.spec.file != **file)
+    });
+    report.missing_env_files = files.map(|(file, _)| file.clone()).collect();
+    Ok(())
+}
+
+/// The values for the missing variables and env files.
+#[derive(Default)]
+pub struct Answers(BTreeMap<String, VariableChange>);
+
+impl Answers {
+    /// The variables of this process are never expanded, because it may be a daemon.
+    pub fn add_file(&mut self, path: &str, content: &str) -> Result {
+        for (name, (value, inputs)) in parse_env_file(path, content, &|_| None)? {
+            if let Some(other) = self.0.get(&name) {
+                return Err(crate::error::CliError::message(format!(
+                    "{name} is in both {} and {path}. In a checkout, store each file with: shoal project env set --from-file FILE",
+                    other.spec.file
+                )));
+            }
+            if !is_local(&name) {
+                let spec = VariableSpec {
+                    name: name.clone(),
+                    file: path.to_owned(),
+                    inputs,
+                    ..VariableSpec::default()
+                };
+                self.0.insert(
+                    name,
+                    VariableChange {
+                        spec,
+                        value: Some(Sensitive(value)),
+                        ..VariableChange::default()
+                    },
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The variable reaches only the services that refer to it. Files must be added first.
+    pub fn add_variable(&mut self, name: &str, value: &str, is_plain: bool) -> Result {
+        check_new_name(name, "the form")?;
+        if !value.is_empty() {
+            let spec = VariableSpec {
+                name: name.to_owned(),
+                file: NO_FILE.to_owned(),
+                ..VariableSpec::default()
+            };
+            let change = self
+                .0
+                .entry(name.to_owned())
+                .or_insert_with(|| VariableChange {
+                    spec,
+                    ..VariableChange::default()
+                });
+            change.value = Some(Sensitive(value.to_owned()));
+        }
+        if let Some(change) = self.0.get_mut(name) {
+            change.spec.is_plain |= is_plain;
+        }
+        Ok(())
+    }
+
+    pub fn into_changes(self) -> Vec<VariableChange> {
+        self.0.into_values().collect()
+    }
+}

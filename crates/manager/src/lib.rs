@@ -65,8 +65,8 @@ mod volumes;
 
 pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
 pub use backups::{
-    BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_statuses,
-    is_complete_point, is_retained, retained_notes,
+    BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_status,
+    backup_statuses, is_complete_point, is_retained, retained_notes,
 };
 pub use certify::{
     check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,
@@ -99,20 +99,19 @@ pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
     StoreStats,
 };
+use shoal_types::text::error_chain;
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
-pub use volumes::archives::{AmbiguousCopy, export_source, volume_owner};
-pub use volumes::merge::{Merge, MergeError, plan_merge};
-pub use volumes::replicas::{
-    FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle,
-};
-pub use volumes::sources::RestorePoint;
 pub use volumes::{
+    archives::{AmbiguousCopy, export_source, volume_owner},
     check_volume_options, claimable_volumes,
     groups::{GroupForecast, bound_data_paths},
-    protection_notes, snapshot_volumes, volume_services,
+    merge::{Merge, MergeError, plan_merge},
+    protection_notes,
+    replicas::{FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle},
+    snapshot_volumes,
+    sources::RestorePoint,
+    volume_services,
 };
-
-use shoal_types::text::error_chain;
 
 /// A map keyed by ids. Managers generate those randomly, so a fast hash without collision resistance is safe.
 pub(crate) type IdMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

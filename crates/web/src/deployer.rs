@@ -235,7 +235,7 @@ async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
     };
     if confirmed != plan.digest {
         return Err(CliError::message(
-            "The stack has changed since this plan was shown, so nothing was rolled back. Reload the page.",
+            "The project has changed since this plan was shown, so nothing was rolled back. Reload the page.",
         ));
     }
 

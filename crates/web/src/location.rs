@@ -13,6 +13,8 @@ use crate::{
 
 /// The number of rows on one page of a list.
 pub(crate) const PAGE_ROWS: u64 = 100;
+/// The number of rows in each table of the overview. The worst conditions come first.
+const OVERVIEW_ROWS: u64 = 10;
 
 /// A view and its parameters. `Display` writes its link.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -85,12 +87,12 @@ impl View {
         match self {
             Self::Overview => "",
             Self::Problems => "problems",
-            Self::Stacks => "stacks",
-            Self::Stack => "stack",
+            Self::Stacks => "projects",
+            Self::Stack => "project",
             Self::Deployments => "deployments",
             Self::Rollback => "rollback",
             Self::Points => "restore-points",
-            Self::StackLogs => "stack-logs",
+            Self::StackLogs => "project-logs",
             Self::Services => "services",
             Self::Service => "service",
             Self::Logs => "logs",
@@ -133,6 +135,8 @@ impl View {
 
 impl Location {
     pub(crate) fn parse(path: &str, fields: &Fields) -> Option<Self> {
+        // Releases up to 0.5.0 called a project a stack.
+        let path = &path.replacen("stack", "project", 1);
         let location = Self {
             view: View::ALL.into_iter().find(|view| view.path() == path)?,
             name: fields.get("name").to_owned(),
@@ -169,7 +173,12 @@ impl Location {
             search: self.search.clone(),
             sort: self.sort.clone(),
             offset: u64::from(self.page) * PAGE_ROWS,
-            limit: PAGE_ROWS,
+            limit: if self.view == View::Overview {
+                OVERVIEW_ROWS
+            } else {
+                PAGE_ROWS
+            },
+            details: matches!(self.view, View::Overview | View::Stacks) || self.view.is_of_stack(),
             ..OverviewQuery::default()
         };
         match self.view {
@@ -185,7 +194,12 @@ impl Location {
             _ => {}
         }
         let tables: &[Table] = match self.view {
-            View::Overview => &[Table::Services, Table::Problems, Table::Nodes],
+            View::Overview => &[
+                Table::Stacks,
+                Table::Services,
+                Table::Problems,
+                Table::Nodes,
+            ],
             View::Problems => &[Table::Problems],
             View::Stacks => &[Table::Stacks],
             View::Stack => &[
@@ -271,5 +285,9 @@ mod tests {
             assert_eq!(Location::parse(path, &Fields::parse(query)), Some(location));
         }
         assert_eq!(Location::parse("service", &Fields::default()), None);
+        assert_eq!(
+            Location::of_url("/ui/stack-logs?name=a"),
+            View::StackLogs.of("a")
+        );
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     common::{Version, object},
+    history::DeploymentEntry,
     route::Route,
     service::{JobRun, UpdateStatus},
     state::{Availability, NodeState, Severity, TaskState},
@@ -88,6 +89,8 @@ pub struct OverviewQuery {
     /// `name`, `condition` (worst first), `tasks`, `cpu`, `memory` (largest first) or `time` (newest first). A leading `-`
     /// reverses the order. The default is `condition`, and `time` for runs.
     pub sort: String,
+    /// Adds the URLs, releases and backups of the stacks, and the recent deployments.
+    pub details: bool,
     pub offset: u64,
     /// The maximum number of rows in each table. The default is 100, and the maximum 1,000.
     pub limit: u64,
@@ -139,6 +142,27 @@ object! {
         runs: Vec<RunRow> = "Runs" omitempty;
         /// The stacks of the selected services that are in maintenance.
         maintenance: Vec<Maintenance> = "Maintenance" omitempty;
+        /// With `details`, the newest deployment of the five stacks that were deployed last.
+        deployments: Vec<RecentDeployment> = "Deployments" omitempty;
+        /// Present with `details`.
+        backups: Option<BackupSummary> = "Backups" omitempty;
+    }
+
+    RecentDeployment {
+        stack: String = "Stack";
+        /// Without its error and output.
+        entry: DeploymentEntry = "Entry";
+    }
+
+    /// The state of the backups of the selected volumes.
+    BackupSummary {
+        is_enabled: bool = "Enabled";
+        /// The volumes that tasks have written to, except those whose backups are turned off.
+        volumes: u64 = "Volumes";
+        /// Those whose last backup has succeeded, and is neither overdue nor damaged.
+        current: u64 = "Current";
+        /// The oldest of the volumes' last backups.
+        oldest_at: Time = "OldestAt" omitempty;
     }
 
     OverviewCounts {
@@ -188,6 +212,15 @@ object! {
         expires_at: Time = "ExpiresAt" omitempty;
         /// The stack that this one is a fork of.
         fork_of: String = "ForkOf" omitempty;
+        /// Redirects come last. This and the following fields need `details`.
+        urls: Vec<String> = "URLs" omitempty;
+        /// The number of the live deployment.
+        release: u64 = "Release" omitempty;
+        /// The hash of its commit.
+        commit: String = "Commit" omitempty;
+        backup_at: Time = "BackupAt" omitempty;
+        /// Such as `stopped` or `restoring`. Absent if no operation has a lasting effect.
+        activity: String = "Activity" omitempty;
     }
 
     ServiceRow {

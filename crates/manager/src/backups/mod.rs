@@ -29,6 +29,8 @@ mod subject;
 mod tests;
 mod verify;
 
+#[cfg(test)]
+pub(crate) use self::project::must_wait;
 pub(crate) use self::{
     node::{Activity, call, list},
     records::commit,
@@ -40,9 +42,6 @@ pub use self::{
     requests::Backups,
     retained::{is_retained, retained_notes},
     run_id::is_complete as is_complete_point,
-    status::{BackupHealth, BackupStatus, backup_preview, backup_statuses},
+    status::{BackupHealth, BackupStatus, backup_preview, backup_status, backup_statuses},
     verify::Verification,
 };
-
-#[cfg(test)]
-pub(crate) use self::project::must_wait;

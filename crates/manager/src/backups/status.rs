@@ -81,6 +81,15 @@ pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     subjects.iter().map(|s| status(s, is_active, now)).collect()
 }
 
+/// Returns one entry of [`backup_preview`].
+pub fn backup_status(state: &State, name: &str, now: Timestamp) -> Option<BackupStatus> {
+    Some(status(
+        &subject::named(state, name)?,
+        subject::active_config(state).is_some(),
+        now,
+    ))
+}
+
 fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {
     let (record, last) = (&subject.record, subject.last());
     let expected = match last {

@@ -23,14 +23,14 @@ use super::{
 use crate::ControlError;
 
 /// Reads all services once, so that each question costs only as much as its project.
-pub(crate) struct Activities<'a> {
+pub struct Activities<'a> {
     state: &'a State,
     /// The other names of each project that takes part in a rename.
     partners: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl<'a> Activities<'a> {
-    pub(crate) fn new(state: &'a State) -> Self {
+    pub fn new(state: &'a State) -> Self {
         let mut partners = BTreeMap::<String, BTreeSet<String>>::new();
         for labels in state.services().map(|service| &service.spec.labels) {
             if let Some(mark) = RenameMark::of(labels)
@@ -48,7 +48,7 @@ impl<'a> Activities<'a> {
     }
 
     /// Returns the activities of `stack`. With `is_leased`, a client holds its lease.
-    pub(crate) fn of(&self, stack: &str, is_leased: bool) -> Vec<Activity> {
+    pub fn of(&self, stack: &str, is_leased: bool) -> Vec<Activity> {
         let state = self.state;
         let lease = state.get_by_name::<kind::Lease>(stack);
         let is_unfinished = !is_leased && lease.is_some_and(|lease| lease.is_partial());

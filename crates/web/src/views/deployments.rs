@@ -196,3 +196,20 @@ fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
         }
     }
 }
+
+/// The newest deployments of the cluster.
+pub(super) fn of_cluster(context: &Context) -> Markup {
+    html! {
+        @if !context.overview.deployments.is_empty() {
+            section #recent.card aria-label="Recent deployments" {
+                header { h2 { "Recent deployments" } }
+                @for recent in &context.overview.deployments {
+                    div.banner.entry {
+                        span.name.owner { (widgets::link(View::Deployments, &recent.stack)) }
+                        (headline(context, &recent.entry))
+                    }
+                }
+            }
+        }
+    }
+}

@@ -14,7 +14,7 @@ use crate::location::View;
 
 const SECTIONS: [(View, Icon, &str); 8] = [
     (View::Overview, Icon::OVERVIEW, "Overview"),
-    (View::Stacks, Icon::STACK, "Stacks"),
+    (View::Stacks, Icon::STACK, "Projects"),
     (View::Services, Icon::SERVICE, "Services"),
     (View::Routes, Icon::ROUTE, "Routes"),
     (View::Nodes, Icon::NODE, "Nodes"),
@@ -83,7 +83,7 @@ pub(crate) fn body(frame: &Frame, page: &Page) -> Markup {
                 let name = &frame.location.name;
                 let kind = match frame.location.view {
                     View::Shell => "This task of",
-                    view if view.is_of_stack() => "The stack",
+                    view if view.is_of_stack() => "The project",
                     View::Node => "The node",
                     _ => "The service",
                 };
@@ -172,9 +172,9 @@ fn brand() -> Markup {
 fn error(status: u16, message: &str) -> Markup {
     let (icon, title) = match status {
         400 => (Icon::WARNING, "This address is not valid"),
-        401 | 403 => (Icon::WARNING, "Your token does not allow this"),
+        401 | 403 => (Icon::WARNING, "Your role does not allow this"),
         404 => (Icon::SEARCH, "Not found"),
-        502..=504 => (Icon::CRITICAL, "The swarm is not available"),
+        502..=504 => (Icon::CRITICAL, "The cluster is not available"),
         _ => (Icon::CRITICAL, "Failed to load this view"),
     };
     html! {

@@ -34,7 +34,7 @@ pub(super) fn list(context: &Context) -> Markup {
         counts.nodes,
         format::count(counts.managers, "manager")
     );
-    let text = "A token that is limited to one stack cannot list nodes.";
+    let text = "Access that is limited to some projects does not include the nodes.";
     let empty = widgets::empty(Icon::NODE, "No nodes", text, "");
     let rows = table(context, &context.overview.nodes, true);
     table::list(context, Heading::new("Nodes", &summary), rows, empty)

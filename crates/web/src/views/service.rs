@@ -52,7 +52,7 @@ pub(super) fn header(context: &Context, service: &ServiceRow) -> Markup {
         vec![("Services", View::Services.list())]
     } else {
         vec![
-            ("Stacks", View::Stacks.list()),
+            ("Projects", View::Stacks.list()),
             (service.stack.as_str(), View::Stack.of(&service.stack)),
         ]
     };

@@ -16,18 +16,19 @@ use super::{
 };
 use crate::location::View;
 
-const COLUMNS: [Column; 7] = [
-    Column::new("Stack").sorted("name"),
+const COLUMNS: [Column; 8] = [
+    Column::new("Project").sorted("name"),
     Column::STATUS,
+    Column::text("URL"),
+    Column::new("Release").sorted("time"),
+    Column::new("Backup"),
     Column::new("Tasks").sorted("tasks"),
-    Column::number("Services"),
     Column::CPU,
     Column::MEMORY,
-    Column::number("Updated").sorted("time"),
 ];
 
-pub(super) fn list(context: &Context) -> Markup {
-    let rows = context.overview.stacks.iter().map(|stack| {
+pub(super) fn table(context: &Context, stacks: &[StackRow], is_paged: bool) -> Markup {
+    let rows = stacks.iter().map(|stack| {
         let [cpu, memory] = widgets::usage(stack.used);
         let cells = vec![
             html! {
@@ -40,23 +41,46 @@ pub(super) fn list(context: &Context) -> Markup {
                 (widgets::state(stack.condition, status(stack)))
                 @if stack.problems > 0 { span.tag { (format::count(stack.problems, "problem")) } }
             },
+            html! {
+                @if let [first, others @ ..] = &stack.urls[..] {
+                    (widgets::external_link(first))
+                    @if !others.is_empty() { span.tag title=(others.join(" ")) { "+" (others.len()) } }
+                }
+            },
+            html! {
+                @if stack.release > 0 { (stack.release) " " code { (format!("{:.7}", stack.commit)) } " " }
+                (context.time(stack.updated_at))
+            },
+            html! {
+                (context.time(stack.backup_at))
+                @if stack.backup_at.0.is_none() && context.overview.backups.is_some() { span.muted { "never" } }
+            },
             widgets::replicas(stack.condition, stack.running_tasks, stack.desired_tasks),
-            html! { (stack.services) },
             cpu,
             memory,
-            context.time(stack.updated_at),
         ];
         (format!("stack-{}", stack.name), cells)
     });
-    let empty = widgets::empty(
+    table::table(is_paged.then_some(context), &COLUMNS, rows.collect())
+}
+
+pub(super) fn list(context: &Context) -> Markup {
+    let heading = Heading::new("Projects", "Find a project by its name or its domain.");
+    table::list(
+        context,
+        heading,
+        table(context, &context.overview.stacks, true),
+        empty(),
+    )
+}
+
+pub(super) fn empty() -> Markup {
+    widgets::empty(
         Icon::STACK,
-        "No stacks",
-        "A stack is the services of one Compose project. In a directory with a compose.yaml, run:",
+        "No projects",
+        "An administrator can create one from Git. Or, in a directory with a compose.yaml, run:",
         "shoal deploy",
-    );
-    let heading = Heading::new("Stacks", "Services that are deployed together.");
-    let rows = table::table(Some(context), &COLUMNS, rows.collect());
-    table::list(context, heading, rows, empty)
+    )
 }
 
 pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
@@ -95,7 +119,7 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
         format::count(stack.desired_tasks, "task"),
     );
     let heading = Heading {
-        parents: vec![("Stacks", View::Stacks.list())],
+        parents: vec![("Projects", View::Stacks.list())],
         status: Some(
             if stack.condition == Condition::Healthy && !context.overview.maintenance.is_empty() {
                 (Condition::Warning, "maintenance")
@@ -112,7 +136,7 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
     let tab = |view: View, label: &str| widgets::tab(&view.of(&stack.name), current, label);
     html! {
         (heading.with(html! {}))
-        nav #tabs.tabs aria-label="Stack" {
+        nav #tabs.tabs aria-label="Project" {
             (tab(View::Stack, "Details"))
             @if context.has_role(AccessRole::Read) {
                 (tab(View::Deployments, "Deployments"))
@@ -124,8 +148,10 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
     }
 }
 
-fn status(stack: &StackRow) -> &'static str {
+fn status(stack: &StackRow) -> &str {
     match stack.condition {
+        _ if !stack.activity.is_empty() => &stack.activity,
+        _ if stack.services == 0 => "not deployed",
         Condition::Failing => "failing",
         Condition::Warning => "degraded",
         Condition::Changing => "deploying",

@@ -154,7 +154,7 @@ pub(super) fn fact(label: &str, value: Markup) -> Markup {
 pub(super) fn card(title: &str, all: Option<View>, content: Markup) -> Markup {
     html! {
         @if !content.0.is_empty() {
-            section.card id=(title.to_lowercase()) aria-label=(title) {
+            section.card id=(title.to_lowercase().replace(' ', "-")) aria-label=(title) {
                 header {
                     h2 { (title) }
                     @if let Some(view) = all {

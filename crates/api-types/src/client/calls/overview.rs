@@ -28,6 +28,7 @@ impl Client {
             .query("offset", number(query.offset))
             .query("limit", number(query.limit))
             .query("after", &query.after)
+            .flag("details", query.details)
             .decode()
     }
 }

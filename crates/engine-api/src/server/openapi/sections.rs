@@ -126,7 +126,8 @@ fn status() -> Vec<Operation> {
                 "Orders the first table by `name`, `condition`, `tasks`, `cpu`, `memory` or \
                  `time`. A leading `-` reverses the order.",
             )
-            .optional::<u64>("offset", "The number of rows to skip in the first table.")
+            .optional::<bool>("details", "Adds URLs, releases, backups and recent deployments, and the followed stacks that have no services.")
+.optional::<u64>("offset", "The number of rows to skip in the first table.")
             .optional::<u64>("limit", "The number of rows per table; 100 by default.")
             .optional::<String>(
                 "after",

@@ -81,7 +81,7 @@ fn modified(state: &State, record: &Deployment) -> Vec<String> {
         .collect()
 }
 
-fn show(entry: HistoryEntry, sees_secrets: bool) -> wire::DeploymentEntry {
+pub(super) fn show(entry: HistoryEntry, sees_secrets: bool) -> wire::DeploymentEntry {
     // The role `read` does not see all settings of a service.
     let change = |line: &str| match line.split_once(": ") {
         Some((key, _)) if !sees_secrets => format!("{key}: changed"),

@@ -131,6 +131,7 @@ fn selection<'a>(caller: &'a Caller, query: &'a Query) -> ApiResult<Selection<'a
     Ok(Selection {
         caller,
         stack: parameter("stack"),
+        has_details: query.flag("details"),
         service: parameter("service"),
         node: parameter("node"),
     })

@@ -2,6 +2,7 @@
 
 mod handlers;
 mod page;
+mod projects;
 mod rows;
 mod scope;
 mod tables;

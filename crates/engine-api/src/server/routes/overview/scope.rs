@@ -24,6 +24,7 @@ use crate::{
 pub(super) struct Selection<'a> {
     pub(super) stack: Option<&'a str>,
     pub(super) caller: &'a Caller,
+    pub(super) has_details: bool,
     pub(super) service: Option<&'a str>,
     pub(super) node: Option<&'a str>,
 }
@@ -219,6 +220,7 @@ impl<'a> Summary<'a> {
 pub(super) struct Scope<'a> {
     pub(super) state: &'a State,
     pub(super) usage: &'a ClusterUsage,
+    pub(super) selection: &'a Selection<'a>,
     pub(super) leader: Option<NodeId>,
     pub(super) problems: Vec<&'a Problem>,
     /// The number of problems that the caller may see, whatever is selected.
@@ -237,7 +239,7 @@ impl<'a> Scope<'a> {
         state: &'a State,
         usage: &'a ClusterUsage,
         problems: &'a [Problem],
-        selection: &Selection<'_>,
+        selection: &'a Selection<'a>,
         leader: Option<NodeId>,
     ) -> ApiResult<Self> {
         let (selected, node) = (selection.find_service(state)?, selection.find_node(state)?);
@@ -271,6 +273,7 @@ impl<'a> Scope<'a> {
         });
         Ok(Self {
             all_problems: visible.count() as u64,
+            selection,
             state,
             usage,
             leader,

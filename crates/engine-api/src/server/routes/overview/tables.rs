@@ -11,6 +11,7 @@ use shoal_types::{
 
 use super::{
     page::{Paging, SortKey},
+    projects,
     rows::{
         capacity, node_row, problem, service_row, stack_name, task_row, task_state, without_digest,
     },
@@ -58,6 +59,9 @@ pub(super) fn overview(
         if position == 0 {
             shown.total = total;
         }
+    }
+    if scope.selection.has_details {
+        projects::add_details(scope, &volume_names(scope), &mut shown);
     }
     shown
 }
@@ -173,6 +177,13 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
                 .unwrap_or_default();
         }
     }
+    // A project whose first deployment has failed must not vanish from the page.
+    for name in projects::followed(scope) {
+        by_name.entry(name).or_insert_with(|| wire::StackRow {
+            name: name.to_owned(),
+            ..wire::StackRow::default()
+        });
+    }
     // An unfinished deployment concerns the stack, but none of its services.
     for problem in scope
         .problems
@@ -188,14 +199,19 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
     }
     let all: Vec<wire::StackRow> = by_name.into_values().collect();
     let keys = all.iter().map(|row| SortKey {
-        group: 0,
+        // A waiting update needs attention, although the project is healthy.
+        group: -i64::from(
+            scope.selection.has_details && (row.problems > 0 || row.condition < Condition::Healthy),
+        ),
         condition: row.condition,
         name: (&row.name, 0),
         tasks: row.running_tasks,
         used: row.used,
         time: row.updated_at.0.unwrap_or_default(),
     });
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| all[index].name.clone());
+    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| {
+        projects::searchable(scope, &all[index].name)
+    });
     (
         page.into_iter().map(|index| all[index].clone()).collect(),
         total,

@@ -47,9 +47,9 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
     }
 
     let explain =
-        || output::note("Waiting for a rollback to end. Press Ctrl-C again to interrupt it.");
+        || output::note("Waiting for a change to end. Press Ctrl-C again to interrupt it.");
     tokio::select! {
-        () = shoal_web::finish_rollbacks(explain) => Ok(()),
+        () = shoal_web::finish_operations(explain) => Ok(()),
         _ = interrupts.recv() => Err(CliError::INTERRUPTED),
     }
 }

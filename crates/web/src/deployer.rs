@@ -1,7 +1,6 @@
 //! Runs rollbacks and plans restores for the web page, in `shoal web` or in a daemon.
 //!
-//! Each has a thread of its own, because its futures are not `Send` and it must outlive the
-//! request. It checks no URLs, since a daemon would send those requests on a viewer's behalf.
+//! It checks no URLs, since a daemon would send those requests on a viewer's behalf.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -29,18 +28,13 @@ use shoal_project::{
     platform::local_user,
     run::context::{Caller, Context},
 };
-use tokio::{
-    runtime::Handle,
-    sync::{Semaphore, oneshot},
-    time::timeout,
-};
+use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 
-const MAX_THREADS: u16 = 16;
+use crate::threads::spawn;
+
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A viewer cannot interrupt a rollback, so it must not hold the lease forever.
 const TIMEOUT: Duration = Duration::from_hours(1);
-
-static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS as usize);
 
 /// A plan, or the reason why there is none.
 pub(crate) type PlanResult = Result<RollbackPlan, String>;
@@ -49,6 +43,8 @@ pub(crate) struct RollbackRequest {
     /// The viewer's connection. The rollback has no other access.
     pub api: Client,
     pub stack: String,
+    /// The name of the viewer who has confirmed the rollback.
+    pub owner: String,
     /// `None` selects the deployment before the running one.
     pub number: Option<u64>,
     /// The digest of the plan that the viewer has confirmed.
@@ -84,20 +80,12 @@ pub(crate) fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// Waits until no rollback is running. `on_wait` is called if one is.
-pub async fn finish_rollbacks(on_wait: impl FnOnce()) {
-    if THREADS.available_permits() < usize::from(MAX_THREADS) {
-        on_wait();
-        drop(THREADS.acquire_many(MAX_THREADS.into()).await);
-    }
-}
-
 /// Plans a rollback. If the request is confirmed, it also starts the rollback, which continues
 /// when the future has ended or is dropped.
 pub(crate) fn roll_back(request: RollbackRequest) -> BoxFuture<'static, PlanResult> {
     Box::pin(async move {
         let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
-        spawn(move || {
+        spawn(&request.owner.clone(), move || {
             let viewer = Rc::new(Viewer {
                 is_local: request.is_local,
                 sender: Cell::new(Some(sender)),
@@ -123,7 +111,7 @@ pub(crate) async fn plan_restore(
 ) -> Result<RestorePlan, String> {
     let (api, stack) = (api.clone().with_own_connections(), stack.to_owned());
     let (runtime, (sender, receiver)) = (Handle::current(), oneshot::channel());
-    spawn(move || {
+    spawn("", move || {
         let viewer = Rc::new(Viewer::default());
         let cx = Context {
             api,
@@ -154,23 +142,6 @@ pub(crate) async fn plan_restore(
     receiver
         .await
         .unwrap_or_else(|_| Err("Planning has ended unexpectedly.".to_owned()))
-}
-
-fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), String> {
-    let permit = THREADS
-        .try_acquire()
-        .map_err(|_| "Too many operations are running. Try again later.".to_owned())?;
-    let thread = std::thread::Builder::new()
-        .name("operation".to_owned())
-        .stack_size(8 << 20);
-
-    let started = thread.spawn(move || {
-        work();
-        drop(permit);
-    });
-    started
-        .map(drop)
-        .map_err(|error| format!("failed to start a thread: {error}"))
 }
 
 /// The person behind a request. The registry credentials of this process are not theirs.

@@ -7,6 +7,7 @@ use std::fmt;
 use shoal_api_types::wire::{OverviewQuery, OverviewTable as Table};
 
 use crate::{
+    job::Job,
     log_filter::LogFilter,
     query::{self, Fields},
 };
@@ -35,6 +36,10 @@ pub(crate) struct Location {
     pub(crate) number: Option<u64>,
     /// The restore point whose plan is shown.
     pub(crate) point: String,
+    /// The job whose form is shown.
+    pub(crate) job: Option<Job>,
+    /// The variable or revision of that job, or the ID of an operation.
+    pub(crate) item: String,
     pub(crate) logs: LogFilter,
 }
 
@@ -59,10 +64,14 @@ pub(crate) enum View {
     Volumes,
     Runs,
     Events,
+    Alerts,
+    Team,
+    Change,
+    Operation,
 }
 
 impl View {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::Overview,
         Self::Problems,
         Self::Stacks,
@@ -81,6 +90,10 @@ impl View {
         Self::Volumes,
         Self::Runs,
         Self::Events,
+        Self::Alerts,
+        Self::Team,
+        Self::Change,
+        Self::Operation,
     ];
 
     pub(crate) fn path(self) -> &'static str {
@@ -103,6 +116,10 @@ impl View {
             Self::Volumes => "volumes",
             Self::Runs => "runs",
             Self::Events => "events",
+            Self::Alerts => "alerts",
+            Self::Team => "team",
+            Self::Change => "change",
+            Self::Operation => "operation",
         }
     }
 
@@ -135,6 +152,11 @@ impl View {
 
 impl Location {
     pub(crate) fn parse(path: &str, fields: &Fields) -> Option<Self> {
+        // `shoal team login` prints this short address.
+        if path == "cli" {
+            return Some(Job::Login.of(""));
+        }
+
         // Releases up to 0.5.0 called a project a stack.
         let path = &path.replacen("stack", "project", 1);
         let location = Self {
@@ -150,9 +172,14 @@ impl Location {
                 number => Some(number.parse().ok()?),
             },
             point: fields.get("point").to_owned(),
+            job: Job::parse(fields.get("job")),
+            item: fields.get("item").to_owned(),
             logs: LogFilter::parse(fields),
         };
         let is_complete = match location.view {
+            View::Change => location
+                .job
+                .is_some_and(|job| !job.is_of_project() || !location.name.is_empty()),
             View::Service | View::Logs | View::Node => !location.name.is_empty(),
             View::Shell => !location.name.is_empty() && !location.task.is_empty(),
             view => !view.is_of_stack() || !location.name.is_empty(),
@@ -167,6 +194,15 @@ impl Location {
         Self::parse(path, &Fields::parse(query)).unwrap_or_default()
     }
 
+    /// Whether `name` is a project.
+    pub(crate) fn is_of_project(&self) -> bool {
+        match self.view {
+            View::Change => self.job.is_some_and(Job::is_of_project),
+            View::Operation => !self.name.is_empty(),
+            view => view.is_of_stack(),
+        }
+    }
+
     /// The request for the rows that the view shows.
     pub(crate) fn overview_query(&self) -> OverviewQuery {
         let mut query = OverviewQuery {
@@ -178,11 +214,11 @@ impl Location {
             } else {
                 PAGE_ROWS
             },
-            details: matches!(self.view, View::Overview | View::Stacks) || self.view.is_of_stack(),
+            details: matches!(self.view, View::Overview | View::Stacks) || self.is_of_project(),
             ..OverviewQuery::default()
         };
         match self.view {
-            view if view.is_of_stack() => query.stack.clone_from(&self.name),
+            _ if self.is_of_project() => query.stack.clone_from(&self.name),
             View::Service | View::Logs | View::Shell => query.service.clone_from(&self.name),
             View::Node => query.node.clone_from(&self.name),
             _ => {}
@@ -226,6 +262,10 @@ impl Location {
             View::Nodes | View::Events => &[Table::Nodes],
             View::Node => &[Table::Tasks, Table::Nodes, Table::Problems],
             View::Volumes => &[Table::Volumes],
+            View::Change | View::Operation if self.is_of_project() => {
+                &[Table::Services, Table::Stacks]
+            }
+            View::Alerts | View::Team | View::Change | View::Operation => &[],
             View::Runs => &[Table::Runs, Table::Schedules],
         };
         query.tables = tables.to_vec();
@@ -245,7 +285,9 @@ impl fmt::Display for Location {
             .map(|number| number.to_string())
             .unwrap_or_default();
         let fields = [
+            ("job", self.job.map_or("", |job| job.about().name)),
             ("name", self.name.as_str()),
+            ("item", &self.item),
             ("task", &self.task),
             ("q", &self.search),
             ("sort", &self.sort),
@@ -270,6 +312,8 @@ mod tests {
                 task: name.into(),
                 search: name.into(),
                 page: 3,
+                job: Some(Job::Stop),
+                item: name.into(),
                 day: true,
                 number: Some(7),
                 logs: LogFilter {

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use shoal_api_types::percent;
 
 /// The decoded fields of a query string or a form.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Fields(Vec<(String, String)>);
 
 impl Fields {
@@ -16,6 +16,29 @@ impl Fields {
                 .map(|(key, value)| (percent::decode_form(key), percent::decode_form(value)))
                 .collect(),
         )
+    }
+
+    /// Returns the fields whose keys start with `prefix`, each with the rest of its key.
+    pub(crate) fn with_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.0
+            .iter()
+            .filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_str())))
+    }
+
+    pub(crate) fn is_set(&self, key: &str) -> bool {
+        !self.get(key).is_empty()
+    }
+
+    /// Returns the words of a field, which spaces or commas separate.
+    pub(crate) fn words(&self, key: &str) -> Vec<String> {
+        self.get(key)
+            .split([' ', ','])
+            .filter(|word| !word.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the first value of `key`, or an empty string.

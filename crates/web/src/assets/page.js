@@ -145,6 +145,7 @@ function connect() {
     if (live) morphChildren(live, parse(chunks.join("")));
     mirrorInputs();
     startShell();
+    startJob();
     delete document.documentElement.dataset.connection;
   });
   on("log", appendLog);
@@ -203,6 +204,55 @@ async function submitAction(form) {
   }
 }
 
+/**
+ * Sends the form of a job. The reply is a plan to confirm, further questions, an error, or a link to the started operation.
+ * @param {HTMLFormElement} form
+ */
+async function submitJob(form) {
+  const [reply, questions] = ["reply", "questions"].map(byId);
+  if (!reply || !questions || form.hasAttribute("aria-busy")) return;
+  form.setAttribute("aria-busy", "true");
+  const body = fieldsOf(form);
+  const typed = body.toString();
+  body.set("key", sessionKey());
+
+  let content = parse("");
+  try {
+    const response = await fetch("action", { method: "POST", body });
+    if (response.status === 401) return location.reload();
+    // The router's own error pages lack this header.
+    if (!response.headers.has("cross-origin-opener-policy")) throw new Error(response.statusText);
+    content = parse(await response.text());
+  } catch {
+    content.append(`The server did not respond. ${body.has("plan") ? "The change may have started: check before you repeat it." : "Try again."}`);
+  }
+
+  const next = content.querySelector("a[data-next]")?.getAttribute("href");
+  if (next) return location.replace(next);
+  form.removeAttribute("aria-busy");
+  // This plan is for other values than those that the form has now.
+  if (typed !== fieldsOf(form).toString() && !body.has("plan")) return;
+
+  /** @type {Element | undefined} */
+  let first;
+  for (const question of content.querySelectorAll("[data-question]")) {
+    const input = question.querySelector("[name]");
+    question.remove();
+    if (!input || form.elements.namedItem(input.getAttribute("name") ?? "")) continue;
+    questions.append(question);
+    first ??= input;
+  }
+  reply.replaceChildren(content);
+  (first instanceof HTMLElement ? first : reply).focus();
+}
+
+/** Shows the plan of a job without inputs as soon as its form appears. */
+function startJob() {
+  const form = document.querySelector("form[data-auto]");
+  form?.removeAttribute("data-auto");
+  if (form instanceof HTMLFormElement) void submitJob(form);
+}
+
 let filterTimer = 0;
 
 /** @param {HTMLFormElement} form */
@@ -222,6 +272,7 @@ document.addEventListener("submit", (event) => {
   if (!(form instanceof HTMLFormElement) || !form.matches("[action=action], [data-filter]")) return;
   event.preventDefault();
   if (form.matches("[data-filter]")) applyFilter(form);
+  else if (form.matches("#job")) void submitJob(form);
   else void submitAction(form);
 });
 
@@ -231,6 +282,9 @@ document.addEventListener("formdata", (event) => {
 
 document.addEventListener("input", (event) => {
   mirrorInputs();
+  // A plan is valid only for the values that it was made with, and answers only for their project.
+  if (closest(event, "#job") && !closest(event, "#reply") && byId("confirm")) byId("reply")?.replaceChildren();
+  if (closest(event, "#job [name=target], #job [name=source]")) byId("questions")?.replaceChildren();
   const form = closest(event, "form[data-filter]");
   if (!(form instanceof HTMLFormElement)) return;
   clearTimeout(filterTimer);

@@ -7,29 +7,40 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{DeploymentHistory, ProjectRestoreRequest, Service},
 };
-use shoal_types::{spec::STACK_LABEL, variable::PLACEHOLDER};
+use shoal_types::{object::AccessRole, spec::STACK_LABEL, variable::PLACEHOLDER};
 use tokio::{sync::watch, time::sleep};
 
 use super::load::{ApiError, call};
 use crate::{
     deployer::{self, PlanResult, RollbackRequest},
+    job::Job,
     location::{Location, View},
-    views::{Data, Details, Points},
+    views::{Data, Details, Frame, Points},
 };
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) async fn load(api: &Client, location: &Location) -> Details {
+pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
+    let location = &frame.location;
     let (deployments, services) = join(deployments(api, location), services(api, location)).await;
     let mut details = Details {
         deployments,
         ..Details::default()
     };
 
-    if matches!(location.view, View::Stack | View::Deployments)
-        && matches!(details.deployments, Some(Ok(_)))
+    if (location.view.is_of_stack() || location.job == Some(Job::Decide))
+        && frame.viewer.role >= AccessRole::Read
     {
         details.follow = call(api.follow_status(&location.name)).await.ok();
+    }
+    if location.view == View::Stack && frame.viewer.role >= AccessRole::Deploy {
+        let stored = call(api.variables(&location.name))
+            .await
+            .unwrap_or_default();
+        details.variables = stored
+            .into_iter()
+            .map(|variable| (variable.spec.name, true))
+            .collect();
     }
     if location.view == View::Points {
         details.restore = call(api.project_restore_status(&location.name)).await.ok();
@@ -50,14 +61,10 @@ pub(super) async fn load(api: &Client, location: &Location) -> Details {
     details
 }
 
-pub(super) async fn follow(
-    api: &Client,
-    location: &Location,
-    data: &watch::Sender<Data>,
-) -> Infallible {
+pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Data>) -> Infallible {
     loop {
         sleep(INTERVAL).await;
-        let details = load(api, location).await;
+        let details = load(api, frame).await;
         if data.borrow().details != details {
             data.send_modify(|data| data.details = details);
         }
@@ -74,6 +81,7 @@ pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult
         stack: location.name.clone(),
         number: location.number,
         confirmed: None,
+        owner: String::new(),
         accepted: 0,
         is_local: false,
     };

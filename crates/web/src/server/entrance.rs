@@ -22,6 +22,7 @@ use super::{
 use crate::{
     location::Location,
     query::Fields,
+    threads,
     views::{self, Frame, Page, SignIn},
 };
 
@@ -221,7 +222,13 @@ impl Entrance {
             self.sessions.close(&session);
             if self.gate().is_some() {
                 let ending = call(session.client(visit.api.clone()).end_login());
-                if let Err(error) = ending.await
+                if threads::is_busy(&session.viewer.name) {
+                    // The viewer's running changes still need the login.
+                    tokio::spawn(async move {
+                        threads::until_idle(&session.viewer.name).await;
+                        ending.await
+                    });
+                } else if let Err(error) = ending.await
                     && error.status() != StatusCode::UNAUTHORIZED
                 {
                     response = self.page(Some(&format!("This browser is signed out, but the cluster failed to end its login: {error}")));

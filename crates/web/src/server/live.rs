@@ -119,7 +119,7 @@ async fn ping(out: &Events) -> Infallible {
 async fn show(api: &Client, frame: &Frame, out: &Events) -> bool {
     let (mut shown, mut was_loaded) = (Shown::default(), false);
     loop {
-        let error = match load::load(api, &frame.location).await {
+        let error = match load::load(api, frame).await {
             Ok(data) => {
                 was_loaded = true;
                 follow(api, frame, data, &mut shown, out).await
@@ -129,8 +129,9 @@ async fn show(api: &Client, frame: &Frame, out: &Events) -> bool {
         match error.refusal() {
             None => return false,
             Some(StatusCode::UNAUTHORIZED) => return true,
-            // An error page would replace the terminal of a shell that may still work.
-            Some(_) if frame.location.view == View::Shell && was_loaded => {}
+            // An error page would replace the terminal of a shell that may still work,
+            // or a form with its typed values.
+            Some(_) if matches!(frame.location.view, View::Shell | View::Change) && was_loaded => {}
             Some(_) => out.patch(&mut shown, frame, &error.page()).await,
         }
         sleep(RETRY).await;
@@ -158,7 +159,7 @@ async fn follow(
     };
     let has_log = frame.location.view.has_logs();
     tokio::select! {
-        error = load::follow(api, &frame.location, &data) => error,
+        error = load::follow(api, frame, &data) => error,
         () = patches => ApiError::Closed,
         () = Box::pin(show_logs(api, &frame.location, search, out)), if has_log => ApiError::Closed,
     }

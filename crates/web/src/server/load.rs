@@ -1,6 +1,6 @@
 //! Loads the data of a view from the API, and keeps it current.
 
-use std::{collections::VecDeque, convert::Infallible, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::{
     TryStreamExt,
@@ -19,8 +19,10 @@ use tokio::{
 
 use super::details;
 use crate::{
+    job::Job,
+    jobs::operations,
     location::{Location, View},
-    views::{self, Data, Page},
+    views::{self, Data, Frame, Page},
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,12 +75,13 @@ pub(super) async fn call<T>(
         .map_err(|_| ApiError::Timeout)??)
 }
 
-pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiError> {
+pub(super) async fn load(api: &Client, frame: &Frame) -> Result<Data, ApiError> {
+    let location = &frame.location;
     let overview = call(api.overview(&location.overview_query()));
     let (overview, history, details, plan, points) = Box::pin(join5(
         overview,
         history(api, location, HISTORY_WAIT),
-        details::load(api, location),
+        details::load(api, frame),
         details::plan(api, location),
         details::points(api, location),
     ))
@@ -89,8 +92,19 @@ pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiE
         details,
         plan,
         points,
-        events: VecDeque::new(),
+        operations: operations::of(&frame.viewer),
+        ..Data::default()
     };
+
+    // These are loaded once, because each list of tokens is an entry in the audit log.
+    match (location.view, location.job) {
+        (View::Alerts, _) => data.alerts = call(api.alerts()).await?,
+        (View::Team, _) => {
+            (data.team, data.tokens) = (call(api.team()).await?, call(api.tokens()).await?);
+        }
+        (View::Change, Some(Job::AddMember)) => data.team = call(api.team()).await?,
+        _ => {}
+    }
     if location.view == View::Events {
         let options = event_options("1".to_owned(), unix_time(data.overview.now));
         let stored = call(api.events(&options)).await?.try_for_each(|event| {
@@ -103,16 +117,32 @@ pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiE
 }
 
 /// Applies changes to `data` until a request fails.
-pub(super) async fn follow(
-    api: &Client,
-    location: &Location,
-    data: &watch::Sender<Data>,
-) -> ApiError {
+pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Data>) -> ApiError {
+    let location = &frame.location;
     tokio::select! {
         Err(error) = follow_overview(api, location, data) => error,
         Err(error) = follow_events(api, data), if location.view == View::Events => error,
-        never = Box::pin(details::follow(api, location, data)) => match never {},
+        never = follow_operations(frame, data) => match never {},
+        never = Box::pin(details::follow(api, frame, data)) => match never {},
         never = follow_history(api, location, data), if location.view == View::Service => match never {},
+    }
+}
+
+async fn follow_operations(frame: &Frame, data: &watch::Sender<Data>) -> Infallible {
+    let mut changes = operations::changes();
+    loop {
+        let own = operations::of(&frame.viewer);
+        if !own
+            .iter()
+            .map(Arc::as_ptr)
+            .eq(data.borrow().operations.iter().map(Arc::as_ptr))
+        {
+            data.send_modify(|data| data.operations = own);
+        }
+
+        sleep(POLL_PAUSE).await;
+        // The sender is never dropped.
+        let _ = changes.changed().await;
     }
 }
 

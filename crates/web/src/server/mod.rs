@@ -15,6 +15,7 @@ mod response;
 mod sessions;
 mod shell;
 mod site;
+mod submit;
 #[cfg(test)]
 mod tests;
 

@@ -35,10 +35,11 @@ impl ActionError {
 pub(super) async fn perform(
     api: &Client,
     form: &Fields,
+    owner: &str,
     is_local: bool,
 ) -> Result<String, ActionError> {
     if form.get("action") == RESTORE {
-        return restore(api, form, is_local).await;
+        return restore(api, form, owner, is_local).await;
     }
     if form.get("action") == RESTORE_POINT {
         return restore_point(api, form).await;
@@ -85,11 +86,17 @@ pub(super) async fn perform(
     Ok(sentences.join(" "))
 }
 
-async fn restore(api: &Client, form: &Fields, is_local: bool) -> Result<String, ActionError> {
+async fn restore(
+    api: &Client,
+    form: &Fields,
+    owner: &str,
+    is_local: bool,
+) -> Result<String, ActionError> {
     let stack = form.get("target");
     let request = RollbackRequest {
         api: api.clone(),
         stack: stack.to_owned(),
+        owner: owner.to_owned(),
         number: Some(
             form.get("number")
                 .parse()

@@ -21,15 +21,18 @@ use super::{
     provider::Gate,
     response::{self, Response, html, redirect, text, with},
     sessions::{Session, secret},
-    shell,
+    shell, submit,
 };
 use crate::{
+    job::Job,
+    jobs,
     location::{Location, View},
     query::Fields,
     views::{self, Frame, Page},
 };
 
-const MAX_FORM: usize = 4096;
+/// The largest value of a variable fits, even if every byte is escaped.
+pub(super) const MAX_FORM: usize = 256 << 10;
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a request to a manager's API address is for the page.
@@ -140,7 +143,7 @@ impl Shared {
             else {
                 return text(
                     StatusCode::BAD_REQUEST,
-                    "The form is incomplete or larger than 4 KiB.",
+                    "The form is incomplete or larger than 256 KiB.",
                 );
             };
             Fields::parse(&String::from_utf8_lossy(&form.to_bytes()))
@@ -191,9 +194,26 @@ impl Shared {
             {
                 return text(StatusCode::UNAUTHORIZED, "");
             }
+            (true, "action") if let Some(job) = Job::parse(fields.get("action")) => {
+                let (form, viewer, is_local) = (
+                    fields.clone(),
+                    session.viewer.clone(),
+                    self.entrance.is_local(),
+                );
+                return submit::respond(jobs::Request {
+                    job,
+                    form,
+                    api,
+                    viewer,
+                    is_local,
+                })
+                .await;
+            }
             (true, "action") => {
                 let api = for_service(api, session, fields.get("target")).await;
-                return match perform(&api, fields, self.entrance.is_local()).await {
+                return match perform(&api, fields, &session.viewer.name, self.entrance.is_local())
+                    .await
+                {
                     Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
                     Err(error) => html(error.status(), views::notice(false, &error.to_string())),
                 };
@@ -240,7 +260,7 @@ impl Shared {
             return session.reserve_stream().map_or_else(too_many, open);
         }
         let page = if self.entrance.is_local() {
-            let data = load(&api, &frame.location).await;
+            let data = load(&api, &frame).await;
             data.map(|data| Page::Loaded(Box::new(data)))
         } else {
             // The cookie alone must reveal nothing, so the stream brings the content.
@@ -257,7 +277,7 @@ impl Shared {
 /// Selects the project on which a token for several projects acts.
 async fn narrowed(api: Client, session: &Session, location: &Location) -> Client {
     match location.view {
-        view if view.is_of_stack() => api.with_stack(&location.name),
+        _ if location.is_of_project() => api.with_stack(&location.name),
         View::Logs => for_service(api, session, &location.name).await,
         _ => api,
     }

@@ -126,10 +126,10 @@ fn body(entry: &DeploymentEntry) -> Markup {
             h3 { "Changes" }
             (changes(&entry.changes))
         }
-        @if !entry.error.is_empty() { h3 { "Error" } pre.output.bad { (entry.error) } }
+        @if !entry.error.is_empty() { h3 { "Error" } pre.output.bad tabindex="0" { (entry.error) } }
         @for migration in &entry.migrations {
             h3 { "Output of " (migration.service) }
-            pre.output { @if migration.output.is_empty() { "(none)" } @else { (migration.output) } }
+            pre.output tabindex="0" { @if migration.output.is_empty() { "(none)" } @else { (migration.output) } }
         }
         @if !entry.verdict.is_empty() && !entry.result.is_rehearsal() { h3 { "Error rate" } p { (entry.verdict) } }
         @if let Ok(seconds) = seconds { p.detail { "Took " (format::duration(seconds)) } }

@@ -18,6 +18,9 @@ impl Icon {
     );
     pub(super) const CLOCK: Self = Self("M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 4.8V8l2.2 1.4");
     pub(super) const EVENT: Self = Self("M2.3 4h.4M2.3 8h.4M2.3 12h.4M6 4h8M6 8h8M6 12h5");
+    pub(super) const BELL: Self = Self("M4 11V6.5a4 4 0 0 1 8 0V11l1.3 1.2H2.7zM6.7 14.3h2.6");
+    pub(super) const PERSON: Self =
+        Self("M5.3 5a2.7 2.7 0 1 0 5.4 0 2.7 2.7 0 1 0-5.4 0M3 14c.3-5 9.7-5 10 0");
     pub(super) const GOOD: Self = Self("M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M5.5 8.2l1.8 1.8 3.2-3.7");
     pub(super) const WARNING: Self = Self("M8 2.2l6.3 11.3H1.7zM8 6.7v2.8M8 11.5v.1");
     pub(super) const CRITICAL: Self = Self("M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 5v3.3M8 10.9v.1");

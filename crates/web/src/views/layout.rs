@@ -1,18 +1,20 @@
 //! The document around the views: navigation, errors, notices and the sign-in page.
 
 use maud::{DOCTYPE, Markup, html};
+use shoal_types::object::AccessRole;
 
 use super::{
+    alerts,
     context::Context,
-    deployments, events, format,
+    deployments, events, format, forms,
     icons::Icon,
-    nodes, output, overview,
+    nodes, operation, output, overview,
     page::{Frame, Page, SignIn},
-    problems, routes, runs, service, services, stacks, volumes, widgets,
+    problems, routes, runs, service, services, stacks, team, volumes, widgets,
 };
 use crate::location::View;
 
-const SECTIONS: [(View, Icon, &str); 8] = [
+const SECTIONS: [(View, Icon, &str); 10] = [
     (View::Overview, Icon::OVERVIEW, "Overview"),
     (View::Stacks, Icon::STACK, "Projects"),
     (View::Services, Icon::SERVICE, "Services"),
@@ -21,12 +23,15 @@ const SECTIONS: [(View, Icon, &str); 8] = [
     (View::Volumes, Icon::VOLUME, "Volumes"),
     (View::Runs, Icon::CLOCK, "Runs"),
     (View::Events, Icon::EVENT, "Events"),
+    (View::Alerts, Icon::BELL, "Alerts"),
+    (View::Team, Icon::PERSON, "Team"),
 ];
 
 pub(crate) fn document(frame: &Frame, page: &Page) -> Markup {
     let location = &frame.location;
     let title = match (location.view, page) {
         (View::Overview, _) => "Overview".to_owned(),
+        (View::Change, _) if let Some(job) = location.job => job.about().title.to_owned(),
         (View::Node, Page::Loaded(data)) if !data.overview.nodes.is_empty() => {
             data.overview.nodes[0].hostname.clone()
         }
@@ -83,7 +88,7 @@ pub(crate) fn body(frame: &Frame, page: &Page) -> Markup {
                 let name = &frame.location.name;
                 let kind = match frame.location.view {
                     View::Shell => "This task of",
-                    view if view.is_of_stack() => "The project",
+                    _ if frame.location.is_of_project() => "The project",
                     View::Node => "The node",
                     _ => "The service",
                 };
@@ -122,6 +127,17 @@ fn view(context: &Context) -> Option<Markup> {
         View::Volumes => volumes::view(context),
         View::Runs => runs::view(context),
         View::Events => events::view(context),
+        View::Alerts => alerts::view(context),
+        View::Team => team::view(context),
+        View::Operation => operation::view(context),
+        View::Change if context.location.is_of_project() && data.stacks.is_empty() => return None,
+        View::Change => match context.location.job? {
+            job if context.has_role(job.about().role) => forms::view(context, job),
+            job => error(
+                403,
+                &format!("This requires the {} role.", job.about().role),
+            ),
+        },
     })
 }
 
@@ -129,10 +145,17 @@ fn sidebar(frame: &Frame, cluster: &str, problems: u64) -> Markup {
     let viewer = &frame.viewer;
     let section = match frame.location.view {
         View::Problems => View::Overview,
-        view if view.is_of_stack() => View::Stacks,
+        _ if frame.location.is_of_project() => View::Stacks,
+        View::Change if let Some(job) = frame.location.job => job.about().parent,
         View::Service | View::Logs | View::Shell => View::Services,
         View::Node => View::Nodes,
         view => view,
+    };
+    let is_offered = |view| match view {
+        View::Nodes => viewer.stack.is_empty(),
+        View::Alerts => viewer.stack.is_empty() && viewer.role >= AccessRole::Read,
+        View::Team => viewer.role == AccessRole::Admin,
+        _ => true,
     };
     html! {
         header #sidebar.sidebar {
@@ -142,7 +165,7 @@ fn sidebar(frame: &Frame, cluster: &str, problems: u64) -> Markup {
             }
             nav aria-label="Main" {
                 @for (view, icon, label) in SECTIONS {
-                    @if view != View::Nodes || viewer.stack.is_empty() {
+                    @if is_offered(view) {
                         a href=(view.list()) aria-current=[(view == section).then_some("page")] {
                             (icon) (label)
                             @if view == View::Overview && problems > 0 {
@@ -155,7 +178,7 @@ fn sidebar(frame: &Frame, cluster: &str, problems: u64) -> Markup {
             @if !viewer.name.is_empty() {
                 form.viewer method="post" action="sign-out" {
                     p {
-                        span.name { (viewer.name) }
+                        span.name title=(viewer.name) { (viewer.name) }
                         span.tag { (viewer.role.as_str()) @if !viewer.stack.is_empty() { ": " (viewer.stack) } }
                     }
                     button.button.quiet type="submit" aria-label="Sign out" title="Sign out" { (Icon::SIGN_OUT) }

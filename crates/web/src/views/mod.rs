@@ -4,20 +4,24 @@
 //! meters and charts are SVG elements whose sizes are attributes.
 
 mod actions;
+mod alerts;
 mod banners;
 mod chart;
 mod context;
 mod deployments;
 mod events;
 mod format;
+mod forms;
 mod icons;
 mod layout;
 mod nodes;
+mod operation;
 mod output;
 mod overview;
 mod page;
 mod points;
 mod problems;
+mod review;
 mod routes;
 mod runs;
 mod service;
@@ -25,6 +29,7 @@ mod services;
 mod stacks;
 mod table;
 mod tasks;
+mod team;
 #[cfg(test)]
 mod tests;
 mod updates;
@@ -36,4 +41,5 @@ pub(crate) use self::{
     layout::{body, document, notice, sign_in},
     output::log_line,
     page::{Data, Details, Frame, LogLine, Page, Points, SignIn},
+    review::reply,
 };

@@ -6,12 +6,12 @@ use shoal_api_types::wire::Condition;
 use super::{
     banners,
     context::Context,
-    deployments, format,
+    deployments, format, forms,
     icons::Icon,
-    nodes, problems, services, stacks,
+    nodes, operation, problems, services, stacks,
     widgets::{self, Heading},
 };
-use crate::location::View;
+use crate::{job::Job, location::View};
 
 pub(super) fn view(context: &Context) -> Markup {
     let overview = context.overview;
@@ -38,7 +38,7 @@ pub(super) fn view(context: &Context) -> Markup {
     others.retain(|service| !service.is_project);
 
     html! {
-        (Heading::new("Overview", &summary).with(html! {}))
+        (Heading::new("Overview", &summary).with(forms::link(context, Job::Create, "", "New project", "button primary")))
         (banners::all(context))
         @if overview.problems.is_empty() && banners::down(context).is_empty() { (problems::all_clear()) }
         (problems::summary(context))
@@ -51,6 +51,7 @@ pub(super) fn view(context: &Context) -> Markup {
         @if overview.services.is_empty() && projects.is_empty() { section #projects.card { (stacks::empty()) } }
         (widgets::card(title, Some(View::Stacks), stacks::table(context, &projects, false)))
         (deployments::of_cluster(context))
+        (operation::recent(context))
         (widgets::card("Services", Some(View::Services), services::table(context, &others, false)))
         (widgets::card("Nodes", Some(View::Nodes), nodes::table(context, &overview.nodes, false)))
     }

@@ -1,10 +1,13 @@
 //! The input of the views.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use shoal_api_types::wire;
 
-use crate::{deployer::PlanResult, location::Location};
+use crate::{deployer::PlanResult, job::Operation, location::Location};
 
 /// The address of a page and the viewer who requested it.
 #[derive(Debug, Clone, Default)]
@@ -38,6 +41,11 @@ pub(crate) struct Data {
     /// The recent events in the events view, oldest first.
     pub(crate) events: VecDeque<wire::Event>,
     pub(crate) details: Details,
+    /// The viewer's own operations, newest first.
+    pub(crate) operations: Vec<Arc<Operation>>,
+    pub(crate) team: wire::Team,
+    pub(crate) tokens: Vec<wire::Token>,
+    pub(crate) alerts: Vec<wire::Alert>,
     /// The plan in the rollback view.
     pub(crate) plan: Option<PlanResult>,
     pub(crate) points: Option<Result<Points, String>>,
@@ -59,6 +67,7 @@ pub(crate) struct Details {
     pub(crate) restore: Option<wire::ProjectRestoreStatus>,
     /// The names of the variables, each with whether the cluster stores its value.
     pub(crate) variables: BTreeMap<String, bool>,
+
     /// The changes that rolling back the service would make.
     pub(crate) reverted: Vec<String>,
 }

@@ -7,14 +7,17 @@ use shoal_types::object::AccessRole;
 use super::{
     banners,
     context::Context,
-    deployments, format,
+    deployments, format, forms,
     icons::Icon,
-    problems, routes, service, services,
+    operation, problems, routes, service, services,
     table::{self, Column},
     updates, volumes,
     widgets::{self, Heading},
 };
-use crate::location::View;
+use crate::{
+    job::Job,
+    location::{Location, View},
+};
 
 const COLUMNS: [Column; 8] = [
     Column::new("Project").sorted("name"),
@@ -106,7 +109,8 @@ pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
         (deployments::recent(context))
         (widgets::card("Routes", None, routes::table(context, false)))
         (widgets::card("Volumes", None, volumes::table(context, false)))
-        (service::variables(context))
+        (variables(context, stack))
+        (operation::recent(context))
     }
 }
 
@@ -135,7 +139,7 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
     };
     let tab = |view: View, label: &str| widgets::tab(&view.of(&stack.name), current, label);
     html! {
-        (heading.with(html! {}))
+        (heading.with(jobs(context, stack)))
         nav #tabs.tabs aria-label="Project" {
             (tab(View::Stack, "Details"))
             @if context.has_role(AccessRole::Read) {
@@ -157,5 +161,58 @@ fn status(stack: &StackRow) -> &str {
         Condition::Changing => "deploying",
         Condition::Healthy => "healthy",
         Condition::Idle => "idle",
+    }
+}
+
+fn jobs(context: &Context, stack: &StackRow) -> Markup {
+    let link = |job, label| forms::link(context, job, &stack.name, label, "button");
+    let follows_git = context
+        .data
+        .details
+        .follow
+        .as_ref()
+        .is_some_and(|own| own.git.is_some());
+    let is_running = stack.services > 0 && stack.activity != "stopped";
+
+    html! {
+        div.actions {
+            @if stack.activity.ends_with("stopped") { (link(Job::Start, "Start")) }
+            @else if follows_git { (link(Job::Commit, "Deploy commit")) }
+            @if is_running { (link(Job::Images, "Update images")) }
+            @if stack.services > 0 { (link(Job::Backup, "Back up")) }
+            @if !context.overview.maintenance.is_empty() { (link(Job::MaintenanceOff, "End maintenance")) }
+            @else if context.overview.counts.routes > 0 { (link(Job::MaintenanceOn, "Maintenance")) }
+            @if is_running { (link(Job::Stop, "Stop")) }
+            (link(Job::Remove, "Remove"))
+        }
+    }
+}
+
+fn variables(context: &Context, stack: &StackRow) -> Markup {
+    if !context.has_role(AccessRole::Deploy) {
+        return service::variables(context);
+    }
+
+    let variables = &context.data.details.variables;
+    let link = |job, label| forms::link(context, job, &stack.name, label, "link");
+    html! {
+        section #variables.card aria-label="Variables" {
+            header {
+                h2 { "Variables" }
+                div.links {
+                    (link(Job::SetVariable, "Set a variable"))
+                    @if variables.values().any(|is_stored| *is_stored) { (link(Job::UnsetVariable, "Remove one")) }
+                }
+            }
+            div.chips {
+                @if variables.is_empty() { p.muted { "The services have no variables." } }
+                @for (name, is_stored) in variables {
+                    span {
+                        a href=(Location { item: name.clone(), ..Job::SetVariable.of(&stack.name) }) { code { (name) } }
+                        @if *is_stored { span.tag { "stored" } }
+                    }
+                }
+            }
+        }
     }
 }

@@ -4,10 +4,14 @@ use maud::{Markup, html};
 
 use super::{
     context::Context,
+    forms,
     icons::Icon,
     widgets::{self, Heading},
 };
-use crate::location::{Location, PAGE_ROWS};
+use crate::{
+    job::Job,
+    location::{Location, PAGE_ROWS, View},
+};
 
 #[derive(Clone, Copy)]
 pub(super) struct Column {
@@ -153,7 +157,12 @@ pub(super) fn list(context: &Context, heading: Heading, table: Markup, empty: Ma
         }
     };
     html! {
-        (heading.with(search))
+        (heading.with(html! {
+            div.actions {
+                (search)
+                @if location.view == View::Stacks { (forms::link(context, Job::Create, "", "New project", "button primary")) }
+            }
+        }))
         section #list.card {
             @if !table.0.is_empty() {
                 (table)

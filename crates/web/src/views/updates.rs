@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use shoal_api_types::wire::{Condition, FollowPhase, UpdateOutcome, UpdateResult};
 
 use super::{context::Context, format, widgets};
-use crate::action::shell_word;
+use crate::{action::shell_word, job::Job, location::Location};
 
 pub(super) fn card(context: &Context) -> Markup {
     let status = context.data.details.follow.as_ref();
@@ -32,7 +32,7 @@ pub(super) fn card(context: &Context) -> Markup {
                 (widgets::fact("State", html! { (status.summary()) }))
             }
             @if status.phase == FollowPhase::Paused {
-                div.body { h3 { "To resume" } (widgets::command(&format!("{sync} --resume"))) }
+                div.body { h3 { "To resume, deploy the newest commit or run" } (widgets::command(&format!("{sync} --resume"))) }
             }
             @if !status.waiting_images.is_empty() {
                 div.body {
@@ -58,9 +58,13 @@ fn stopped(context: &Context, sync: &str, result: &UpdateResult) -> Markup {
             span.detail { (format::label(result.outcome.label())) " · " (context.time(result.ended_at)) }
         }
         @for hazard in result.hazards.values() { p.hazard.tinted.warn { (hazard) } }
-        @if !is_waiting && !result.error.is_empty() { pre.output.bad { (result.error) } }
+        @if !is_waiting && !result.error.is_empty() { pre.output.bad tabindex="0" { (result.error) } }
         @if !result.output.is_empty() {
-            details id={ "output-" (result.revision) } { summary { "Output" } pre.output { (result.output) } }
+            details id={ "output-" (result.revision) } { summary { "Output" } pre.output tabindex="0" { (result.output) } }
+        }
+        @if context.has_role(Job::Decide.about().role) {
+            @let form = Location { item: result.revision.clone(), ..Job::Decide.of(&context.location.name) };
+            p { a.button href=(form) { @if is_waiting { "Review and deploy" } @else { "Try again" } } }
         }
         @if result.may_carry() {
             h3 { "To keep the data of a renamed volume" }

@@ -97,7 +97,7 @@ pub(super) fn command(line: &str) -> Markup {
 /// A button that copies the `code` element beside it.
 pub(super) fn copy_button() -> Markup {
     html! {
-        button.button.quiet type="button" data-copy aria-label="Copy the command" title="Copy" { (Icon::COPY) (Icon::CHECK) }
+        button.button.quiet type="button" data-copy aria-label="Copy" title="Copy" { (Icon::COPY) (Icon::CHECK) }
     }
 }
 

@@ -120,7 +120,7 @@ async fn a_request_from_another_origin_or_without_a_session_changes_nothing() {
             .status(),
         404
     );
-    let large = format!("{form}&x={}", "x".repeat(4096));
+    let large = format!("{form}&x={}", "x".repeat(super::site::MAX_FORM));
     assert_eq!(browser.post("/ui/action", &large, &[]).await.status(), 400);
 
     // A service on another port of the manager may have received the cookie.

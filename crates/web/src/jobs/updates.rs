@@ -1,0 +1,235 @@
+//! Deploys the newest commit or images, or an update that waits.
+
+use shoal_api_types::wire::{
+    AccessRole, FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult,
+};
+use shoal_project::{
+    error::{CliError, Result},
+    model::{event::Channel, options::Options, stack::Stack},
+    ops::{self, follow::sync},
+    plan::safety::Safety,
+    run::{context::Context, urls},
+    text::shell::quote_if_needed,
+};
+
+use super::run::{Run, flags};
+use crate::job::Review;
+
+pub(super) async fn newest_images(cx: &Context, run: &Run) -> Result {
+    let name = run.target();
+    let images = ops::images::newest(cx, name, &[]).await?;
+    if images.is_empty() {
+        return cx.line(format!("{name} has no new images."));
+    }
+
+    let proposal = Box::pin(ops::images::plan(
+        cx,
+        name,
+        &images,
+        Options::default(),
+        &Safety::default(),
+    ))
+    .await?;
+    run.confirm_and_apply(
+        cx,
+        &proposal,
+        format!(
+            "shoal deploy -p {} --update-images --safe",
+            quote_if_needed(name)
+        ),
+    )
+    .await?;
+    check_urls(cx, run).await
+}
+
+pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
+    let name = run.target();
+    // A plan beside a running deployment would be outdated at once.
+    let before = wait(cx, run, cx.follow_status(name).await?).await?;
+    let plan = cx.plan_sync(name).await?;
+    if plan.outcome == UpdateOutcome::Unchanged && before.phase == FollowPhase::Current {
+        return cx.line(format!(
+            "{name} already runs the newest commit, {}.",
+            plan.title()
+        ));
+    }
+
+    let resume = before.phase == FollowPhase::Paused;
+    if resume {
+        cx.note(format!(
+            "Automatic updates are {}. This resumes them.",
+            before.summary()
+        ));
+    }
+    let consent = run.confirm(review_of_plan(
+        &plan,
+        run.command(if resume { "sync --resume" } else { "sync" }),
+    )?)?;
+    let mut now = wait(
+        cx,
+        run,
+        cx.sync_project(
+            name,
+            &SyncRequest {
+                resume,
+                ..SyncRequest::default()
+            },
+        )
+        .await?,
+    )
+    .await?;
+
+    // The consent applies only to the planned commit, and the leader takes it once that waits.
+    if let Some(last) = now.last_commit.clone().filter(|last| !last.is_success())
+        && plan.commit.is_some_and(|own| own.hash == now.head)
+    {
+        let accept: Vec<_> = consent
+            .accept
+            .into_iter()
+            .filter(|id| last.hazards.contains_key(id))
+            .collect();
+        if !accept.is_empty() || before.last_commit == now.last_commit {
+            let request = SyncRequest {
+                revision: last.revision,
+                accept,
+                ..SyncRequest::default()
+            };
+            now = wait(cx, run, cx.sync_project(name, &request).await?).await?;
+        }
+    }
+    conclude(cx, run, &now, now.last_commit.as_ref()).await
+}
+
+pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
+    let (name, revision) = (run.target(), run.form.get("item"));
+    let before = cx.follow_status(name).await?;
+    let Some(result) = before
+        .results()
+        .find(|own| own.revision == revision && !own.is_success())
+    else {
+        return Err(CliError::message(
+            "This update no longer waits. A newer one may have replaced it.",
+        ));
+    };
+
+    let (carry_data, no_rehearse) = (
+        run.form.is_set("carry-data"),
+        run.form.is_set("no-rehearse"),
+    );
+    let command = run.command("sync --retry")
+        + &flags("revision", &[revision])
+        + &run.switch("carry-data")
+        + &run.switch("no-rehearse");
+    let mut review = review(result, command);
+    if carry_data {
+        // Accepting that a volume is detached would leave its data behind.
+        review.hazards.clear();
+        cx.note("Each renamed volume keeps its data. If a hazard remains, the update waits again.");
+    }
+    let accept = run.confirm(review)?.accept;
+
+    let request = SyncRequest {
+        resume: false,
+        revision: revision.to_owned(),
+        accept,
+        carry_data,
+        no_rehearse,
+    };
+    let now = wait(cx, run, cx.sync_project(name, &request).await?).await?;
+    let last = if result.images.is_empty() {
+        now.last_commit.as_ref()
+    } else {
+        now.results().find(|own| own.revision == revision)
+    };
+    conclude(cx, run, &now, last).await
+}
+
+/// Fails if the leader could not plan the commit.
+pub(super) fn review_of_plan(plan: &UpdateResult, command: String) -> Result<Review> {
+    if plan.is_success() || plan.outcome == UpdateOutcome::Hazard {
+        return Ok(review(plan, command));
+    }
+    Err(CliError::message(format!("{}{}", output(plan), plan.error)))
+}
+
+fn review(result: &UpdateResult, command: String) -> Review {
+    let text = if result.outcome == UpdateOutcome::Hazard {
+        output(result)
+    } else {
+        &result.output
+    };
+    Review {
+        lines: format!("Revision {}\n{text}", result.title())
+            .lines()
+            .map(str::to_owned)
+            .collect(),
+        hazards: result.hazards.clone().into_iter().collect(),
+        basis: Some(
+            result
+                .commit
+                .as_ref()
+                .map_or(&result.revision, |commit| &commit.hash)
+                .clone(),
+        ),
+        command,
+        ..Review::default()
+    }
+}
+
+/// Returns the output without the error at its end.
+fn output(result: &UpdateResult) -> &str {
+    result
+        .output
+        .strip_suffix(&result.error)
+        .unwrap_or(&result.output)
+}
+
+/// Shows the output of the cluster's deployment until it ends.
+pub(super) async fn wait(cx: &Context, run: &Run, first: FollowStatus) -> Result<FollowStatus> {
+    let mut board = cx.board(Channel::Transient, false);
+    let mut show = |now: FollowStatus| {
+        drop(board.show(
+            "Deploying",
+            &format!("{}\n{}", now.pending, now.output),
+            None,
+        ));
+    };
+    sync::wait(cx, run.target(), first, &mut show).await
+}
+
+/// Fails unless `result` is live, and the project's URLs work.
+pub(super) async fn conclude(
+    cx: &Context,
+    run: &Run,
+    status: &FollowStatus,
+    result: Option<&UpdateResult>,
+) -> Result {
+    let has_ended = !matches!(status.phase, FollowPhase::Off | FollowPhase::Paused)
+        && status.pending.is_empty();
+    let Some(result) = result.filter(|_| has_ended) else {
+        return Err(CliError::message(format!(
+            "{}: {}",
+            run.target(),
+            status.summary()
+        )));
+    };
+
+    cx.line(output(result))?;
+    let line = format!("Revision {}: {}", result.title(), result.outcome.label());
+    if !result.is_success() {
+        return Err(CliError::message(format!("{line}\n{}", result.error)));
+    }
+    cx.line(line)?;
+    check_urls(cx, run).await
+}
+
+/// A manager requests URLs only for an administrator, because a route can name any host.
+async fn check_urls(cx: &Context, run: &Run) -> Result {
+    let stack = &Stack(run.target());
+    let report = urls::Report {
+        checks: true,
+        visits: run.is_local || run.viewer.role == AccessRole::Admin,
+        quiet: false,
+    };
+    Box::pin(report.print(cx, stack, urls::Addresses::read(cx, stack).await)).await
+}

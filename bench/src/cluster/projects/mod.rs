@@ -9,6 +9,7 @@ mod figures;
 mod latency;
 mod limits;
 mod options;
+mod page;
 mod placement;
 mod populate;
 mod power;
@@ -18,14 +19,14 @@ mod sites;
 mod throttled;
 
 use anyhow::Result;
+use cluster::Cluster;
+use figures::Figures;
 use futures_util::FutureExt as _;
+pub(crate) use options::Options;
+use options::Row;
 
 use super::{Plan, node::Side};
 use crate::report::Report;
-use cluster::Cluster;
-use figures::Figures;
-pub(crate) use options::Options;
-use options::Row;
 
 pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
     let mut sizes = Vec::new();
@@ -113,6 +114,7 @@ async fn one_row(row: Row, cluster: &mut Cluster<'_>, figures: &mut Figures) -> 
         Row::LaterBackup => backups::later(cluster, figures).boxed_local(),
         Row::ClusterBackup => backups::unchanged(cluster, figures).boxed_local(),
         Row::Idle => cost::idle(cluster, figures).boxed_local(),
+        Row::Overview => page::overview(cluster, figures).boxed_local(),
         Row::Change => cost::change(cluster, figures).boxed_local(),
         Row::Latency => latency::measure(cluster, figures).boxed_local(),
         Row::Throttled => throttled::measure(cluster, figures).boxed_local(),

@@ -15,6 +15,8 @@ pub(super) enum Row {
     ClusterBackup,
     /// Idle CPU and memory, compared with Swarm.
     Idle,
+    /// The web page's overview.
+    Overview,
     /// The CPU time of one changed deployment.
     Change,
     /// A site's latency during a build, a rehearsal and a backup.

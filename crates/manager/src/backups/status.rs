@@ -5,8 +5,8 @@ use std::time::Duration;
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
-    object::{BackupFailure, LastBackup},
-    spec::BackupTimes,
+    object::{BackupFailure, LastBackup, Volume},
+    spec::{BackupTimes, stack_of},
 };
 
 use super::subject::{self, Subject, past};
@@ -81,13 +81,24 @@ pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     subjects.iter().map(|s| status(s, is_active, now)).collect()
 }
 
-/// Returns one entry of [`backup_preview`].
+/// Returns one entry of [`backup_preview`], for a summary of many.
+///
+/// Finding a volume's project takes most of the time, and here only shifts the schedule. The
+/// project of its only user stands in for it, unless that makes the backup late.
 pub fn backup_status(state: &State, name: &str, now: Timestamp) -> Option<BackupStatus> {
-    Some(status(
-        &subject::named(state, name)?,
-        subject::active_config(state).is_some(),
-        now,
-    ))
+    let is_active = subject::active_config(state).is_some();
+    let owner = |volume: &Volume| match volume.body.users.first_key_value() {
+        Some((user, _)) if volume.body.users.len() == 1 => {
+            stack_of(&state.service_named(user)?.spec.labels).map(str::to_owned)
+        }
+        _ => super::project::owner(state, name),
+    };
+
+    let found = status(&subject::with_owner(state, name, &owner)?, is_active, now);
+    if found.health == BackupHealth::Overdue {
+        return Some(status(&subject::named(state, name)?, is_active, now));
+    }
+    Some(found)
 }
 
 fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatus {

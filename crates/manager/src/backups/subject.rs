@@ -67,6 +67,15 @@ pub(super) fn all(state: &State) -> Vec<Subject<'_>> {
 }
 
 pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
+    with_owner(state, name, &|_| project::owner(state, name))
+}
+
+/// Like [`named`]. `owner` returns the project with which a volume is saved.
+pub(super) fn with_owner<'a>(
+    state: &'a State,
+    name: &str,
+    owner: &dyn Fn(&Volume) -> Option<String>,
+) -> Option<Subject<'a>> {
     let config = state.backup_config();
     let meta = config.map(|config| config.meta).unwrap_or_default();
     let record = state.backup_record(name).map(|record| record.body.clone());
@@ -106,7 +115,7 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
 
     let protect = volume.extensions.protect.as_deref();
     let own_retention = protect.filter(|_| !cluster.keep.all);
-    let stack = project::owner(state, name);
+    let stack = owner(volume);
     Some(Subject {
         state,
         name: volume.name.as_str().into(),

@@ -165,8 +165,9 @@ impl<'a> Summary<'a> {
         service: &'a Service,
         problems: &[Condition],
     ) -> Self {
-        let mut status = services::status(state, service);
-        let unconfirmed = state.tasks_of(service.id).filter(|task| {
+        let tasks: Vec<_> = state.tasks_of(service.id).collect();
+        let mut status = services::status_of(state, service, tasks.iter().copied());
+        let unconfirmed = tasks.iter().filter(|task| {
             task.desired.wants_run()
                 && usage.is_unconfirmed(task)
                 && task
@@ -178,7 +179,7 @@ impl<'a> Summary<'a> {
             .saturating_sub(unconfirmed.count() as u64);
 
         let (mut used, mut is_starting) = (None, false);
-        for task in state.tasks_of(service.id) {
+        for task in tasks {
             add(&mut used, used_by(usage, task));
             is_starting |= task.desired.wants_run() && task.status.state < TaskState::Running;
         }
@@ -250,11 +251,14 @@ impl<'a> Scope<'a> {
             conditions.push(condition_with(problem));
         }
         let services = state.services().filter(|service| {
-            let mut tasks = state.tasks_of(service.id);
             selection.includes(service)
                 && !service.spec.is_one_off()
                 && selected.is_none_or(|selected| selected.id == service.id)
-                && node.is_none_or(|node| tasks.any(|task| task.node == Some(node.id)))
+                && node.is_none_or(|node| {
+                    state
+                        .tasks_of(service.id)
+                        .any(|task| task.node == Some(node.id))
+                })
         });
         let services = services.map(|service| {
             let problems = by_service.get(service.spec.name.as_str());

@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct Consent {
     pub resume: bool,
-    /// The failed or waiting revision to try again, or empty.
+    /// The failed or waiting revision to try again, the live commit, or empty.
     pub revision: String,
     pub accept: Vec<String>,
     pub carry_data: bool,
@@ -186,8 +186,10 @@ fn repetition(
         Revision::Commit(hash) => hash.starts_with(&consent.revision),
         Revision::Images(_) => short_id(revision) == consent.revision,
     };
+    // The live commit is deployed again to apply variables that were only stored.
+    let is_plain = consent.accept.is_empty() && !consent.carry_data;
     let tried = results(following).find(|tried| {
-        !is_success(tried)
+        (!is_success(tried) || (is_plain && matches!(tried.revision, Revision::Commit(_))))
             && is_named(&tried.revision)
             && is_newest(&tried.revision, &tried.same_until)
     });
@@ -197,6 +199,14 @@ fn repetition(
             consent.revision
         )));
     };
+
+    if is_success(tried) {
+        return Ok(Attempt {
+            skips_rehearsal: consent.skips_rehearsal,
+            is_forced: true,
+            ..attempt::new(Revision::Commit(following.head.clone()), now)
+        });
+    }
 
     let hazards = tried.report.hazards.iter().map(|hazard| &hazard.id);
     let known: Vec<&String> = hazards.chain(&tried.accept).collect();

@@ -135,14 +135,7 @@ fn user(
         return None;
     }
 
-    let mut bound = spec.clone();
-    let is_fixed = variable.spec.service.is_empty() && uses.fixed.contains_key(name);
-    if layout
-        .update(&mut bound, Some(spec), stored, &[name.as_str()].into())
-        .is_err()
-        || bound.task_template != spec.task_template
-        || (is_fixed && !uses.has_applied(name, Some(variable)))
-    {
+    if layout.is_pending(spec, stored, variable) {
         return Some(format!("{service}{PENDING}"));
     }
     (uses.replaced.contains_key(name) || uses.references().contains(name))

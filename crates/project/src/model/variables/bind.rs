@@ -27,6 +27,11 @@ pub const DEFAULT_FILE: &str = ".env";
 /// The images that keep data even without a volume in the Compose file.
 const DATABASES: &str = "mariadb memcached mongo mysql postgres rabbitmq redis valkey";
 
+/// Returns whether `variable` is the one that applies to the service with this short name.
+pub fn applies(stored: &[Variable], variable: &Variable, service: &str) -> bool {
+    find(stored, service, &variable.spec.name).is_some_and(|found| found.spec == variable.spec)
+}
+
 /// Returns the reference that gives a placeholder its value.
 pub(crate) fn reference(variable: &Variable) -> FileReference {
     FileReference {
@@ -352,6 +357,20 @@ impl Layout {
         let is_new = variable.file.is_empty() && !self.named.contains(&variable.name);
         uses.position(self.file_of(variable)).is_some()
             || (is_new && self.applications.contains(&spec.name))
+    }
+
+    /// Returns whether the service gets `variable` only with its next deployment.
+    pub fn is_pending(&self, spec: &ServiceSpec, stored: &[Variable], variable: &Variable) -> bool {
+        if !applies(stored, variable, self.short_name(spec)) {
+            return false;
+        }
+
+        let (name, uses, mut bound) = (&variable.spec.name, Uses::of(spec), spec.clone());
+        let is_fixed = variable.spec.service.is_empty() && uses.fixed.contains_key(name);
+        self.update(&mut bound, Some(spec), stored, &[name.as_str()].into())
+            .is_err()
+            || bound.task_template != spec.task_template
+            || (is_fixed && !uses.has_applied(name, Some(variable)))
     }
 }
 

@@ -9,14 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
-    wire::{FileReference, ServiceSpec, Variable, VariableSpec, VariableUpdate},
+    wire::{FileReference, ServiceSpec, VariableSpec, VariableUpdate},
 };
+pub use shoal_compose::variables::{Uses, find, uses};
 use shoal_types::variable::{PLACEHOLDER, TARGET, USES_LABEL};
 
+pub use self::bind::{DEFAULT_FILE, Layout, applies};
 use super::spec;
-
-pub use self::bind::{DEFAULT_FILE, Layout};
-pub use shoal_compose::variables::{Uses, find, uses};
 
 /// The step of a plan that changes stored variables.
 #[derive(Debug, Clone, Default)]
@@ -66,11 +65,6 @@ pub fn values(spec: &ServiceSpec) -> BTreeMap<String, String> {
 
 fn is_variable(file: &FileReference) -> bool {
     file.target().starts_with(TARGET) || file.source().starts_with("env.")
-}
-
-/// Returns whether `variable` is the one that applies to the service with this short name.
-pub fn applies(stored: &[Variable], variable: &Variable, service: &str) -> bool {
-    find(stored, service, &variable.spec.name).is_some_and(|found| found.spec == variable.spec)
 }
 
 /// Returns whether `file` only sets the environment of some services, and fills no `${KEY}`.

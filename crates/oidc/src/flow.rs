@@ -160,7 +160,7 @@ impl<'a> Flow<'a> {
                         )
                     } else {
                         OidcError::Refused(format!(
-                            "the provider has rejected the code ({code:.50})"
+                            "the provider has rejected the code ({code:.50}). A code works only once: sign in again"
                         ))
                     }
                 }

@@ -30,7 +30,7 @@ use shoal_project::{
 };
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 
-use crate::threads::spawn;
+use crate::threads::{OwnLogin, spawn};
 
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A viewer cannot interrupt a rollback, so it must not hold the lease forever.
@@ -53,6 +53,7 @@ pub(crate) struct RollbackRequest {
     pub accepted: usize,
     /// The viewer is the user who runs this process.
     pub is_local: bool,
+    pub _login: Option<OwnLogin>,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use shoal_api_types::wire::{FollowKeys, Identity, Time, UpdateResult};
+use shoal_api_types::wire::{FollowKeys, Identity, Time, UpdateResult, VariableSpec};
 use shoal_types::object::AccessRole;
 
 use crate::location::{Location, View};
@@ -40,6 +40,7 @@ jobs! {
     Decide         "decide"          Deploy   Stack    "Decide on an update" "Deploy";
     SetVariable    "set-variable"    Deploy   Stack    "Set a variable" "Set the variable";
     UnsetVariable  "unset-variable"  Deploy   Stack    "Remove a variable" "Remove the variable";
+    Scale          "scale-service"   Deploy   Stack    "Scale a service" "Scale";
     Stop           "stop"            Deploy   Stack    "Stop the project" "Stop";
     Start          "start"           Deploy   Stack    "Start the project" "Start";
     Remove         "remove"          Deploy   Stack    "Remove the project" "Remove";
@@ -115,6 +116,8 @@ pub(crate) struct Reply {
     pub(crate) keys: FollowKeys,
     /// The plan of a new project. The form gains an input for everything that it lacks.
     pub(crate) lacks: UpdateResult,
+    /// The answers from an earlier form, which the viewer may replace.
+    pub(crate) kept: Vec<VariableSpec>,
     /// An HTTP status, and the reason why nothing was changed.
     pub(crate) error: Option<(u16, String)>,
     pub(crate) step: Step,

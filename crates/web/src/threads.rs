@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use tokio::sync::watch;
+use shoal_api_types::client::{Client, ClientError};
+use tokio::{runtime::Handle, sync::watch};
 
 const MAX_THREADS: usize = 32;
 const MAX_PER_VIEWER: usize = 8;
@@ -46,22 +47,36 @@ pub(crate) fn spawn(owner: &str, work: impl FnOnce() + Send + 'static) -> Result
         .map_err(|error| format!("failed to start a thread: {error}"))
 }
 
-pub(crate) fn is_busy(owner: &str) -> bool {
-    OWNERS.borrow().iter().any(|own| own == owner)
-}
-
-pub(crate) async fn until_idle(owner: &str) {
-    // The sender is never dropped.
-    let _ = OWNERS
-        .subscribe()
-        .wait_for(|all| all.iter().all(|own| own != owner))
-        .await;
-}
-
 /// Waits until no operation is running. `on_wait` is called if one is.
 pub async fn finish_operations(on_wait: impl FnOnce()) {
     if !OWNERS.borrow().is_empty() {
         on_wait();
         let _ = OWNERS.subscribe().wait_for(Vec::is_empty).await;
+    }
+}
+
+/// The login of one operation, which signing out does not end. Dropping this ends it.
+pub(crate) struct OwnLogin {
+    api: Client,
+    runtime: Handle,
+}
+
+impl OwnLogin {
+    /// Makes `api` use a new login.
+    pub(crate) async fn create(api: &mut Client) -> Result<Option<Self>, ClientError> {
+        Ok(api.create_login().await?.token.0.parse().ok().map(|token| {
+            *api = api.clone().with_token(&token);
+            Self {
+                api: api.clone(),
+                runtime: Handle::current(),
+            }
+        }))
+    }
+}
+
+impl Drop for OwnLogin {
+    fn drop(&mut self) {
+        // If this fails, nobody has the login's text, and it expires with the viewer's.
+        self.runtime.spawn(self.api.end_login().into_future());
     }
 }

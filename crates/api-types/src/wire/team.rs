@@ -45,6 +45,7 @@ object! {
 
     /// A member, or a person whom a group has admitted.
     Member {
+        /// The role is `none` for a person whom no group admits any longer.
         spec: MemberSpec = "Spec";
         creator: String = "Creator" omitempty;
         /// The groups from which a person who is no member has their access.

@@ -107,7 +107,12 @@ pub(super) async fn login(session: &Session, args: LoginArgs) -> Result {
     output::line(format!(
         "Signed in as {} until {}. The current context is {name}",
         caller.name,
-        human::utc(caller.expires_at.unwrap_or_default())
+        caller
+            .expires_at
+            .unwrap_or_default()
+            .to_jiff()
+            .unwrap_or_default()
+            .strftime("%F %T UTC")
     ))
 }
 

@@ -149,8 +149,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_end_of_the_output_is_kept() {
-        let (output, mut tail) = ("x".repeat(1 << 20) + "end", Vec::new());
-        keep_tail(output.as_bytes(), &mut tail).await;
+        let (output, tail) = ("x".repeat(1 << 20) + "end", Tail::default());
+        tail.keep(output.as_bytes()).await;
+
+        let tail = tail.0.lock();
         assert!(tail.len() == MAX_TEXT && tail.ends_with(b"end"));
     }
 }

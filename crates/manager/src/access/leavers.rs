@@ -42,10 +42,7 @@ pub fn describe(state: &State, name: &str) -> Result<Departure, ControlError> {
         .into_iter()
         .collect();
     if name.starts_with(GROUP) {
-        let affected = team::people(state).filter(|(token, person)| {
-            team::grant_of(&rest, &token.name, person).as_ref() != Some(&token.body.grant)
-        });
-        tokens.extend(affected.map(|(token, _)| token));
+        tokens.extend(team::affected(state, &rest));
     }
     changes.extend(tokens.iter().map(|token| match token.extensions.person {
         Some(_) => format!("end the logins and shells of {}", token.name),

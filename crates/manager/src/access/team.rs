@@ -54,8 +54,32 @@ fn merge(mut a: Grant, b: Grant) -> Grant {
     a
 }
 
-/// A first sign-in can be committed just after a change that should have prevented it.
-pub(super) fn is_current(state: &State, token: &Token) -> bool {
+/// Returns whether the token `id` still has the access with which it has deployed `stack`.
+pub(crate) fn still_grants(
+    state: &State,
+    id: Id<kind::Token>,
+    stack: &str,
+    used: Option<&Grant>,
+) -> bool {
+    state
+        .get(id)
+        .filter(|token| is_current(state, token))
+        .is_some_and(|token| {
+            let now = &token.body.grant;
+            let mut exceptions = used.iter().flat_map(|own| &own.allow);
+            token.extensions.person.is_none()
+                || now.role == AccessRole::Admin
+                || (now.role == AccessRole::Deploy
+                    && now.covers(stack)
+                    && exceptions.all(|needed| now.allow.iter().any(|own| own.covers(needed))))
+        })
+}
+
+/// Returns whether the team still gives a person the access in their token.
+///
+/// Someone who has lost their groups keeps the token, so that their removal can say what they had.
+/// A first sign-in can also be committed just after a change that should have prevented it.
+pub fn is_current(state: &State, token: &Token) -> bool {
     token.extensions.person.as_ref().is_none_or(|person| {
         state
             .team()
@@ -70,6 +94,18 @@ pub fn people(state: &State) -> impl Iterator<Item = (&Token, &Person)> {
     state
         .list::<kind::Token>()
         .filter_map(|token| Some((&**token, token.extensions.person.as_deref()?)))
+}
+
+/// Returns the people who have access now, and whose access would differ in the team `new`.
+pub fn affected<'a>(state: &'a State, new: &Team) -> Vec<&'a Token> {
+    let differs = |(token, person): &(&Token, &Person)| {
+        is_current(state, token)
+            && grant_of(new, &token.name, person).as_ref() != Some(&token.body.grant)
+    };
+    people(state)
+        .filter(differs)
+        .map(|(token, _)| token)
+        .collect()
 }
 
 /// Changes the team, and ends the logins of everyone whose access changes with it.
@@ -96,23 +132,26 @@ pub(crate) fn update(
         new.removed.values_mut().for_each(String::clear);
     }
 
+    let host = |team: &Team| team.page.as_ref().map(|page| page.host.clone());
     let mut changes = Vec::new();
     for stored in state.list::<kind::Token>() {
         let mut token = Token::clone(stored);
         if let Some(person) = &mut token.extensions.person {
-            let Some(grant) = grant_of(new, &token.name, person) else {
+            if new.removed.contains_key(&token.name) {
                 changes.push(Change::remove_named(Kind::Token, token.id.erase()));
                 continue;
-            };
+            }
+            let grant = grant_of(new, &token.name, person);
             if has_other_provider {
                 person.subject.clear();
             }
-            if has_other_provider || grant != token.body.grant {
+            if has_other_provider || grant.as_ref() != Some(&token.body.grant) {
                 token.extensions.logins.clear();
             }
-            token.body.grant = grant;
+            token.body.grant = grant.unwrap_or(token.body.grant);
         }
-        if old.page.is_some() && new.page.is_none() {
+        // Open tabs keep sending their login to the old name, which a project may now serve.
+        if host(old) != host(new) {
             token.extensions.logins.clear();
         }
         changes.extend(replace(stored, token));
@@ -223,8 +262,16 @@ pub(crate) fn sign_in(
         .groups
         .retain(|group| team.members.contains_key(&format!("{GROUP}{group}")));
     let Some(grant) = grant_of(team, address, &person) else {
-        let removal = stored.map(|token| Change::remove_named(Kind::Token, token.id.erase()));
-        return Ok((removal.into_iter().collect(), false));
+        let change = stored.zip(known).and_then(|(stored, known)| {
+            let mut token = Token::clone(stored);
+            token.extensions.logins.clear();
+            token.extensions.person = Some(Box::new(Person {
+                was_admin: known.was_admin,
+                ..person
+            }));
+            replace(stored, token)
+        });
+        return Ok((change.into_iter().collect(), false));
     };
     if stored.is_none() && people(state).count() >= MAX_PEOPLE {
         return Err(ControlError::precondition(format!(

@@ -125,10 +125,12 @@ pub(super) fn policy<'a>(state: &'a State, stack: &str) -> Option<&'a UpdatePoli
     (!expires && check_may_follow(state, stack).is_ok()).then_some(policy)
 }
 
-/// Returns the grant with which the images of `stack` are updated, unless its token was removed.
+/// Returns the grant with which the images of `stack` are updated, unless its token has lost it.
 pub(super) fn grant(state: &State, stack: &str) -> Option<Grant> {
     let recipe = recipe::of(state, stack)?;
-    let is_valid = recipe.token.is_none_or(|id| state.get(id).is_some());
+    let is_valid = recipe.token.is_none_or(|id| {
+        crate::access::team::still_grants(state, id, stack, recipe.grant.as_ref())
+    });
     is_valid.then(|| recipe.grant.clone().unwrap_or(Grant::ADMIN))
 }
 

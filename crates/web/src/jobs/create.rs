@@ -1,6 +1,6 @@
 //! Creates a project that follows a Git repository.
 
-use shoal_api_types::wire::{FollowRequest, VariableUpdate};
+use shoal_api_types::wire::FollowRequest;
 use shoal_project::{
     error::{CliError, Result},
     model::stack::Stack,
@@ -45,10 +45,10 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
     };
     let keys = cx.follow_keys(name, &request).await?;
     request.host_key.clone_from(&keys.host_key);
-    run.reply.borrow_mut().keys = keys;
 
     store_answers(cx, run).await?;
     let plan = cx.plan_follow(name, &request).await?;
+    run.reply.borrow_mut().keys = keys;
     run.reply.borrow_mut().lacks = plan.clone();
 
     // The typed URL may have a token in place of a user name.
@@ -64,11 +64,9 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
             String::new()
         },
     ];
-    let mut review = updates::review_of_plan(&plan, command.concat())?;
+    let mut review = updates::review_of_plan(cx, name, &plan, command.concat()).await?;
     review.basis = review.basis.map(|commit| commit + &request.host_key);
-    review
-        .notes
-        .push("Later commits are deployed automatically, unless they have hazards.".to_owned());
+
     request.accept = run.confirm(review)?.accept;
 
     request.revision = plan.commit.map(|commit| commit.hash).unwrap_or_default();
@@ -88,10 +86,7 @@ async fn store_answers(cx: &Context, run: &Run) -> Result {
         }
     }
 
-    let changes = answers.into_changes();
-    if !changes.is_empty() {
-        cx.update_variables(run.target(), &VariableUpdate { changes })
-            .await?;
-    }
+    let kept = answers.store(cx, run.target()).await?;
+    run.reply.borrow_mut().kept = kept;
     Ok(())
 }

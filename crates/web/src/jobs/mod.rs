@@ -16,7 +16,6 @@ use futures_util::{
 };
 use shoal_project::{
     error::{CliError, Result},
-    plan::adjust::Adjustment,
     run::context::Context,
 };
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
@@ -79,8 +78,7 @@ fn perform<'a>(cx: &'a Context, run: &'a Run) -> LocalBoxFuture<'a, Result> {
         Job::Images => updates::newest_images(cx, run).boxed_local(),
         Job::Decide => updates::decide(cx, run).boxed_local(),
         Job::SetVariable | Job::UnsetVariable => project::variable(cx, run).boxed_local(),
-        Job::Stop => project::adjust(cx, run, Adjustment::Stop).boxed_local(),
-        Job::Start => project::adjust(cx, run, Adjustment::Start).boxed_local(),
+        Job::Scale | Job::Stop | Job::Start => project::adjust(cx, run).boxed_local(),
         Job::Remove => project::remove(cx, run).boxed_local(),
         Job::Backup => project::back_up(cx, run).boxed_local(),
         Job::MaintenanceOn | Job::MaintenanceOff => project::maintenance(cx, run).boxed_local(),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::wire::{
-    BackupRunRequest, MaintenanceSpec, OverviewQuery, OverviewTable, VariableChange, VariableSpec,
-    VariableUpdate,
+    AccessRole, BackupRunRequest, MaintenanceSpec, OverviewQuery, OverviewTable, StackRow,
+    VariableChange, VariableSpec, VariableUpdate,
 };
 use shoal_project::{
     error::{CliError, Result},
@@ -23,10 +23,13 @@ use shoal_types::{
 };
 
 use super::run::{Run, flags};
-use crate::job::{Job, Review};
+use crate::{
+    action::InvalidAction,
+    job::{Job, Review},
+};
 
 /// Fails unless the project exists, and the viewer may see it.
-pub(super) async fn require(cx: &Context, name: &str) -> Result {
+pub(super) async fn require(cx: &Context, name: &str) -> Result<StackRow> {
     Stack::checked(name)?;
     let query = OverviewQuery {
         tables: vec![OverviewTable::Stacks],
@@ -34,12 +37,11 @@ pub(super) async fn require(cx: &Context, name: &str) -> Result {
         details: true,
         ..OverviewQuery::default()
     };
-    if cx.overview(&query).await?.stacks.is_empty() {
-        return Err(CliError::message(format!(
-            "The project {name} does not exist."
-        )));
-    }
-    Ok(())
+    cx.overview(&query)
+        .await?
+        .stacks
+        .pop()
+        .ok_or_else(|| CliError::message(format!("The project {name} does not exist.")))
 }
 
 pub(super) async fn variable(cx: &Context, run: &Run) -> Result {
@@ -111,16 +113,58 @@ pub(super) async fn variable(cx: &Context, run: &Run) -> Result {
     .await?
     {
         Some(proposal) => run.confirm_and_apply(cx, &proposal, command.clone()).await,
-        None => Ok(()),
+        None => {
+            cx.line("To apply stored values to a project that follows Git, select Deploy commit.")
+        }
     }
 }
 
-pub(super) async fn adjust(cx: &Context, run: &Run, adjustment: Adjustment) -> Result {
+pub(super) async fn adjust(cx: &Context, run: &Run) -> Result {
     let mut survey = Box::pin(Survey::read(cx, run.target(), false)).await?;
     survey
         .existing
         .services
         .sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+
+    let (adjustment, command, remark) = match run.job {
+        Job::Stop => (
+            Adjustment::Stop,
+            "stop".to_owned(),
+            "The project's URLs stop working. Its data and history are kept.",
+        ),
+        Job::Start => (
+            Adjustment::Start,
+            "start".to_owned(),
+            "The services return with the settings that they had.",
+        ),
+        _ => {
+            let service = run.form.get("item");
+            let count = run
+                .form
+                .get("replicas")
+                .trim()
+                .parse()
+                .map_err(|_| CliError::message(InvalidAction::Replicas.to_string()))?;
+            if survey
+                .existing
+                .services
+                .iter()
+                .all(|own| own.spec.name != service)
+            {
+                return Err(CliError::message("The project has no such service."));
+            }
+            let command = format!(
+                "scale --safe {}={count}",
+                survey.stack().short_name(service)
+            );
+            (
+                Adjustment::Scale([(service.to_owned(), count)].into()),
+                command,
+                "The next deployment returns to the Compose file's number of replicas.",
+            )
+        }
+    };
+
     let mut proposal = Box::pin(ops::adjust::plan(
         cx,
         survey,
@@ -128,12 +172,8 @@ pub(super) async fn adjust(cx: &Context, run: &Run, adjustment: Adjustment) -> R
         Options::default(),
     ))
     .await?;
-    if run.job == Job::Stop {
-        proposal
-            .remarks
-            .push("The project's URLs stop working. Its data and history are kept.".to_owned());
-    }
-    run.confirm_and_apply(cx, &proposal, run.command(run.job.about().name))
+    proposal.remarks.push(remark.to_owned());
+    run.confirm_and_apply(cx, &proposal, run.command(&command))
         .await
 }
 
@@ -143,6 +183,12 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
         lines,
         deletes_data,
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
+    if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
+        cx.note("WARNING: the project has no backup");
+    }
+    if run.viewer.role < AccessRole::Admin {
+        cx.note("Only an administrator can create it again from Git. To pause the project, stop it instead.");
+    }
     run.confirm(Review {
         lines,
         deletes_data,

@@ -27,6 +27,7 @@ use super::operations;
 use crate::{
     job::{Job, Operation, Reply, Review, Step},
     query::Fields,
+    threads::OwnLogin,
 };
 
 const MAX_LINES: usize = 500;
@@ -41,6 +42,7 @@ pub(crate) struct Request {
     pub(crate) viewer: Identity,
     /// The viewer is the user who runs this process.
     pub(crate) is_local: bool,
+    pub(crate) _login: Option<OwnLogin>,
 }
 
 pub(super) struct Run {

@@ -1,5 +1,7 @@
 //! Deploys the newest commit or images, or an update that waits.
 
+use std::collections::BTreeSet;
+
 use shoal_api_types::wire::{
     AccessRole, FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult,
 };
@@ -61,10 +63,17 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
             before.summary()
         ));
     }
-    let consent = run.confirm(review_of_plan(
-        &plan,
-        run.command(if resume { "sync --resume" } else { "sync" }),
-    )?)?;
+    if plan.may_carry() {
+        cx.note("If a volume was only renamed, do not accept its hazard. To keep its data, select Review and deploy on the project's page, once the commit waits there.");
+    }
+    let command = match &before.last_commit {
+        _ if resume => run.command("sync --resume"),
+        Some(last) if last.commit == plan.commit => {
+            run.command("sync --retry") + &flags("revision", &[&last.revision])
+        }
+        _ => run.command("sync"),
+    };
+    let consent = run.confirm(review_of_plan(cx, name, &plan, command).await?)?;
     let mut now = wait(
         cx,
         run,
@@ -79,16 +88,42 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
     )
     .await?;
 
+    // A poll skips a commit that has been tried, even if variables were stored since.
+    let is_planned =
+        |now: &FollowStatus| plan.commit.as_ref().is_some_and(|own| own.hash == now.head);
+    if let Some(last) = before
+        .last_commit
+        .filter(|last| now.last_commit.as_ref() == Some(last))
+    {
+        if !is_planned(&now) {
+            return Err(CliError::message(
+                "A newer commit has replaced the planned one. Nothing was deployed.",
+            ));
+        }
+        let request = SyncRequest {
+            revision: last.revision,
+            ..SyncRequest::default()
+        };
+        if last.outcome != UpdateOutcome::Hazard
+            || !consent
+                .accept
+                .iter()
+                .any(|id| last.hazards.contains_key(id))
+        {
+            now = wait(cx, run, cx.sync_project(name, &request).await?).await?;
+        }
+    }
+
     // The consent applies only to the planned commit, and the leader takes it once that waits.
     if let Some(last) = now.last_commit.clone().filter(|last| !last.is_success())
-        && plan.commit.is_some_and(|own| own.hash == now.head)
+        && is_planned(&now)
     {
         let accept: Vec<_> = consent
             .accept
             .into_iter()
             .filter(|id| last.hazards.contains_key(id))
             .collect();
-        if !accept.is_empty() || before.last_commit == now.last_commit {
+        if !accept.is_empty() {
             let request = SyncRequest {
                 revision: last.revision,
                 accept,
@@ -124,7 +159,8 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
     if carry_data {
         // Accepting that a volume is detached would leave its data behind.
         review.hazards.clear();
-        cx.note("Each renamed volume keeps its data. If a hazard remains, the update waits again.");
+        review.lines = vec![format!("Revision {}", result.title()), "Give each renamed volume the data of the one that it replaces, and deploy the revision.".to_owned()];
+        cx.note("If a hazard remains, nothing changes and the update waits again.");
     }
     let accept = run.confirm(review)?.accept;
 
@@ -145,11 +181,33 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
 }
 
 /// Fails if the leader could not plan the commit.
-pub(super) fn review_of_plan(plan: &UpdateResult, command: String) -> Result<Review> {
-    if plan.is_success() || plan.outcome == UpdateOutcome::Hazard {
-        return Ok(review(plan, command));
+pub(super) async fn review_of_plan(
+    cx: &Context,
+    name: &str,
+    plan: &UpdateResult,
+    command: String,
+) -> Result<Review> {
+    if !plan.is_success() && plan.outcome != UpdateOutcome::Hazard {
+        return Err(CliError::message(format!("{}{}", output(plan), plan.error)));
     }
-    Err(CliError::message(format!("{}{}", output(plan), plan.error)))
+
+    // The output has the times of builds, so the plan is identified by what it was made from.
+    let (services, variables) = (
+        cx.services(&Stack(name).filters(), false).await?,
+        cx.variables(name).await?,
+    );
+    let specs = services
+        .iter()
+        .map(|own| serde_json::to_string(&own.spec).unwrap_or_default());
+    let inputs: BTreeSet<_> = specs
+        .chain(variables.into_iter().map(|own| own.id))
+        .collect();
+    let mut review = review(plan, command);
+    review.basis.get_or_insert_default().extend(inputs);
+    review
+        .notes
+        .push("Later commits are deployed automatically, unless they have hazards.".to_owned());
+    Ok(review)
 }
 
 fn review(result: &UpdateResult, command: String) -> Review {
@@ -219,7 +277,7 @@ pub(super) async fn conclude(
     if !result.is_success() {
         return Err(CliError::message(format!("{line}\n{}", result.error)));
     }
-    cx.line(line)?;
+    cx.line(line + "\n\nChecking the addresses:")?;
     check_urls(cx, run).await
 }
 

@@ -7,6 +7,7 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{DeploymentHistory, ProjectRestoreRequest, Service},
 };
+use shoal_project::model::{pre_start, stack::Stack, variables::Layout};
 use shoal_types::{object::AccessRole, spec::STACK_LABEL, variable::PLACEHOLDER};
 use tokio::{sync::watch, time::sleep};
 
@@ -37,6 +38,19 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
         let stored = call(api.variables(&location.name))
             .await
             .unwrap_or_default();
+        let specs: Vec<_> = services
+            .iter()
+            .map(|own| &own.spec)
+            .filter(|spec| !pre_start::is_job(spec))
+            .collect();
+        let stack = Stack(&location.name);
+        let layout = Layout::of(&stack, &specs);
+        let pending = stored.iter().filter(|variable| {
+            specs
+                .iter()
+                .any(|spec| layout.is_pending(spec, &stored, variable))
+        });
+        details.pending_variables = pending.map(|variable| variable.spec.name.clone()).collect();
         details.variables = stored
             .into_iter()
             .map(|variable| (variable.spec.name, true))
@@ -84,6 +98,7 @@ pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult
         owner: String::new(),
         accepted: 0,
         is_local: false,
+        _login: None,
     };
     Some(deployer::roll_back(request).await)
 }

@@ -22,7 +22,6 @@ use super::{
 use crate::{
     location::Location,
     query::Fields,
-    threads,
     views::{self, Frame, Page, SignIn},
 };
 
@@ -70,7 +69,7 @@ impl Entrance {
         matches!(self.access, Access::Link(_))
     }
 
-    fn gate(&self) -> Option<&dyn Gate> {
+    pub(super) fn gate(&self) -> Option<&dyn Gate> {
         match &self.access {
             Access::Team(gate) => Some(&**gate),
             _ => None,
@@ -161,6 +160,11 @@ impl Entrance {
         if visit.path == "login" && guard::is_from_elsewhere(request) {
             return redirect("./");
         }
+        if visit.path == "callback"
+            && let Err(error) = provider::attempt(request, fields)
+        {
+            return self.page(Some(&format!("Failed to sign in: {error}")));
+        }
         if !self.attempts.admit(*client, Instant::now()) {
             return self.too_many();
         }
@@ -222,13 +226,7 @@ impl Entrance {
             self.sessions.close(&session);
             if self.gate().is_some() {
                 let ending = call(session.client(visit.api.clone()).end_login());
-                if threads::is_busy(&session.viewer.name) {
-                    // The viewer's running changes still need the login.
-                    tokio::spawn(async move {
-                        threads::until_idle(&session.viewer.name).await;
-                        ending.await
-                    });
-                } else if let Err(error) = ending.await
+                if let Err(error) = ending.await
                     && error.status() != StatusCode::UNAUTHORIZED
                 {
                     response = self.page(Some(&format!("This browser is signed out, but the cluster failed to end its login: {error}")));

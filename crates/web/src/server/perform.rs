@@ -8,6 +8,7 @@ use crate::{
     action::{Action, InvalidAction, RESTORE, RESTORE_POINT},
     deployer::{self, RollbackRequest},
     query::Fields,
+    threads::OwnLogin,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -37,9 +38,10 @@ pub(super) async fn perform(
     form: &Fields,
     owner: &str,
     is_local: bool,
+    login: Option<OwnLogin>,
 ) -> Result<String, ActionError> {
     if form.get("action") == RESTORE {
-        return restore(api, form, owner, is_local).await;
+        return restore(api, form, owner, is_local, login).await;
     }
     if form.get("action") == RESTORE_POINT {
         return restore_point(api, form).await;
@@ -91,6 +93,7 @@ async fn restore(
     form: &Fields,
     owner: &str,
     is_local: bool,
+    login: Option<OwnLogin>,
 ) -> Result<String, ActionError> {
     let stack = form.get("target");
     let request = RollbackRequest {
@@ -107,6 +110,7 @@ async fn restore(
             .count(),
         confirmed: Some(form.get("plan").to_owned()),
         is_local,
+        _login: login,
     };
     let plan = deployer::roll_back(request)
         .await

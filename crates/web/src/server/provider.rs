@@ -61,13 +61,8 @@ pub(super) async fn begin(gate: &dyn Gate, next: &Location) -> Result<Response, 
     Ok(with(redirect(&url), header::SET_COOKIE, &cookie))
 }
 
-/// Checks the provider's answer. Returns the login, and the view to return to.
-pub(super) async fn finish(
-    gate: &dyn Gate,
-    request: &Parts,
-    answer: &Fields,
-    client: IpAddr,
-) -> Result<(AccessToken, Location), String> {
+/// Returns the browser's attempt and its view, if `answer` belongs to it.
+pub(super) fn attempt(request: &Parts, answer: &Fields) -> Result<(Attempt, Location), String> {
     let cookie = guard::cookies(request, COOKIE).next().unwrap_or_default();
     let mut parts = cookie.splitn(4, '.').map(str::to_owned);
     let [state, nonce, verifier, next] = std::array::from_fn(|_| parts.next().unwrap_or_default());
@@ -79,6 +74,24 @@ pub(super) async fn finish(
                 .to_owned(),
         );
     }
+    Ok((
+        Attempt {
+            state,
+            nonce,
+            verifier,
+        },
+        Location::of_url(&next),
+    ))
+}
+
+/// Checks the provider's answer. Returns the login, and the view to return to.
+pub(super) async fn finish(
+    gate: &dyn Gate,
+    request: &Parts,
+    answer: &Fields,
+    client: IpAddr,
+) -> Result<(AccessToken, Location), String> {
+    let (attempt, next) = attempt(request, answer)?;
     // RFC 9207 lets a provider name itself.
     if !answer.get("iss").is_empty() && gate.issuer().as_deref() != Some(answer.get("iss")) {
         return Err("the answer comes from another issuer than the cluster's provider".to_owned());
@@ -91,16 +104,6 @@ pub(super) async fn finish(
         ));
     }
 
-    let token = gate
-        .finish(
-            &Attempt {
-                state,
-                nonce,
-                verifier,
-            },
-            answer.get("code"),
-            client,
-        )
-        .await?;
-    Ok((token, Location::of_url(&next)))
+    let token = gate.finish(&attempt, answer.get("code"), client).await?;
+    Ok((token, next))
 }

@@ -76,7 +76,10 @@ pub(super) fn asset(request: &Parts, name: &str) -> Option<Response> {
         ),
         "page.js" => (
             "text/javascript; charset=utf-8",
-            include_str!("../assets/page.js"),
+            concat!(
+                include_str!("../assets/page.js"),
+                include_str!("../assets/shell.js")
+            ),
         ),
         "icon.svg" => ("image/svg+xml", include_str!("../assets/icon.svg")),
         _ => return None,

@@ -28,6 +28,7 @@ use crate::{
     jobs,
     location::{Location, View},
     query::Fields,
+    threads::OwnLogin,
     views::{self, Frame, Page},
 };
 
@@ -173,6 +174,36 @@ impl Shared {
         response
     }
 
+    async fn act(&self, mut api: Client, session: &Session, form: &Fields) -> Response {
+        let (viewer, is_local) = (session.viewer.clone(), self.entrance.is_local());
+        let mut login = None;
+        if form.is_set("plan") && self.entrance.gate().is_some() {
+            match call(OwnLogin::create(&mut api)).await {
+                Ok(own) => login = own,
+                Err(error) => {
+                    return html(error.status(), views::notice(false, &error.to_string()));
+                }
+            }
+        }
+
+        if let Some(job) = Job::parse(form.get("action")) {
+            return submit::respond(jobs::Request {
+                job,
+                form: form.clone(),
+                api,
+                viewer,
+                is_local,
+                _login: login,
+            })
+            .await;
+        }
+        let api = for_service(api, session, form.get("target")).await;
+        match perform(&api, form, &viewer.name, is_local, login).await {
+            Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
+            Err(error) => html(error.status(), views::notice(false, &error.to_string())),
+        }
+    }
+
     async fn signed_in(&self, visit: &mut Visit, session: &Arc<Session>) -> Response {
         let (request, path, fields) = (&mut visit.request, visit.path.as_str(), &visit.fields);
         let api = session.client(visit.api.clone());
@@ -194,29 +225,16 @@ impl Shared {
             {
                 return text(StatusCode::UNAUTHORIZED, "");
             }
-            (true, "action") if let Some(job) = Job::parse(fields.get("action")) => {
-                let (form, viewer, is_local) = (
-                    fields.clone(),
-                    session.viewer.clone(),
-                    self.entrance.is_local(),
+            (true, "action") => return Box::pin(self.act(api, session, fields)).await,
+            (true, "key") => {
+                return text(
+                    if fields.get("key") == session.key {
+                        StatusCode::OK
+                    } else {
+                        StatusCode::FORBIDDEN
+                    },
+                    "",
                 );
-                return submit::respond(jobs::Request {
-                    job,
-                    form,
-                    api,
-                    viewer,
-                    is_local,
-                })
-                .await;
-            }
-            (true, "action") => {
-                let api = for_service(api, session, fields.get("target")).await;
-                return match perform(&api, fields, &session.viewer.name, self.entrance.is_local())
-                    .await
-                {
-                    Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
-                    Err(error) => html(error.status(), views::notice(false, &error.to_string())),
-                };
             }
             (true, "download") => {
                 let location = Location::parse(fields.get("view"), fields);

@@ -5,7 +5,11 @@ use shoal_api_types::wire::{self, Availability};
 use shoal_types::object::AccessRole;
 
 use super::{context::Context, deployments, icons::Icon, widgets};
-use crate::{action::Action, location::View};
+use crate::{
+    action::Action,
+    job::Job,
+    location::{Location, View},
+};
 
 pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Markup {
     let button = |action| {
@@ -22,7 +26,12 @@ pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Marku
         @if context.has_role(AccessRole::Deploy) {
             div.actions {
                 @if service.mode == "replicated" && service.autoscale.is_empty() {
-                    (button(Action::Scale(service.desired_tasks)))
+                    // Only a project's plan finds hazards, such as a second server on a database's files.
+                    @if service.is_project {
+                        a.button href=(Location { item: service.name.clone(), ..Job::Scale.of(&service.stack) }) { (Icon::SCALE) "Scale" }
+                    } @else {
+                        (button(Action::Scale(service.desired_tasks)))
+                    }
                 }
                 (button(if service.schedule.is_empty() { Action::Restart } else { Action::Run }))
                 // The services of a project must not run different versions.

@@ -42,7 +42,9 @@ impl<'a> Context<'a> {
         html! {
             @if let Some(at) = time.to_jiff() {
                 time datetime=(at.strftime("%FT%TZ")) title=(at.strftime("%F %T UTC")) {
-                    (format::relative(at.as_second() - self.now()))
+                    // The overview, which has that clock, can be a few seconds older than other data.
+                    @let seconds = at.as_second() - self.now();
+                    (format::relative(if seconds <= 6 { seconds.min(0) } else { seconds }))
                 }
             }
         }

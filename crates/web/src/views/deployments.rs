@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use shoal_api_types::wire::{
-    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, StackRow,
+    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, StackRow,
 };
 use shoal_types::object::AccessRole;
 
@@ -141,7 +141,7 @@ pub(super) fn changes(lines: &[String]) -> Markup {
     html! {
         div.output {
             @for line in lines {
-                div.inner[line.starts_with(' ')].warn[line.starts_with("WARNING")] { (line.trim_start()) }
+                div.inner[line.starts_with(' ')].warn[line.starts_with("WARNING")] { (line.strip_prefix("  ").unwrap_or(line)) }
             }
         }
     }
@@ -186,6 +186,9 @@ fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
             } @else {
                 h3 { "What will change" }
                 (changes(&plan.lines))
+            }
+            @if context.data.details.follow.as_ref().is_some_and(|own| own.phase != FollowPhase::Off) {
+                p { "Automatic updates pause until you resume them." }
             }
             p.muted { "Migrations are not undone, and no volume is deleted. The rollback continues if you close this tab." }
             div.actions {

@@ -52,7 +52,7 @@ pub(super) fn view(context: &Context) -> Markup {
     });
     let text = "Changes to tasks, services and nodes appear here as they happen.";
     let empty = widgets::empty(Icon::EVENT, "No recent events", text, "");
-    let heading = Heading::new("Events", "Recent changes in the swarm, newest first.");
+    let heading = Heading::new("Events", "Recent changes in the cluster, newest first.");
     let rows = table::table(None, &COLUMNS, rows.collect());
     table::list(context, heading, rows, empty)
 }

@@ -90,6 +90,7 @@ fn inputs(context: &Context, job: Job) -> Markup {
                 }
             }
         },
+        Job::Scale => text("replicas", &format!("Replicas of {item}"), "", true, ""),
         Job::Remove => check(
             "volumes",
             "Also delete its volumes and stored variables, on every node",

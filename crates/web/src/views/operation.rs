@@ -78,7 +78,7 @@ pub(super) fn view(context: &Context) -> Markup {
                     Some(Err(error)) => div.output.toned.bad { (error) },
                     Some(Ok(())) => {
                         p.name { "Done." }
-                        @for url in project.iter().flat_map(|own| &own.urls) { p { (widgets::external_link(url)) } }
+                        @for url in project.iter().filter(|_| matches!(own.job, Job::Create | Job::Commit | Job::Images | Job::Decide)).flat_map(|own| &own.urls) { p { (widgets::external_link(url)) } }
                     }
                 }
             }

@@ -67,6 +67,8 @@ pub(crate) struct Details {
     pub(crate) restore: Option<wire::ProjectRestoreStatus>,
     /// The names of the variables, each with whether the cluster stores its value.
     pub(crate) variables: BTreeMap<String, bool>,
+    /// The stored variables that some service has not received yet.
+    pub(crate) pending_variables: Vec<String>,
 
     /// The changes that rolling back the service would make.
     pub(crate) reverted: Vec<String>,

@@ -11,6 +11,10 @@ pub(crate) fn reply(job: Job, target: &str, reply: &Reply) -> Markup {
     let questions = questions(&reply.lacks);
     html! {
         (questions)
+        @for own in &reply.kept {
+            @let name = format!("{}:{}", if own.is_plain { "plain" } else { "hidden" }, own.name);
+            div data-question { (forms::area(&name, &own.name, "Leave this empty to keep the stored value.")) }
+        }
         (keys(&reply.keys, reply.lacks.commit.is_some()))
         @if let Some((_, error)) = &reply.error {
             @if questions.0.is_empty() {

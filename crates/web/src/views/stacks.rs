@@ -51,7 +51,8 @@ pub(super) fn table(context: &Context, stacks: &[StackRow], is_paged: bool) -> M
                 }
             },
             html! {
-                @if stack.release > 0 { (stack.release) " " code { (format!("{:.7}", stack.commit)) } " " }
+                @if stack.release > 0 { "#" (stack.release) " " code { (format!("{:.7}", stack.commit)) } " · " }
+
                 (context.time(stack.updated_at))
             },
             html! {
@@ -209,7 +210,9 @@ fn variables(context: &Context, stack: &StackRow) -> Markup {
                 @for (name, is_stored) in variables {
                     span {
                         a href=(Location { item: name.clone(), ..Job::SetVariable.of(&stack.name) }) { code { (name) } }
-                        @if *is_stored { span.tag { "stored" } }
+                        @if context.data.details.pending_variables.contains(name) {
+                            span.tag { "pending until the next deployment" }
+                        } @else if *is_stored { span.tag { "stored" } }
                     }
                 }
             }

@@ -165,6 +165,7 @@ fn sample(text: &str) -> Data {
             })),
             follow: Some(following(&text())),
             variables: [(text(), true)].into(),
+            pending_variables: [text()].into(),
             reverted: vec![text()],
             restore: Some(wire::ProjectRestoreStatus {
                 point: text(),
@@ -299,6 +300,7 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
             ..Default::default()
         },
         error: Some((400, text())),
+        kept: Vec::new(),
         step: Step::Review(Review {
             lines: vec![text()],
             hazards: vec![(text(), text())],
@@ -490,5 +492,5 @@ fn the_problem_of_an_update_links_to_its_stack() {
     (problem.object_type, problem.stack) = ("stack".into(), "shop".into());
 
     let page = render(View::Problems.list(), AccessRole::Read, data);
-    assert!(page.contains("stack?name=shop\""), "{page}");
+    assert!(page.contains("project?name=shop\""), "{page}");
 }

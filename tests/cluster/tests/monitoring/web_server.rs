@@ -215,8 +215,11 @@ fn the_login_link_for_the_web_ui_works_only_once() {
 
 #[test]
 fn the_javascript_of_the_web_ui_passes_type_checking() {
-    let script = format!("{ROOT}/crates/web/src/assets/page.js");
-    assert!(fs::read_to_string(&script).unwrap().lines().count() < 400);
+    let scripts = ["page", "shell"].map(|name| format!("{ROOT}/crates/web/src/assets/{name}.js"));
+    for script in &scripts {
+        assert!(fs::read_to_string(script).unwrap().lines().count() < 400);
+    }
+
     let mut tsc = Command::new("node");
     tsc.arg(
         cache()
@@ -224,7 +227,7 @@ fn the_javascript_of_the_web_ui_passes_type_checking() {
             .join("typescript/usr/share/nodejs/typescript/bin/tsc"),
     )
     .args("--noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022".split(' '));
-    let output = tsc.arg(script).output().unwrap();
+    let output = tsc.args(scripts).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 

@@ -16,7 +16,7 @@ use crate::{
         error::{ApiError, ApiResult},
         routes::logins,
     },
-    wire::AccessToken,
+    wire::{AccessToken, docker_phrases},
 };
 
 pub(in crate::server) struct ProviderGate(pub(in crate::server) Backend);
@@ -96,7 +96,9 @@ impl Gate for ProviderGate {
 
     fn begin<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<String, String>> {
         Box::pin(async {
-            let (provider, host, _) = self.settings().map_err(|error| error.message)?;
+            let (provider, host, _) = self
+                .settings()
+                .map_err(|error| docker_phrases::reason(&error.message).clone())?;
             let flow = Flow::discover(&provider, &host)
                 .await
                 .map_err(|error| error.to_string())?;
@@ -120,7 +122,7 @@ impl Gate for ProviderGate {
                 StatusCode::FORBIDDEN
             };
             audit::record_sign_in(&self.0, client, &address, status).await;
-            result.map_err(|error| error.message)
+            result.map_err(|error| docker_phrases::reason(&error.message).clone())
         })
     }
 }

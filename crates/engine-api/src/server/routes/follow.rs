@@ -132,7 +132,7 @@ pub(crate) async fn start(
     };
     let (git, _) = settings(&control, &stack, body).await?;
     Box::pin(control.follow(&stack, &git, &consent)).await?;
-    requested(&control, &caller, &stack).await
+    requested(&control, &caller, &stack, true).await
 }
 
 pub(crate) async fn sync(
@@ -153,7 +153,8 @@ pub(crate) async fn sync(
     }
 
     let control = storage(&backend)?;
-    if body.resume || !body.revision.is_empty() {
+    let has_decided = body.resume || !body.revision.is_empty();
+    if has_decided {
         check_may_decide(&*control.state().await?, &caller, &stack)?;
     }
     let consent = Consent {
@@ -164,7 +165,7 @@ pub(crate) async fn sync(
         skips_rehearsal: body.no_rehearse,
     };
     Box::pin(control.sync(&stack, &consent)).await?;
-    requested(&control, &caller, &stack).await
+    requested(&control, &caller, &stack, has_decided).await
 }
 
 pub(crate) async fn plan_sync(
@@ -207,12 +208,14 @@ async fn requested(
     control: &Control,
     caller: &Caller,
     stack: &str,
+    has_decided: bool,
 ) -> ApiResult<Json<wire::FollowStatus>> {
     let status = show(control, stack).await?;
     control.note_follow_request(
         stack,
         &status.pending,
         caller.token_name().unwrap_or_default(),
+        has_decided,
     );
     Ok(Json(status))
 }

@@ -129,8 +129,17 @@ pub(super) fn show(
 
 /// Counts the running, desired and completed tasks.
 pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
+    status_of(state, service, state.tasks_of(service.id))
+}
+
+/// Like [`status`], for a caller that already has the service's `tasks`.
+pub(super) fn status_of<'a>(
+    state: &Cluster,
+    service: &Service,
+    tasks: impl Iterator<Item = &'a std::sync::Arc<shoal_types::object::Task>>,
+) -> wire::ServiceStatus {
     let is_job = convert::is_job(service.spec.mode);
-    let current = state.tasks_of(service.id).filter(|task| {
+    let current = tasks.filter(|task| {
         if service.spec.extensions.schedule.is_some() {
             task.extensions.run == service.extensions.runs.last
         } else if is_job {

@@ -322,7 +322,14 @@ mod tests {
     #[test]
     fn read_only_users_cannot_call_mutating_endpoints() {
         for route in routes().iter().filter(|route| route.permission <= Read) {
-            assert!(route.method.is_safe(), "{} {}", route.method, route.path);
+            // These change only the caller's own credential.
+            let is_own = matches!(route.path, "/swarm/tokens/use" | "/swarm/login");
+            assert!(
+                route.method.is_safe() || is_own,
+                "{} {}",
+                route.method,
+                route.path
+            );
         }
     }
 }

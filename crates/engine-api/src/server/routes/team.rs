@@ -60,9 +60,13 @@ pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Team>> {
         ..row(name, &member.grant)
     });
     let others = team::people(&state).filter(|(token, _)| !team.members.contains_key(&token.name));
-    let others = others.map(|(token, person)| wire::Member {
-        groups: person.groups.iter().cloned().collect(),
-        ..row(&token.name, &token.body.grant)
+    let others = others.map(|(token, person)| {
+        let mut member = row(&token.name, &token.body.grant);
+        member.groups.extend(person.groups.iter().cloned());
+        if !team::is_current(&state, token) {
+            "none".clone_into(&mut member.spec.role);
+        }
+        member
     });
     let mut members: Vec<_> = members.chain(others).collect();
     members.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
@@ -208,13 +212,11 @@ fn addition(
             .filter(|grant| **grant != member.grant)
             .map(|grant| format!("  instead of {}", access(grant))),
     );
-    for (token, person) in team::people(state) {
-        if team::grant_of(&new, &token.name, person).as_ref() != Some(&token.body.grant) {
-            changes.push(format!(
-                "end the logins and shells of {}, who must sign in again",
-                token.name
-            ));
-        }
+    for token in team::affected(state, &new) {
+        changes.push(format!(
+            "end the logins and shells of {}, who must sign in again",
+            token.name
+        ));
     }
 
     let unknown = member

@@ -38,7 +38,8 @@ pub(crate) async fn whoami(caller: Caller) -> Json<wire::Identity> {
         role: grant.role,
         stack: grant.stack.clone().unwrap_or_default(),
         allow: grant.allow.iter().map(Allow::to_string).collect(),
-        can_exec: caller.authorize(Permission::Exec, Target::Own).is_ok(),
+        can_exec: grant.allow.contains(&Allow::Exec)
+            || caller.authorize(Permission::Exec, Target::Own).is_ok(),
         expires_at: caller.expires_at().map(Into::into),
     })
 }

@@ -41,10 +41,16 @@ impl Control {
     }
 
     /// Records that `name` has asked for the deployment of `revision`, for its entry in the history.
-    pub fn note_follow_request(&self, stack: &str, revision: &str, name: &str) {
+    pub fn note_follow_request(&self, stack: &str, revision: &str, name: &str, has_decided: bool) {
         let (mut requests, state) = (self.hub.follow.requests.lock(), self.store.state());
         requests.retain(|stack, _| is_followed(&state, stack));
-        requests.insert(stack.to_owned(), (revision.to_owned(), name.to_owned()));
+        if has_decided
+            || requests
+                .get(stack)
+                .is_none_or(|(known, _)| known != revision)
+        {
+            requests.insert(stack.to_owned(), (revision.to_owned(), name.to_owned()));
+        }
     }
 
     /// Returns who has asked this leader for the running deployment of `stack`.

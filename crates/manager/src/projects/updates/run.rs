@@ -11,7 +11,7 @@ use shoal_transport::clock;
 use shoal_types::{
     Timestamp,
     image::tag_of,
-    object::{AccessRole, CandidateStage, Following, ImageWatch, UpdatePolicy, kind},
+    object::{CandidateStage, Following, ImageWatch, UpdatePolicy, kind},
     spec::stack_of,
 };
 use tokio::time::{sleep, timeout};
@@ -59,13 +59,10 @@ impl Inputs {
             .and_then(|recipe| recipe.token)
             .filter(|_| !policy.only_notifies);
         let is_valid = |id| {
-            state.get::<kind::Token>(id).is_some_and(|token| {
-                // The access of a person can change.
-                let grant = &token.body.grant;
-                let may_deploy = grant.role == AccessRole::Admin
-                    || (grant.role == AccessRole::Deploy && grant.covers(stack));
-                may_deploy && token.body.expires_at.is_none_or(|end| now < end)
-            })
+            following::grant(state, stack).is_some()
+                && state
+                    .get::<kind::Token>(id)
+                    .is_some_and(|token| token.body.expires_at.is_none_or(|end| now < end))
         };
         let mut questions = lookup::questions(state, stack);
         questions.retain(|(check, _)| !check.is_excluded);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api_types::wire::{VariableChange, VariableSpec};
+use shoal_api_types::wire::{VariableChange, VariableSpec, VariableUpdate};
 use shoal_compose::{
     Sources,
     stored::{INDIRECT, TESTED, is_local, parse_env_file},
@@ -11,7 +11,8 @@ use shoal_compose::{
 use shoal_types::{object::Sensitive, unattended::Report};
 
 use crate::{
-    error::Result,
+    error::{CliError, Result},
+    ops::remove::purge,
     plan::variables::{recipients::NO_FILE, set::check_new_name},
     run::context::Context,
     translate::variables::load,
@@ -57,9 +58,14 @@ pub async fn find_missing(
         .map(|name| (name.to_owned(), is_read(name)))
         .collect();
 
-    let files = found.missing.iter().filter(|(file, is_required)| {
-        **is_required && stored.iter().all(|own| own.spec.file != **file)
-    });
+    let files = assumed
+        .report
+        .variables
+        .missing
+        .iter()
+        .filter(|(file, is_required)| {
+            **is_required && stored.iter().all(|own| own.spec.file != **file)
+        });
     report.missing_env_files = files.map(|(file, _)| file.clone()).collect();
     Ok(())
 }
@@ -73,7 +79,7 @@ impl Answers {
     pub fn add_file(&mut self, path: &str, content: &str) -> Result {
         for (name, (value, inputs)) in parse_env_file(path, content, &|_| None)? {
             if let Some(other) = self.0.get(&name) {
-                return Err(crate::error::CliError::message(format!(
+                return Err(CliError::message(format!(
                     "{name} is in both {} and {path}. In a checkout, store each file with: shoal project env set --from-file FILE",
                     other.spec.file
                 )));
@@ -122,7 +128,34 @@ impl Answers {
         Ok(())
     }
 
-    pub fn into_changes(self) -> Vec<VariableChange> {
-        self.0.into_values().collect()
+    /// Stores the answers for a project without services. Returns the earlier answers that remain.
+    pub async fn store(self, cx: &Context, name: &str) -> Result<Vec<VariableSpec>> {
+        let before = cx.variables(name).await?;
+        let others = before
+            .iter()
+            .map(|old| old.spec.clone())
+            .filter(|old| old.file == NO_FILE && !self.0.contains_key(&old.name))
+            .collect();
+        let update = VariableUpdate {
+            changes: self.0.into_values().collect(),
+        };
+        if update.changes.is_empty() {
+            return Ok(others);
+        }
+
+        // A removed project keeps its variables, which may be the only key to its volumes.
+        let after = cx.check_variables(name, &update).await?;
+        if let Some(old) = before
+            .iter()
+            .find(|old| after.iter().all(|new| new.id != old.id))
+            && purge::has_volumes(cx, name).await?
+        {
+            return Err(CliError::message(format!(
+                "{name} has the volumes of a removed project, and another value of {0}. Choose another name, or replace the value with: shoal project -p {name} env set {0}",
+                old.spec.name
+            )));
+        }
+        cx.update_variables(name, &update).await?;
+        Ok(others)
     }
 }

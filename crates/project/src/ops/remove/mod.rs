@@ -3,8 +3,10 @@
 pub mod objects;
 pub mod purge;
 
+use shoal_api_types::wire::FollowPhase;
+
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     model::stack::Stack,
     run::{context::Context, expiry, survey::followed_source},
 };
@@ -27,6 +29,17 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
         .collect();
     lines.sort();
     let source = followed_source(cx, name).await?;
+    // A token ends the updates only by removing the last service.
+    if source.is_some()
+        && services.is_empty()
+        && !deletes_data
+        && cx.follow_status(name).await?.phase != FollowPhase::Paused
+        && !cx.whoami().await?.stack.is_empty()
+    {
+        return Err(CliError::message(format!(
+            "{name} has no services, but follows a repository, which only an administrator can end"
+        )));
+    }
     lines.extend(source.map(|source| format!("stop following {source}")));
 
     let rest = if deletes_data {

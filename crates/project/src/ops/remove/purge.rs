@@ -24,6 +24,16 @@ pub async fn preview(cx: &Context, stack: &str) -> Result<Vec<String>> {
     Ok(deleted.chain(kept).collect())
 }
 
+/// Returns whether any node has a volume of the stack.
+pub(crate) async fn has_volumes(cx: &Context, stack: &str) -> Result<bool> {
+    let plan = cx.stack_removal(stack).flag("plan", true).await?;
+    Ok(plan
+        .removed
+        .iter()
+        .chain(plan.kept.keys())
+        .any(|object| object.starts_with("volume ")))
+}
+
 /// Removes the stack, and waits for all nodes that are up. Returns whether it had anything.
 pub async fn run(cx: &Context, stack: &str) -> Result<bool> {
     let api = cx.for_stack(stack);

@@ -312,6 +312,9 @@ async fn serve_exec(
                 () = show(&mut output, &mut writer, is_framed) => false,
                 () = incoming => true,
             };
+            if hangs_up {
+                engine.hang_up_exec(&id);
+            }
             if is_detached {
                 engine.report_exec_detach(&id);
                 drop((reader, writer));

@@ -122,6 +122,13 @@ gitea_program() {
     [ -x "$prefix/bin/gitea" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge gitea
 }
 
+# For tests/web/team.py.
+browser_packages() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/npm
+    install_packages npm
+    [ -d "$prefix/node_modules/axe-core" ] || npm install --silent --prefix "$prefix" oidc-provider@8 axe-core@4
+}
+
 # For tests/cluster/tests/access/discover_slow.rs.
 traefik_program() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
@@ -188,7 +195,7 @@ slow_dependencies() {
     # A missing program fails only the tests that use it.
     local step
     for step in "tests/images.sh "{systems,django,stores,node} tests/databases.sh grpc_programs gitea_program traefik_program ansible_program \
-        newer_docker_daemons oauth2_proxy newest_clients; do
+        newer_docker_daemons oauth2_proxy newest_clients browser_packages; do
         $step || echo "failed to prepare the slow tests: $step" >&2
     done
 }

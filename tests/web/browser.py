@@ -9,12 +9,12 @@ import tempfile
 import time
 
 TIMEOUT = 60
-KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "/": 191}
+KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "/": 191, " ": 32}
 # The tests run as root, which Chromium's sandbox refuses. No host name resolves.
 FLAGS = [
     "--headless", "--no-sandbox", "--disable-gpu", "--no-first-run", "--no-proxy-server", "--hide-scrollbars",
     "--disable-background-networking", "--disable-component-update", "--disable-sync", "--remote-debugging-pipe",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost, EXCLUDE *.localhost",
 ]
 
 
@@ -144,7 +144,7 @@ class Browser:
 
     def press(self, key, shift=False):
         fields = {"key": key, "windowsVirtualKeyCode": KEY_CODES[key], "modifiers": 8 * shift}
-        self.call("Input.dispatchKeyEvent", type="keyDown", text={"Enter": "\r", "/": "/"}.get(key, ""), **fields)
+        self.call("Input.dispatchKeyEvent", type="keyDown", text={"Enter": "\r", "/": "/", " ": " "}.get(key, ""), **fields)
         self.call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
     def type(self, text):

@@ -14,7 +14,7 @@ from browser import Browser, wait_for
 
 SHOAL, API_ADDR, *SCREENSHOTS = sys.argv[1:]
 HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>&amp;" + "W" * 80
-LISTS = ["stacks", "services", "routes", "nodes", "volumes", "runs", "events"]
+LISTS = ["projects", "services", "routes", "nodes", "volumes", "runs", "events"]
 
 
 def shoal(*arguments):
@@ -79,9 +79,9 @@ def dismiss(browser, notice):
 
 
 def empty_views(browser):
-    browser.wait_text("main", "No services")
+    browser.wait_text("main", "No projects")
     check(browser, "empty")
-    for view in ["stacks", "services", "routes", "volumes", "runs"]:
+    for view in ["projects", "services", "routes", "volumes", "runs"]:
         go(browser, view)
         browser.wait_text(".empty code", "shoal ")
         check(browser, f"empty-{view}")
@@ -101,7 +101,7 @@ def lists(browser):
     browser.wait_text(".problem", "broken")
     check(browser, "problems")
 
-    go(browser, "stacks")
+    go(browser, "projects")
     browser.follow("th a[href*=img]")
     browser.wait_text("h1", HOSTILE)
     browser.wait_text("tbody", "app")

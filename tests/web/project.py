@@ -83,7 +83,7 @@ def stack_and_service(browser):
         connection = http.client.HTTPConnection("127.0.0.1")
         connection.request("GET", "/", headers={"Host": "shop.localhost"})
         assert connection.getresponse().status == 200
-    go(browser, "stacks")
+    go(browser, "projects")
     browser.follow("tbody th a")
     browser.wait_text(".brand", inspect("node", "self", ".Description.Hostname"))
     browser.wait_text("#services", "0% errors")
@@ -147,7 +147,7 @@ def rollback(browser):
     check_sizes(browser, "rollback")
     shoal("service", "update", "--detach", "--label-add", "edited=yes", "shop_worker")
     browser.click("#rollback [type=submit]")
-    browser.wait_text("#notices", "The stack has changed")
+    browser.wait_text("#notices", "The project has changed")
 
     visit(browser, "")
     browser.follow("#rollback [type=submit]")

@@ -9,5 +9,6 @@ mod discover_slow;
 mod node_certificates;
 mod remote;
 mod root_rotation;
+mod team;
 mod tokens;
 mod workers;

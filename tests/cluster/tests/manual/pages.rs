@@ -436,6 +436,8 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/services.md",
         // `volumes::databases` runs the next page.
         "docs/state.md",
+        // `access::team` runs the next page.
+        "docs/team.md",
         "docs/tour.md",
         "docs/troubleshooting.md",
         // `tutorial` runs the next page.

@@ -38,6 +38,7 @@ fn every_endpoint_in_the_openapi_spec_responds_as_documented() {
     volume_homes(host, api);
     snapshots(host, api);
     access(api);
+    team(api);
 
     api.assert_all_called();
 }
@@ -230,6 +231,7 @@ fn following(host: &Host, api: &mut Client<'_>) {
     api.send_json("planFollow", &name, request.clone());
     api.send_json("followRepository", &name, request);
     api.send_json("syncProject", &name, json!({}));
+    api.call("planSync", &name);
     api.call("getFollowStatus", &name);
     api.call("unfollowRepository", &name);
 
@@ -304,4 +306,25 @@ fn access(api: &mut Client<'_>) {
     }
     api.call("removeToken", &[("id", "ci")]);
     api.call("listAuditEntries", &[("tail", "100")]);
+}
+
+fn team(api: &mut Client<'_>) {
+    api.send_json("setPage", &[], json!({"Host": "page.localhost"}));
+    for id in ["checkMember", "addMember"] {
+        api.send_json(id, &[], json!({"Name": "group:ops", "Role": "read"}));
+    }
+    api.call("getTeam", &[]);
+    api.call("getOverview", &[("tables", "stacks"), ("details", "true")]);
+    for id in ["getMemberRemoval", "removeMember"] {
+        api.call(id, &[("name", "group:ops")]);
+    }
+
+    // These need a provider or a token, which the tests in `access::team` have.
+    let provider = json!({"Issuer": "", "ClientID": ""}).to_string();
+    for id in ["setProvider", "createLogin", "endLogin"] {
+        api.attempt(id, &[], provider.as_bytes()).unwrap_err();
+    }
+    for id in ["recordTokenUse", "removeProvider", "removePage"] {
+        api.call(id, &[]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Decides who a set of verified claims describes.
+//! Derives an identity from verified claims.
 
 use std::collections::BTreeSet;
 

@@ -329,7 +329,7 @@ extensions! {
         270 => facts: Option<Box<crate::behavior::Facts>>, level EXTENSIONS;
         /// The services of projects that last wrote to a volume.
         271 => writers: Vec<crate::behavior::Writer>, level EXTENSIONS;
-        /// Who has created a token. If this is set, every use of the token has been noticed.
+        /// The token's creator. If this is set, every use of the token has been noticed.
         280 => creator: Option<Box<crate::object::team::Creator>>, level EXTENSIONS;
         /// The approximate time of a token's last use.
         281 => used_at: Option<crate::Timestamp>, level EXTENSIONS;

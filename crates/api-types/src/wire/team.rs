@@ -1,4 +1,4 @@
-//! The web page's host name, and the people who sign in there. Docker lacks these objects.
+//! The web page's host name, and its users. Docker lacks these objects.
 
 use shoal_types::object::{Sensitive, team::GROUP};
 
@@ -48,7 +48,7 @@ object! {
         /// The role is `none` for a person whom no group admits any longer.
         spec: MemberSpec = "Spec";
         creator: String = "Creator" omitempty;
-        /// The groups from which a person who is no member has their access.
+        /// The groups that give access to a person without a membership.
         groups: Vec<String> = "Groups" omitempty;
         /// The number of logins that have not expired.
         logins: u64 = "Logins";
@@ -89,7 +89,7 @@ impl MemberSpec {
 }
 
 impl Member {
-    /// Returns who has added the member, or the groups that have admitted the person.
+    /// Returns the member's creator, or the groups that have admitted the person.
     pub fn origin(&self) -> String {
         let groups: Vec<_> = self
             .groups

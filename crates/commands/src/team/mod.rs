@@ -1,4 +1,4 @@
-//! `shoal team`: the web page's host name, and the people who sign in there.
+//! `shoal team`: the web page's host name, and its users.
 
 mod login;
 mod members;

@@ -1,4 +1,4 @@
-//! Describes the removal of a colleague, and what they may still hold afterwards.
+//! Describes the removal of a colleague, and the credentials that they may still hold.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const MAX_NAMES: usize = 20;
 #[derive(Debug, Default)]
 pub struct Departure {
     pub changes: Vec<String>,
-    /// Each line says what to do about it.
+    /// Each line includes the remedy.
     pub leftovers: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Decides who may sign in, and with which access.
+//! Maps a verified identity to its access.
 //!
 //! Each person has one token, which is named after their address. A sign-in adds a login to it. The
 //! history, rehearsals and image updates refer to that token, so they outlast a login.

@@ -43,7 +43,7 @@ pub async fn set(cx: &Context, name: &str, spec: Option<MaintenanceSpec>) -> Res
     Ok(())
 }
 
-/// Describes who gets the page.
+/// Describes the page's audience.
 pub fn effect(allow: &[String]) -> String {
     if allow.is_empty() {
         return "All visitors get a 503 page.".to_owned();

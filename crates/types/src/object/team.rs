@@ -49,7 +49,7 @@ pub struct Member {
     pub creator: Creator,
 }
 
-/// Who has created a token or added a member.
+/// The creator of a token or member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Creator {
@@ -65,7 +65,7 @@ impl Creator {
     }
 }
 
-/// What the provider said at a person's last sign-in. It belongs to a token that is named after
+/// The provider's claims at a person's last sign-in. It belongs to a token that is named after
 /// the address, and that has no text except those of its logins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -49,7 +49,7 @@ pub(super) struct Run {
     request: Request,
     pub(super) reply: RefCell<Reply>,
     sender: Cell<Option<oneshot::Sender<Reply>>>,
-    /// What was reported before the confirmation.
+    /// The output from before the confirmation.
     notes: RefCell<Vec<String>>,
     /// The ID of the operation, once the job is confirmed.
     id: OnceCell<String>,

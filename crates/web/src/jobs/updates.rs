@@ -191,7 +191,7 @@ pub(super) async fn review_of_plan(
         return Err(CliError::message(format!("{}{}", output(plan), plan.error)));
     }
 
-    // The output has the times of builds, so the plan is identified by what it was made from.
+    // The output has the times of builds, so the plan is identified by its inputs.
     let (services, variables) = (
         cx.services(&Stack(name).filters(), false).await?,
         cx.variables(name).await?,

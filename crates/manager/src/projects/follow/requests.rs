@@ -53,7 +53,7 @@ impl Control {
         }
     }
 
-    /// Returns who has asked this leader for the running deployment of `stack`.
+    /// Returns the name of the user that has requested the running deployment of `stack`.
     pub fn follow_requester(&self, stack: &str) -> Option<String> {
         let running =
             attempt::short_id(&of(&self.store.state(), stack)?.attempt.as_ref()?.revision);

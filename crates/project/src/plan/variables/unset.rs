@@ -1,4 +1,4 @@
-//! Decides what the removal of variables changes.
+//! Plans the removal of variables.
 
 use shoal_api_types::wire::{Variable, VariableChange};
 use shoal_compose::spelling::nearest;

@@ -1,4 +1,4 @@
-//! The page's jobs, and who may run them.
+//! The page's jobs, and the roles that may run them.
 
 use std::collections::BTreeSet;
 

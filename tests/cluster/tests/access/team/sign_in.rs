@@ -1,4 +1,4 @@
-//! Who gets a login, and when it ends.
+//! The start and the end of logins.
 
 use std::fs;
 

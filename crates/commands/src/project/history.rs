@@ -3,7 +3,9 @@
 use clap::Args;
 use futures_util::future::OptionFuture;
 use jiff::Timestamp;
-use shoal_api_types::wire::{DeploymentCommit, DeploymentEntry, FollowPhase, json};
+use shoal_api_types::wire::{
+    DeploymentCommit, DeploymentEntry, DeploymentResult, FollowPhase, json,
+};
 use shoal_project::text::{human, printable};
 
 use super::Project;
@@ -99,7 +101,11 @@ pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
     if let Some(status) = &follow {
         crate::project::follow::show::after_history(name, status)?;
     }
-    if history.is_partial {
+    let is_deploying = history
+        .entries
+        .iter()
+        .any(|entry| entry.result == DeploymentResult::Running);
+    if history.is_partial && !is_deploying {
         output::note(
             "WARNING: a deployment has not finished, so the services may run different versions. If you have repaired them, pass --dismiss",
         );

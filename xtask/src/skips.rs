@@ -68,7 +68,7 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
         ),
         (
             !conditions.releases,
-            "released::with_releases::",
+            "::with_releases::",
             "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
         ),
     ];
@@ -131,7 +131,7 @@ mod tests {
                 "_slow::",
                 "encrypted::with_wireguard",
                 "containers::rootless::",
-                "released::with_releases::",
+                "::with_releases::",
             ]
         );
     }

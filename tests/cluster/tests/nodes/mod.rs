@@ -15,7 +15,7 @@ mod packages;
 mod reboot_slow;
 mod refusals;
 mod release_downloads;
-mod released;
+pub(crate) mod released;
 mod retire;
 mod retire_slow;
 mod swarm_options;

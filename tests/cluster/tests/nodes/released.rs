@@ -3,7 +3,7 @@
 //! `testdata/released` holds a small data root of each release, as `kill -9` left it. That of
 //! 0.5.0 continues the one of 0.4.0.
 
-mod with_releases;
+pub(crate) mod with_releases;
 
 use std::{
     fs,

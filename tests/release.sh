@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Builds an unoptimised release for x86_64 and aarch64, and uses it as users do. Needs root, Debian 12
-# on x86_64, and the programs that "tests/run.sh --prepare" installs.
+# Builds releases, and uses them as users do. Needs root, Debian 12 on x86_64, and the programs
+# that "tests/run.sh --prepare" installs.
 #
 #   tests/release.sh [STEP...]     the default is all steps, in this order:
 #
-#   build       builds the release in target/test-release
+#   dist        builds the optimised release for x86_64 in target/test-dist
+#   build       builds an unoptimised release for aarch64 in target/test-release
 #   install     builds the last commit with "cargo install --git"
-#   x86_64      runs its program in a virtual machine without glibc
+#   x86_64      runs the optimised program in a virtual machine without glibc
 #   aarch64     the same in an emulated ARM machine, with the runtime's seccomp and isolation tests
-#   tutorial    follows the tutorial on a laptop that installs its client from the release
+#   tutorial    follows the tutorial on a laptop that installs its client from the optimised release
+#   upgrade     upgrades clusters of earlier releases to the optimised program, under load
 #   cargo       runs a service with the program of the step "install"
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -18,17 +20,24 @@ die() { echo "tests/release.sh: $*" >&2; exit 1; }
 
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
 release=$TARGET/test-release
+dist=$TARGET/test-dist
+
+step_dist() (
+    OUT=$dist tests/restic.sh "$(command -v restic)" deploy/release.sh --only linux-x86_64
+    cd "$dist"
+    sha256sum --check --quiet SHA256SUMS
+)
 
 step_build() (
     . tests/release/toolchain.sh
     # Compressing the unoptimised programs with xz takes minutes.
     OUT=$release DPKG_DEB_COMPRESSOR_TYPE=none tests/restic.sh "$(command -v restic)" \
-        deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
+        deploy/release.sh --profile quick --only linux-aarch64
     cd "$release"
     sha256sum --check --quiet SHA256SUMS
 )
 
-step_x86_64() { tests/release/vm.sh "$release"/shoal-*-linux-x86_64; }
+step_x86_64() { tests/release/vm.sh "$dist"/shoal-*-linux-x86_64; }
 
 step_aarch64() (
     . tests/release/toolchain.sh
@@ -38,7 +47,12 @@ step_aarch64() (
     tests/release/vm.sh "$release"/shoal-*-linux-aarch64 "${tests[@]}"
 )
 
-step_tutorial() { SHOAL_TEST_INSTALLER=$release/install.sh cargo xtask test --full manual::tutorial::; }
+step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh cargo xtask test --full manual::tutorial::; }
+
+step_upgrade() {
+    [ -n "${SHOAL_RELEASES:-}" ] || die "the step upgrade needs the earlier releases: run tests/releases.sh, and set SHOAL_RELEASES"
+    SHOAL_TEST_BINARY=$(echo "$dist"/shoal-*-linux-x86_64) cargo xtask test --full with_releases::upgrading_a_cluster
+}
 
 step_install() {
     cargo install --quiet --locked --force --profile quick --git "file://$PWD" --root "$TARGET/installed" --target-dir "$TARGET" shoal
@@ -46,6 +60,6 @@ step_install() {
 
 step_cargo() { SHOAL_TEST_CLIENT=$TARGET/installed/bin/shoal cargo xtask test following_the_tutorial; }
 
-[ $# -gt 0 ] || set -- build install x86_64 aarch64 tutorial cargo
+[ $# -gt 0 ] || set -- dist build install x86_64 aarch64 tutorial upgrade cargo
 for step in "$@"; do declare -F "step_$step" >/dev/null || die "unknown step $step"; done
 for step in "$@"; do "step_$step"; done

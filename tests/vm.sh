@@ -4,6 +4,7 @@
 #
 #   tests/vm.sh                    builds shoal and its tests, and runs everything
 #   tests/vm.sh --shoal FILE       takes that program
+#   tests/vm.sh --release DIR      takes the program and the installer that deploy/release.sh has built
 #   tests/vm.sh --tests A,B        also runs the end-to-end tests whose names contain A or B: isolation,health,…
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --only node_add    only the installation by "shoal node add"
@@ -114,7 +115,7 @@ boot() {
     return "${status:-255}"
 }
 
-shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot='' home=''
+release='' shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot='' home=''
 while [ $# -gt 0 ]; do
     case $1 in
     --prepare) prepare_only=yes ;;
@@ -123,9 +124,10 @@ while [ $# -gt 0 ]; do
     --debian) debian=${2:?--debian needs a version}; shift ;;
     --selinux) security='security=selinux' only=${only:-compose_project,add_outside,with_networkd,selinux} ;;
     --shoal) shoal=${2:?--shoal needs a file}; shift ;;
+    --release) release=${2:?--release needs a directory}; shoal=$(echo "$release"/shoal-*-linux-x86_64); shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;
-    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --node-reboot, --home, --debian VERSION, --selinux and --prepare" ;;
+    *) die "unknown argument $1; there are --shoal FILE, --release DIR, --tests NAMES, --only NAMES, --node-reboot, --home, --debian VERSION, --selinux and --prepare" ;;
     esac
     shift
 done
@@ -146,7 +148,7 @@ if [ -z "$shoal" ] || [ -n "$tests" ]; then
         sed -n 's|.*"executable":"\([^"]*/cluster-[0-9a-f]*\)".*|\1|p')
 fi
 install -m 755 "${shoal:-$TARGET/debug/shoal}" "$job/debug/shoal"
-strip "$job/debug/shoal"
+[ -n "$release" ] || strip "$job/debug/shoal"
 if [ -n "$home" ]; then
     cp tests/cluster/src/server.sh "$job/"
     cp tests/vm/home.sh "$job/run.sh"
@@ -175,6 +177,7 @@ fi
 [ -z "$only" ] || echo "${only//,/ }" >"$job/only"
 OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none RESTIC=$(command -v restic) deploy/package.sh --binary "$job/debug/shoal" >/dev/null
 rm "$job"/package/*.tar.gz
+[ -z "$release" ] || install -D -t "$job/published" "$release"/{install.sh,SHA256SUMS} "$shoal.tar.gz"
 cp -a deploy "$job/deploy"
 cp -a examples/static-site "$job/"
 mkdir "$job/docs"

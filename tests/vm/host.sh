@@ -74,14 +74,16 @@ bad_input() {
 }
 
 installation() {
-    local said before
+    local said before installer=(deploy/install.sh --binary debug/shoal)
+    [ ! -d published ] || installer=(published/install.sh --release published)
     is "cgroups are unified" "$(stat -f -c %T /sys/fs/cgroup)" cgroup2fs
-    said=$(deploy/install.sh --binary debug/shoal 2>&1) || fail "install: $said"
+    said=$("${installer[@]}" 2>&1) || fail "install: $said"
+    ok "the installed program is the one under test" cmp debug/shoal /usr/local/bin/shoal
     has "install says what comes next" "$said" "shoal swarm init"
     is "the unit is as systemd likes it" "$(systemd-analyze verify shoal.service 2>&1)" ""
     is "it starts at boot" "$(systemctl is-enabled shoal)" enabled
     before=$(daemon)
-    said=$(deploy/install.sh --binary debug/shoal 2>&1) || fail "install again: $said"
+    said=$("${installer[@]}" 2>&1) || fail "install again: $said"
     is "a second installation changes nothing" "$(grep "install: installed" <<<"$said") $(daemon)" " $before"
     is "the socket is the group's" "$(stat -c '%U %G %a' /run/shoal/shoal.sock)" "root shoal 660"
     refused "no swarm yet" "swarm init" shoal service ls

@@ -572,6 +572,11 @@ impl Drop for Host {
 
 /// The binary under test, which `cargo xtask test` builds beside the tests.
 pub fn binary() -> PathBuf {
+    // `tests/release.sh` tests the program of a release.
+    if let Some(path) = std::env::var_os("SHOAL_TEST_BINARY") {
+        return path.into();
+    }
+
     let mut path = std::env::current_exe().expect("find the test binary");
     path.pop();
     if path.ends_with("deps") {

@@ -33,9 +33,10 @@ const fn slow(name: &'static str, command: &'static str) -> Phase {
     }
 }
 
+/// The virtual machines run the program as it is shipped.
 const fn vm(name: &'static str, command: &'static str) -> Phase {
     Phase {
-        after: &["build"],
+        after: &["dist-build"],
         prerequisites: "default_dependencies",
         ..alone(name, command)
     }
@@ -51,33 +52,48 @@ pub(super) const PHASES: &[Phase] = &[
     slow("slow-2", "tests/run.sh --slow --partition hash:2/4"),
     slow("slow-3", "tests/run.sh --slow --partition hash:3/4"),
     slow("slow-4", "tests/run.sh --slow --partition hash:4/4"),
-    vm(
-        "vm-tests",
-        "tests/vm.sh --tests encrypted::with_wireguard,isolation:: --only docker_names",
-    ),
+    Phase {
+        after: &["build"],
+        ..vm(
+            "vm-tests",
+            "tests/vm.sh --tests encrypted::with_wireguard,isolation:: --only docker_names",
+        )
+    },
+    Phase {
+        prerequisites: CI_DEPENDENCIES,
+        ..alone("dist-build", "tests/release.sh dist")
+    },
     // These parts use the services and containers of the earlier ones.
     vm(
         "vm-host-1",
-        "tests/vm.sh --only docker_names,other_users,reload,limits,services,users_containers,\
+        "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist \
+         --only docker_names,other_users,reload,limits,services,users_containers,\
          apparmor,oci_scope,systemds_view,upgrade,delegated,other_runtimes,protected_volume,\
          reboot,after_reboot,protected_volume_after_reboot,docker_names,removal,cloud_init,\
          node_add,debian_package",
     ),
     vm(
         "vm-host-2",
-        "tests/vm.sh --only lan_drivers,sampling,nfs_volumes,quotas,emulated_builds,\
+        "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist \
+         --only lan_drivers,sampling,nfs_volumes,quotas,emulated_builds,\
          compose_project,automatic_updates,rootless,system_container,network_managers,firewalls",
     ),
-    vm("vm-home", "tests/vm.sh --home"),
-    vm("vm-reboot", "tests/vm.sh --node-reboot"),
+    vm(
+        "vm-home",
+        "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist --home",
+    ),
+    vm(
+        "vm-reboot",
+        "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist --node-reboot",
+    ),
     Phase {
         prerequisites: CI_DEPENDENCIES,
         ..alone("release-build", "tests/release.sh build")
     },
     Phase {
-        after: &["build", "release-build"],
-        prerequisites: "default_dependencies; ci_dependencies; slow_dependencies",
-        ..alone("release-x86_64", "tests/release.sh x86_64 tutorial")
+        after: &["build", "dist-build"],
+        prerequisites: "default_dependencies; ci_dependencies; slow_dependencies; earlier_releases",
+        ..alone("release-x86_64", "tests/release.sh x86_64 tutorial upgrade")
     },
     Phase {
         after: &["release-build"],

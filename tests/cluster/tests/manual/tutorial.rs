@@ -7,7 +7,7 @@ mod recover;
 use std::{fs, net::Ipv4Addr, process::Stdio};
 
 use cluster_tests::{
-    Output, Pebble, Runbook, Server, Servers, busybox_tar, debian_tar,
+    Output, Pebble, Runbook, S3, Server, Servers, Webhook, busybox_tar, debian_tar,
     line::{contains_all, refused},
 };
 use serde_json::json;
@@ -33,6 +33,8 @@ struct Laptop {
     servers: Servers,
     /// The remaining blocks of the tutorial, in reverse order.
     blocks: Vec<String>,
+    /// The variables that the reader sets for the bucket and the webhook.
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Laptop {
@@ -47,6 +49,7 @@ impl Laptop {
             pebble: Pebble::start(servers.laptop(), Servers::laptop_address()),
             servers,
             blocks,
+            variables: Vec::new(),
         };
         laptop.point(DOMAIN, &laptop.addresses());
         laptop
@@ -81,7 +84,7 @@ impl Laptop {
         shell
             .env("DOMAIN", DOMAIN)
             .env("CURL_CA_BUNDLE", self.pebble.root());
-        shell.env("RESOLV_MULTI", "on");
+        shell.env("RESOLV_MULTI", "on").envs(self.variables.clone());
         let output = shell.stdin(Stdio::null()).output().unwrap();
         Output {
             status: output.status,
@@ -120,6 +123,45 @@ impl Laptop {
             postgres.to_str().unwrap(),
             "postgres:15",
         ]);
+    }
+
+    /// Follows the sections on backups, alerts and rehearsals. Returns the target of the backups.
+    fn protect(&mut self) -> S3 {
+        let (network, address) = (self.servers.laptop(), Servers::laptop_address());
+        let (s3, webhook) = (
+            S3::start(network, address),
+            Webhook::start(network).unwrap(),
+        );
+        self.variables = vec![
+            ("BUCKET", s3.target()),
+            (
+                "WEBHOOK",
+                format!("http://{address}:{}/chat", webhook.port()),
+            ),
+        ];
+        self.variables
+            .extend(S3::CREDENTIALS.map(|(key, value)| (key, value.to_owned())));
+
+        self.follow("back up to the bucket", &["shop_data"]);
+        self.follow("send problems", &["accepted the test message"]);
+        webhook.wait("/chat", "text");
+
+        let visits = |text: String| -> u32 {
+            let (_, rest) = text.split_once(", visitor ").unwrap();
+            rest.lines().next().unwrap().parse().unwrap()
+        };
+        let before = visits(self.try_run("curl -fsS https://$DOMAIN/").success("curl"));
+        let refusal = self.follow(
+            "rehearse a destructive",
+            &["shop was not changed.", "status 1\nHello"],
+        );
+        assert!(visits(refusal) > before);
+        self.follow(
+            "deploy the corrected",
+            &["New version on the copy", "Welcome, visitor"],
+        );
+        self.follow("show the project", &["No problems"]);
+        s3
     }
 
     /// Deploys another project before its DNS records exist, and again afterwards.
@@ -181,11 +223,10 @@ fn following_the_tutorial_produces_a_working_https_application() {
         ],
     );
     laptop.follow("return to the first version", &[ready, "Hello, visitor"]);
-    let (_target, rows) = recover::back_up(&laptop);
-    laptop.follow(
-        "show the stack",
-        &["3/3", "shop_data", "Removing service shop_web\n"],
-    );
+
+    let _target = laptop.protect();
+    let rows = recover::back_up(&laptop);
+    laptop.follow("remove the project", &["Removing service shop_web\n"]);
     assert_eq!(laptop.blocks, [""; 0]);
     laptop.deploy_before_dns();
 

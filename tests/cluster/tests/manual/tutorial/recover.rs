@@ -2,7 +2,7 @@
 
 use std::{fs, time::Instant};
 
-use cluster_tests::{S3, Servers, line::contains_all};
+use cluster_tests::line::contains_all;
 
 use super::{DOMAIN, Laptop};
 
@@ -13,24 +13,16 @@ const MARK: &str = "shoal exec shop_db psql -U postgres -c 'update visits set id
 const COUNT: &str =
     "shoal exec shop_db psql -U postgres -Atc 'select count(*) from visits where id < 0'";
 
-/// Returns the target and the number of rows in the backup. Later changes are not backed up.
-pub(super) fn back_up(laptop: &Laptop) -> (S3, u64) {
-    let s3 = S3::start(laptop.servers.laptop(), Servers::laptop_address());
+/// Returns the number of rows in the backup. Later changes are not backed up.
+pub(super) fn back_up(laptop: &Laptop) -> u64 {
     laptop.try_run(MARK).success(MARK);
     let rows: u64 = laptop.try_run(COUNT).success(COUNT).trim().parse().unwrap();
     assert!(rows > 0);
 
-    let credentials = S3::CREDENTIALS
-        .map(|(key, value)| format!("{key}={value}"))
-        .join(" ");
-    let back_up = format!(
-        "{credentials} shoal backup init {} --recovery-file ../shop.recovery
-        shoal backup run
-        shoal backup off",
-        s3.target()
-    );
-    laptop.try_run(&back_up).success("shoal backup");
-    (s3, rows)
+    laptop
+        .try_run("shoal backup run; shoal backup off")
+        .success("shoal backup");
+    rows
 }
 
 pub(super) fn lose_servers_and_recover(laptop: Laptop, rows: u64) {
@@ -61,6 +53,6 @@ pub(super) fn lose_servers_and_recover(laptop: Laptop, rows: u64) {
         let page = sh(&format!(
             "curl -fsS --cacert root.pem --connect-to ::{address}: https://{DOMAIN}/"
         ));
-        contains_all(&page, &["Hello, visitor"]);
+        contains_all(&page, &["Welcome, visitor"]);
     }
 }

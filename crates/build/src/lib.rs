@@ -8,6 +8,9 @@
 //! - Paths cannot escape from a context or an image, because [`shoal_engine::Tree`] resolves them.
 //!
 //! The crate does not use HTTP or gRPC. It reaches the client through [`Client`] and [`Credentials`].
+//!
+//! A Dockerfile is untrusted. It gets only the access that its client grants, within the bounds in
+//! `limits`.
 
 mod agent;
 mod ancestors;

@@ -1,4 +1,6 @@
 //! Decides who may do what. Every API request passes [`decide`].
+//!
+//! A token's pattern is narrowed to one stack before any write is authorized; see [`narrow`].
 
 pub mod forks;
 pub mod leavers;

@@ -7,6 +7,9 @@
 //! 2. Networks change before tasks do. A backend leaves its VIP before its task stops, and a task's networks exist before it
 //!    starts.
 //! 3. Containers are swept only for a set from a manager, because a saved set may be older than the running containers.
+//!
+//! When the cluster's epoch changes, as after a restore, the pass reports every task whose state is
+//! newer than the managers know.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -2,6 +2,8 @@
 //!
 //! After a daemon restart the saved set applies at once. After a reboot it may be stale, and its tasks may already run
 //! elsewhere, so it is held back until a manager sends a set or [`ALONE_AFTER`] expires.
+//!
+//! Single writers and scheduled runs never start without a manager.
 
 use std::{sync::Arc, time::Duration};
 

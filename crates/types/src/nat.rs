@@ -1,4 +1,7 @@
 //! Nodes behind NAT: the check that finds them, and the layouts that work.
+//!
+//! A node behind NAT is a worker, and opens all its connections to public nodes. All such nodes of
+//! a cluster must be behind the same router.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,9 @@
 //! `x-environments`: the cluster, stack, files and variables of each of a project's environments.
 //!
 //! They are read before the project is loaded, so that missing variables and env files do not matter.
+//!
+//! An environment is resolved before the daemon is chosen, because it may name the cluster. It
+//! shares with production only what it lists under `shared`.
 
 mod data;
 pub(super) mod separation;

@@ -1,5 +1,8 @@
 //! Removes what the node has stored for the cluster and no longer needs. Each kind has a bound that
 //! always applies, and gives up more when the disk is nearly full.
+//!
+//! No image is removed before a manager has said which ones are needed, and an image that a user
+//! has asked for is never removed.
 
 mod images;
 mod layers;

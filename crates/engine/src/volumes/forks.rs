@@ -1,4 +1,7 @@
 //! Turns captured copies into the volumes of a fork, and measures the space for them.
+//!
+//! A capture for a fork stores no snapshot: one rename makes the copy a plain volume. The removal
+//! of the fork's stack cancels the capture and waits for it.
 
 use std::{
     fs::{self, File},

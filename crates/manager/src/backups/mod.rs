@@ -7,6 +7,9 @@
 //! The leader commits a run before it starts, and its result afterwards. A new leader repeats the
 //! request of an unfinished run, which attaches it to the node's job. A project's run
 //! (`project_run`) does so once it has captured its volumes, and otherwise starts again.
+//!
+//! Expired backups are removed only after a successful run, and a failed run is retried with
+//! backoff. A backup is never restored automatically.
 
 mod jobs;
 mod node;

@@ -2,6 +2,8 @@
 //!
 //! The transport has verified the caller's certificate and its role. This module checks against the state that the node
 //! still has that role.
+//!
+//! A certificate from before a demotion or removal therefore gives no manager access.
 
 pub(crate) mod address;
 mod exit_probe;

@@ -2,6 +2,9 @@
 //!
 //! Assignments are computed from the newest state when the connection can take them, so a slow agent gets fewer sets
 //! and never a backlog.
+//!
+//! A node that has sent a volume away gets a session only after the leader has committed that
+//! report. A deposed or restored leader therefore does not start a task on that copy.
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,6 +2,9 @@
 //!
 //! Each node balances connections itself, and applies changes at its own pace. A task that stopped earlier would refuse
 //! connections that are still sent to it.
+//!
+//! The wait for other nodes ends after `MAX_DELAY`, and the wait for routers after the route's
+//! `drain` time. The tasks of a removed service stop at once, unless they have routes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

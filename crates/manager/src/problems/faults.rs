@@ -1,4 +1,7 @@
 //! Finds sick nodes, and disks that are about to fill.
+//!
+//! The leader lists the faults that nodes report without waiting for a commit, because its own disk
+//! may be the sick one.
 
 use shoal_types::object::{FaultKind, Node};
 

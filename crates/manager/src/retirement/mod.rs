@@ -2,6 +2,8 @@
 //!
 //! A plan lists the steps that remain in one state, and a request performs only the first. Named
 //! volumes move before the drain, because a drain stops a task whose volume fails to move.
+//!
+//! The node is demoted and removed only when nothing needs it, or a user has accepted the losses.
 
 mod data;
 mod leftovers;

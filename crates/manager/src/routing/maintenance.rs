@@ -1,4 +1,7 @@
 //! Finds the maintenance of a service, and ends that of a removed stack.
+//!
+//! Maintenance is stored outside the specs, so no deployment or rollback changes it. Its page does
+//! not count as an error of the service.
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{

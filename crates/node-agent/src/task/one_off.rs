@@ -1,5 +1,7 @@
 //! Ties the task of a one-off command to its client. The node does this alone, so the command stops
 //! even while no manager answers.
+//!
+//! The command starts only when its client has attached, and stops when that connection ends.
 
 use std::time::Duration;
 

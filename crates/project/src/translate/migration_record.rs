@@ -1,5 +1,7 @@
 //! Compares a service from a Compose file with the one that `shoal migrate` has derived from its
 //! container. Another spelling of the same settings must not replace its tasks.
+//!
+//! A record in the service's labels lets later deployments keep its tasks, mounts and variables.
 
 use std::{collections::BTreeSet, path::Path};
 

@@ -1,4 +1,6 @@
 //! Lets the services of a project share Traefik's middlewares, and omit its port label.
+//!
+//! Only a service's own labels define its routes, so the shared middlewares are copied into them.
 
 use std::collections::BTreeMap;
 

@@ -11,6 +11,8 @@
 //! Each process has its own control socket and its own copy of the listening sockets, so any two of the three may be killed
 //! without closing a port. An upgrade and the death of a holder are handled alike: the daemon starts a new holder with the same
 //! sockets, and retires the old worker once the new one serves.
+//!
+//! Private keys are part of the table, and exist only in memory.
 
 mod client;
 mod holder;

@@ -1,4 +1,6 @@
 //! Asks another service whether a request is admitted.
+//!
+//! A route whose authentication service is missing admits nobody.
 
 use std::future::poll_fn;
 use std::task::Poll;

@@ -2,6 +2,9 @@
 //!
 //! An image chooses targets with `VOLUME` and redirects them with links. It must not replace files in `/proc`: the runtime
 //! masks paths, and writes sysctls and the security profile there (CVE-2019-16884, CVE-2019-19921).
+//!
+//! Every mount target passes through this module, which resolves symbolic links inside the root. An
+//! external runtime checks the targets itself.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Component, Path};

@@ -3,6 +3,10 @@
 //! All sandboxes have the shape that was most recently requested repeatedly. A container is created without a sandbox if its
 //! shape differs or none is ready. A sandbox exits with the supervisor that created it, and the next supervisor cleans it
 //! up. Renaming its bundle transfers it to a container.
+//!
+//! The pool holds one sandbox for each recent container of its shape, up to `CAPACITY`. A sandbox
+//! has the image layers of the last container mounted, unless that container keeps its writable
+//! layer or uses `vfs`. Its cgroups cannot be renamed, so the bundle records their name.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

@@ -1,4 +1,8 @@
 //! Queries for routes and router nodes, and the preconditions of a spec's routes.
+//!
+//! The API derives the routes from a service's labels at each write. `apply` sees only the parsed
+//! routes, so a later parser cannot change how the log replays. It checks their host claims, and
+//! that they do not conflict with a service that publishes port 80 or 443.
 
 use std::{fmt, sync::Arc};
 

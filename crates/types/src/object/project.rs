@@ -1,6 +1,8 @@
 //! The life cycle of a project: what it is doing, and which actions that allows.
 //!
 //! The activity is derived from records and from the labels of services, and is never stored.
+//!
+//! Both names of a rename are renaming until the labels of one are gone. The other is then renamed.
 
 mod labels;
 

@@ -1,4 +1,7 @@
 //! Containers that run in a remapped user namespace (`--userns-remap`).
+//!
+//! Files in layers and volumes have the container's IDs on disk, and idmapped mounts translate
+//! them.
 
 use std::path::Path;
 

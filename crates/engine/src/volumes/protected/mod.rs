@@ -4,6 +4,9 @@
 //! New data replaces `live` in three steps: it gets the name `next-EPOCH`, the record gets that
 //! epoch, and the next mount renames it. Writing the record is therefore the commit point.
 //! Subvolumes whose names start with a dot are temporary, and are deleted at the daemon's start.
+//!
+//! A volume that has had data never starts empty. If its image cannot be mounted, containers that
+//! use it are refused.
 
 mod capture;
 mod directories;

@@ -1,4 +1,8 @@
 //! Decides what the commands of people do to a project's automatic updates.
+//!
+//! An automatic update gets the lease only while its attempt is stored and the updates are not
+//! paused. A rollback pauses them, and so does a person's deployment of a project that follows Git.
+//! The pause is part of the command that grants the lease, so no update can start in between.
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{

@@ -5,6 +5,9 @@
 //! 3. The child's report replaces the attempt. A new leader repeats an attempt that is still there.
 //!
 //! `run` and `requests` perform the IO, and the other modules are pure.
+//!
+//! A revision that has a hazard, or that does not pass its rehearsal, waits for a person or for the
+//! next revision. If a server does not answer, the attempt is repeated with backoff.
 
 mod attempt;
 mod manual;

@@ -6,6 +6,9 @@
 //! 4. One command installs the project's `objects` under those names.
 //!
 //! [`shoal_types::fork`] has the rules of the isolation. Only `run` performs IO.
+//!
+//! The name of a fork stays isolated until its data is gone. Backups, retirements and the list of
+//! problems leave its services and volumes out.
 
 mod exclusion;
 mod objects;

@@ -1,4 +1,6 @@
 //! Decides which stacks expire, and when.
+//!
+//! Only a new stack can get an expiry, so a mistaken flag cannot delete an existing stack's data.
 
 use std::time::Duration;
 

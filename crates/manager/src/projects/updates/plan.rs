@@ -2,6 +2,8 @@
 //!
 //! A service has at most one candidate: the image that its tag names now. An image that was replaced
 //! while it waited is never deployed, because that is how a publisher withdraws a release.
+//!
+//! The result of an update is recorded, so a failed image is not offered again at each poll.
 
 use std::collections::BTreeMap;
 

@@ -10,6 +10,8 @@
 //!
 //! A deployment creates its services one by one. `forecast` therefore runs steps 1 to 3 on all new
 //! specs first, and the client writes the chosen node into each spec as a preference.
+//!
+//! The leader never chooses between the copies of a split volume. It reports the split instead.
 
 mod decide;
 mod demands;

@@ -5,6 +5,15 @@
 //!        here       transfer      here       transfer
 //! ```
 //! Any failure before the last step leaves the source as the home.
+//!
+//! A move is queued until neither node takes part in another one. The tasks keep running while the
+//! target fetches their images and a first copy of the data, and stop only for the final pass. The
+//! phase is stored, so a new leader repeats its transfer.
+//!
+//! A move is aborted if a transfer fails, either node is down, or the target is drained. A node
+//! also refuses the final pass while another container uses the volume. An automatic move is
+//! retried with backoff. After three failures, a task with the policy `prefer` starts elsewhere
+//! without its data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -6,6 +6,11 @@
 //!
 //! Every change replaces a volume's record at a known version, so the state rejects a decision
 //! that is based on outdated replicas, leases or epochs.
+//!
+//! In a failover, the leader asks the replicas for their complete, flushed snapshots, and one
+//! command stores the new home, epoch and snapshot. The new home then clones that snapshot, and a
+//! new leader repeats this request. When the former home returns, it saves its data as a diverged
+//! snapshot and becomes a replica. Diverged data is never deleted automatically.
 
 mod audit;
 mod failover;

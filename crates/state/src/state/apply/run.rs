@@ -1,4 +1,7 @@
 //! Changes of the runs of scheduled jobs.
+//!
+//! A scheduled run starts only for a time after the last one that was handled. A change of leader
+//! or a jump of its clock therefore cannot repeat a run.
 
 use shoal_types::{
     ServiceId, Timestamp,

@@ -125,7 +125,26 @@ impl Manual {
         }
 
         errors.extend(self.unknown_messages());
+        errors.extend(self.dead_redirects());
         errors
+    }
+
+    /// Describes each former address of the site whose new address does not exist.
+    fn dead_redirects(&self) -> Vec<String> {
+        let book = fs::read_to_string(self.root.join("book.toml")).expect("read book.toml");
+        let redirects = book.lines().filter_map(|line| {
+            line.strip_prefix("\"/")?
+                .strip_suffix('"')?
+                .split_once("\" = \"")
+        });
+        let dead = redirects.filter_map(|(old, new)| {
+            let link = new
+                .replace("repository/", "../")
+                .replace("index.html", "README.md")
+                .replace(".html", ".md");
+            self.dead_link(&format!("docs/{old}"), &link)
+        });
+        dead.map(|error| format!("book.toml: {error}")).collect()
     }
 
     /// Returns an error if the repository lacks the script, or the script lacks a flag.

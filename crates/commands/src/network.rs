@@ -119,7 +119,7 @@ pub(crate) struct CreateArgs {
     /// IPv4 or IPv6 gateway of the subnet
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     gateway: Vec<String>,
-    /// Create the swarm's routing-mesh network, which serves published ports
+    /// Create the cluster's routing-mesh network, which serves published ports
     #[arg(long)]
     ingress: bool,
     /// Restrict external access to the network

@@ -31,7 +31,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Install or upgrade Shoal on servers over SSH, and join them to a swarm
+    /// Install or upgrade Shoal on servers over SSH, and join them to a cluster
     Add(add::AddArgs),
     /// Spread the volumes and stateless tasks of projects evenly over the nodes
     Balance(opts::Consent),
@@ -40,7 +40,7 @@ pub(crate) enum NodeCommand {
     /// Display detailed information on one or more nodes
     #[command(override_usage = "shoal node inspect [OPTIONS] self|NODE [NODE...]")]
     Inspect(InspectArgs),
-    /// List nodes in the swarm
+    /// List nodes in the cluster
     #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Promote one or more workers to managers
@@ -51,7 +51,7 @@ pub(crate) enum NodeCommand {
     Reboot(reboot::RebootArgs),
     /// Move a node's tasks, data and role to other nodes, and remove it
     Retire(retire::RetireArgs),
-    /// Remove one or more nodes from the swarm
+    /// Remove one or more nodes from the cluster
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
     /// Update a node

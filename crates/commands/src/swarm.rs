@@ -30,26 +30,26 @@ use crate::{
 pub(crate) enum SwarmCommand {
     /// Display the root CA
     Ca(CaArgs),
-    /// Initialize a swarm
+    /// Initialize a cluster
     Init(InitArgs),
-    /// Join a swarm as a worker or manager
+    /// Join a cluster as a worker or manager
     Join(JoinArgs),
     /// Manage join tokens
     #[command(override_usage = "shoal swarm join-token [OPTIONS] (worker|manager)")]
     JoinToken(JoinTokenArgs),
-    /// Leave the swarm
+    /// Leave the cluster
     Leave {
-        /// Force this node to leave the swarm, ignoring warnings
+        /// Force this node to leave the cluster, ignoring warnings
         #[arg(short, long)]
         force: bool,
     },
     /// Set the cluster's time back to the leader's clock, after a clock was ahead
     ResetClock,
-    /// Unlock this manager with the swarm's unlock key
+    /// Unlock this manager with the cluster's unlock key
     Unlock,
     /// Manage the unlock key
     UnlockKey(UnlockKeyArgs),
-    /// Update the swarm
+    /// Update the cluster
     #[command(arg_required_else_help = true)]
     Update {
         #[command(flatten)]
@@ -79,7 +79,7 @@ pub(crate) struct Settings {
     /// Require an unlock key to start a stopped manager
     #[arg(long, value_name = "bool")]
     autolock: Option<bool>,
-    /// Encrypt all container traffic between nodes (default for a new swarm at a public address)
+    /// Encrypt all container traffic between nodes (default for a new cluster at a public address)
     #[arg(long, value_name = "bool")]
     encrypt: Option<bool>,
 }

@@ -16,6 +16,10 @@ use shoal_api_types::{
 };
 use shoal_project::text::{human, printable};
 
+pub(crate) use self::{
+    info::info,
+    version::{docker_version_line, version},
+};
 use crate::{
     error::{CliError, Result},
     inspect,
@@ -23,11 +27,6 @@ use crate::{
     output,
     session::Session,
     time::{Clock, Range, display_zone},
-};
-
-pub(crate) use self::{
-    info::info,
-    version::{docker_version_line, version},
 };
 
 #[derive(Debug, Subcommand)]
@@ -46,7 +45,7 @@ pub(crate) enum SystemCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Show the swarm events after the one with this cursor; 0 shows all stored events
+    /// Show the cluster events after the one with this cursor; 0 shows all stored events
     #[arg(long, value_name = "string", default_value = "")]
     after: String,
     /// Filter output based on conditions provided

@@ -81,7 +81,7 @@ pub(crate) enum TopCommand {
     /// Manage the access of CI jobs
     #[command(subcommand)]
     Ci(crate::ci::CiCommand),
-    /// Manage Swarm configs
+    /// Manage configs
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Manage containers
@@ -100,13 +100,13 @@ pub(crate) enum TopCommand {
     /// Manage networks
     #[command(subcommand)]
     Network(NetworkCommand),
-    /// Manage Swarm nodes
+    /// Manage the servers of the cluster
     #[command(subcommand)]
     Node(NodeCommand),
     /// Manage volume plugins
     #[command(subcommand)]
     Plugin(crate::plugin::PluginCommand),
-    /// Work with the deployed project of the working directory
+    /// Work with a deployed project: ps, logs, exec, env, restore and more
     Project(crate::project::ProjectArgs),
     /// Show the routes from host names to services
     #[command(subcommand)]
@@ -114,16 +114,16 @@ pub(crate) enum TopCommand {
     /// Manage the HTTP router and its certificates
     #[command(subcommand)]
     Router(RouterCommand),
-    /// Manage Swarm secrets
+    /// Manage secrets
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Manage Swarm services
+    /// Manage services
     #[command(subcommand)]
     Service(ServiceCommand),
-    /// Manage Swarm stacks
+    /// Deploy and manage projects by the rules of Docker Swarm
     #[command(subcommand)]
     Stack(StackCommand),
-    /// Manage Swarm
+    /// Create, join and configure the cluster
     #[command(subcommand)]
     Swarm(SwarmCommand),
     /// Manage the daemon's data and show its status
@@ -181,7 +181,7 @@ pub(crate) enum TopCommand {
         #[arg(long, value_name = "directory")]
         man: Option<PathBuf>,
     },
-    /// Rebuild a lost swarm from its backups, on empty or surviving servers
+    /// Rebuild a lost cluster from its backups, on empty or surviving servers
     Recover(crate::recover::RecoverArgs),
     /// Remove one or more containers
     Rm(container::RemoveArgs),
@@ -189,7 +189,7 @@ pub(crate) enum TopCommand {
     Rmi(image::RemoveArgs),
     /// Search Docker Hub for images
     Search(image::SearchArgs),
-    /// List the problems of the swarm or of this node, and exit with status 1 if there are any
+    /// List the problems of the cluster or of this node, and exit with status 1 if there are any
     Status(crate::status::StatusArgs),
     #[command(flatten)]
     ContainerShortcut(container::SharedCommand),
@@ -197,6 +197,6 @@ pub(crate) enum TopCommand {
     ImageShortcut(image::SharedCommand),
     /// Show the Shoal version information
     Version(ObjectFormat),
-    /// Serve the web page of the swarm on this machine, and print a link to it
+    /// Serve the web page of the cluster on this machine, and print a link to it
     Web(crate::web::WebArgs),
 }

@@ -9,10 +9,7 @@ const INDENT: usize = 14;
 
 /// The title and the commands of each group, in the order of the help page.
 const GROUPS: [(&str, &str); 7] = [
-    (
-        "Common",
-        "deploy project status top web run ps logs exec build",
-    ),
+    ("Common", "deploy project status top web"),
     (
         "Application",
         "config network route secret service stack volume",
@@ -23,13 +20,13 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Container",
-        "attach commit container cp create diff export inspect kill pause port rename restart rm \
-         start stats stop unpause update wait",
+        "attach commit container cp create diff exec export inspect kill logs pause port ps rename \
+         restart rm run start stats stop unpause update wait",
     ),
     (
         "Image",
-        "builder history image images import load login logout manifest pull push rmi save search \
-         tag",
+        "build builder history image images import load login logout manifest pull push rmi save \
+         search tag",
     ),
     ("Host", "daemon doctor info oci plugin purge system"),
     ("Client", "completion context version"),

@@ -89,7 +89,7 @@ pub(crate) enum SharedCommand {
     Stats(stats::StatsArgs),
     /// Stop one or more running containers
     Stop(life::StopArgs),
-    /// Display the processes of a container, or without one a live overview of the swarm
+    /// Display the processes of a container, or without one a live overview of the cluster
     #[command(override_usage = "shoal top [CONTAINER [ps OPTIONS]]")]
     Top(show::TopArgs),
     /// Unpause all processes within one or more containers

@@ -35,13 +35,13 @@ pub(crate) struct RecoverArgs {
     /// Ignore backups after this time (e.g. "2026-01-02T13:23" or "2h")
     #[arg(long, value_name = "string", value_parser = parse_time)]
     at: Option<TypedTime>,
-    /// ID of the swarm to recover, if several have used the target (default: the last successor)
+    /// ID of the cluster to recover, if several have used the target (default: the last successor)
     #[arg(long, value_name = "string", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
     /// Test the recovery without backups, alerts, schedules, certificate orders or outbound traffic
     #[arg(long)]
     drill: bool,
-    /// Save the new swarm as this context (default: the first server's name)
+    /// Save the new cluster as this context (default: the first server's name)
     #[arg(long, value_name = "string")]
     name: Option<String>,
     /// Successor of a lost node, by host name or address (format: "<old>=<new>")

@@ -47,7 +47,7 @@ const MAX_SERVERS: usize = 50;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
-    /// Ignore the selected swarm, and save the servers' swarm as this context
+    /// Ignore the selected cluster, and save the servers' cluster as this context
     #[arg(long, value_name = "string")]
     name: Option<String>,
     /// Do not run test containers on the nodes

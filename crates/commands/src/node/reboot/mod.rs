@@ -41,10 +41,10 @@ const STABLE_FOR: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("plan", |arg| arg.help("Check the servers and show the plan without rebooting")))]
 pub(crate) struct RebootArgs {
-    /// Reboot every node of the swarm
+    /// Reboot every node of the cluster
     #[arg(short, long)]
     all: bool,
-    /// Reboot a manager even if the swarm has no quorum without it
+    /// Reboot a manager even if the cluster has no quorum without it
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

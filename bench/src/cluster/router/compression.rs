@@ -23,7 +23,8 @@ pub(super) fn route() -> String {
 
 /// Returns prose, and the list of records that an API could return.
 fn documents() -> [(&'static str, String); 2] {
-    let prose = include_str!("../../../../ARCHITECTURE.md");
+    // This text never changes, so the runs of different commits are comparable.
+    let prose = include_str!("../../../../LICENSE");
     let words: Vec<_> = prose.split_whitespace().collect();
     let records = words.chunks(4).cycle().zip(0..1000_u32).map(|(title, number)| {
         let id = number.wrapping_mul(2_654_435_761);

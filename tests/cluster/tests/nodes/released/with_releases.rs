@@ -22,7 +22,8 @@ use std::{
 };
 
 use cluster_tests::{
-    Cluster, GuardedRegistry, Host, Load, NodeLine, REGISTRY, Registry, Role, binary, busybox_tar,
+    Cluster, GuardedRegistry, Host, Ledger, Load, NodeLine, REGISTRY, Registry, Role, binary,
+    busybox_tar,
     line::{contains_all, docker, load_busybox, refused, shoal, try_shoal},
     start_time, wait_for,
 };
@@ -177,6 +178,11 @@ fn upgrade_under_load(version: &str) {
         host.set_binary(&released);
         Ok(host)
     });
+    // Each database takes several seconds to start, so only the newest release gets them.
+    let has_databases = version == "0.5.0";
+    if has_databases {
+        Ledger::import_image(cluster.hosts());
+    }
     cluster.form(3);
     // A daemon that starts slowly on a busy machine must not be marked down, or its tasks would be
     // replaced.
@@ -185,8 +191,20 @@ fn upgrade_under_load(version: &str) {
     let service = ["service", "create", "--detach", "--name", "hello"];
     let flags = ["--replicas", "6", "--publish", "8080:80", "shoal/hello"];
     cluster.host(0).shoal(&[&service[..], &flags].concat());
+    let ledger = has_databases.then(|| {
+        Ledger::create_service(cluster.host(0), &[]);
+        let ledger = Ledger::start(cluster.client(), &[cluster.addr(1)]);
+        ledger.wait_for_progress("the start");
+        ledger
+    });
     let identities = |cluster: &Cluster, via| -> Vec<_> {
-        let tasks = cluster.wait_running(via, "hello", 6).into_iter();
+        let databases = ledger
+            .iter()
+            .flat_map(|_| cluster.wait_running(via, "db", 1));
+        let tasks = cluster
+            .wait_running(via, "hello", 6)
+            .into_iter()
+            .chain(databases);
         tasks
             .map(|task| (task.id, task.pid, start_time(task.pid)))
             .collect()
@@ -228,6 +246,11 @@ fn upgrade_under_load(version: &str) {
         let answers = load.finish();
         assert!(answers.failures.is_empty(), "{answers:?}");
     }
+    if let Some(ledger) = &ledger {
+        assert_eq!(ledger.check(cluster.host(0), "the upgrade").rows, 0);
+    }
+    let networks = shoal(cluster.host(1), "network ls --quiet --filter name=made-");
+    assert_eq!(networks.lines().count(), 3);
     assert_eq!(identities(&cluster, 1), before);
     cluster
         .host(2)

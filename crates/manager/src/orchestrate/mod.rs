@@ -31,7 +31,6 @@ use shoal_types::{
 };
 
 use self::slot::{SlotTasks, sort_by_slot};
-
 pub use self::{
     dirty::{is_earlier_failure, is_outdated},
     outage::shown_desired,
@@ -45,6 +44,18 @@ pub(crate) use self::{
 
 /// Returns the actions that the service in `view` needs.
 pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
+    let mut plan = decide_tasks(view);
+    for deadline in view
+        .tasks
+        .iter()
+        .filter_map(|task| view.drain_deadline(task))
+    {
+        plan.wake(deadline);
+    }
+    plan
+}
+
+fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
     let restore =
         stack_of(&view.service.spec.labels).and_then(|stack| view.state.restore_of(stack));
     if restore.is_some_and(RestoreProgress::stops_project) {

@@ -44,8 +44,22 @@ impl ServiceView<'_> {
             volumes::is_moving_out(self.state, task)
                 || membership(self.state, self.service).is_some_and(|group| group.is_moving)
         };
-        let is_kept = keeps_tasks(node) || (node.status.state != NodeState::Down && is_moving());
+        let is_kept = keeps_tasks(node)
+            || (node.status.state != NodeState::Down && is_moving())
+            || self.drain_deadline(task).is_some();
         !is_kept || self.is_evicted(task) || self.is_away_from_group(task)
+    }
+
+    /// Returns until when a project's one-time command may finish on its drained node.
+    pub(super) fn drain_deadline(&self, task: &Task) -> Option<Timestamp> {
+        let has_started = matches!(task.status.state, TaskState::Starting | TaskState::Running);
+        if !(self.service.spec.extensions.compose && has_started && task.desired.wants_run()) {
+            return None;
+        }
+
+        self.node_of(task)
+            .filter(|node| !keeps_tasks(node) && node.status.state != NodeState::Down)?;
+        volumes::commands::deadline(self.state, self.service, task, self.now)
     }
 
     /// Returns whether the task must be replaced on the home of its group. A job may finish where

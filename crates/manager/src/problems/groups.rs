@@ -52,11 +52,17 @@ fn check_drain(findings: &mut Findings<'_>, node: &Node) {
             && other.meta.created_at > task.meta.created_at
             && !other.status.err.is_empty()
     });
+    let is_command = state.service(&task.service).is_some_and(|service| {
+        crate::volumes::commands::deadline(state, service, task, findings.now).is_some()
+    });
+    let wait = if is_command {
+        "it is a one-time command, which may finish first"
+    } else {
+        "its successor is not running yet"
+    };
     let cause = successors
         .max_by_key(|successor| successor.meta.created_at)
-        .map_or("its successor is not running yet", |successor| {
-            &successor.status.err
-        });
+        .map_or(wait, |successor| &successor.status.err);
 
     let message = format!(
         "is drained, but still runs a task of {}: {cause}",

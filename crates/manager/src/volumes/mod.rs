@@ -7,11 +7,12 @@
 //! | Where is the data? | `nodes`, `copies` |
 //! | May an operation start? | `lifecycle` |
 //! | How does it proceed? | `homes`, `moves`, `restore`, `protection`, `replicas` |
-//! | Where and when may a task run? | `fence`, `placement`, `groups` |
+//! | Where and when may a task run? | `fence`, `placement`, `groups`, `commands` |
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned. The modules have
 //! no import cycle, and `simulation` runs all operations against each other.
 
+pub(crate) mod commands;
 pub(crate) mod copies;
 pub(crate) mod directories;
 mod error;
@@ -30,6 +31,8 @@ pub(crate) mod sets;
 #[cfg(test)]
 mod simulation;
 mod users;
+
+pub(crate) use error::CANCELLED;
 
 pub use self::{
     copies::options::check_volume_options,
@@ -75,4 +78,3 @@ pub(crate) use self::{
         sources,
     },
 };
-pub(crate) use error::CANCELLED;

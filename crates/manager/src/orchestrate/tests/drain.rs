@@ -107,3 +107,38 @@ fn an_update_in_the_middle_of_a_drain_never_makes_a_third_running_task() {
     );
     assert_eq!(counts, (1, 1), "{created:?}");
 }
+
+#[test]
+fn a_drain_waits_for_a_migration_while_its_deployment_runs() {
+    use shoal_types::object::{Lease, LeaseState};
+
+    let mut scene = Scene::replicas(1);
+    scene.edit(|s| {
+        s.extensions.compose = true;
+        s.labels
+            .insert("com.docker.stack.namespace".to_owned(), "shop".to_owned());
+        s.task.restart.condition = RestartCondition::None;
+    });
+    let renewed_at = Some(scene.now.after(Duration::from_mins(5)));
+    let lease = Lease::new(
+        shoal_types::Id::from_random(Default::default()),
+        "shop",
+        LeaseState {
+            renewed_at,
+            ..LeaseState::default()
+        },
+    );
+    scene.apply(vec![Change::create_named(lease)]);
+    scene.task(1, 1, 1, TaskState::Running);
+    scene.drain(1);
+
+    scene.pass_time(Duration::from_mins(5));
+    let plan = scene.decide();
+    assert_eq!(
+        (plan.actions, plan.wake_at),
+        (vec![], Some(scene.now.after(LeaseState::EXPIRY)))
+    );
+
+    scene.pass_time(LeaseState::EXPIRY);
+    assert_eq!(scene.decide().actions[0], set(1, Desired::Shutdown));
+}

@@ -1,12 +1,12 @@
 //! Chooses the home of a group, and the next step that brings its data there.
 
-use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
     object::{Move, MovePhase, Node, Service},
-    spec::{RestartCondition, VolumePolicy},
+    spec::VolumePolicy,
 };
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     schedule::{NodeIndex, is_healthy, share::Share},
     volumes::{
+        commands,
         copies::{
             outage,
             outdated::outdated,
@@ -33,11 +34,6 @@ use crate::{
         users::{User, users},
     },
 };
-
-/// A move waits for a job's task until the task has this age.
-const JOB_TIMEOUT: Duration = Duration::from_mins(10);
-/// The same for a service that is never restarted. It is shorter, because such a task may never end.
-const ONE_SHOT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How far a group is from having all of its data on a usable home.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -549,25 +545,15 @@ impl<'a> Case<'a> {
 
     /// Returns until when a move waits for the one-time commands on `node`, such as migrations.
     fn command_deadline(&self, node: NodeId) -> Option<Timestamp> {
-        let deadlines = self.group.members.iter().filter_map(|member| {
-            let spec = &member.user.service.spec;
-            let is_server = !spec.endpoint.ports.is_empty() || !spec.extensions.routes.is_empty();
-            let timeout = if spec.mode.is_job() {
-                JOB_TIMEOUT
-            } else if spec.task.restart.condition == RestartCondition::None && !is_server {
-                ONE_SHOT_TIMEOUT
-            } else {
-                return None;
-            };
-
-            let tasks = member
+        let deadlines = self.group.members.iter().flat_map(|member| {
+            member
                 .live_tasks(self.state)
-                .filter(|task| task.node == Some(node));
-            tasks.map(|task| task.meta.created_at.after(timeout)).max()
+                .filter(|task| task.node == Some(node))
+                .filter_map(|task| {
+                    commands::deadline(self.state, member.user.service, task, self.planner.now)
+                })
         });
-        deadlines
-            .max()
-            .filter(|deadline| self.planner.now < *deadline)
+        deadlines.max()
     }
 
     /// Returns whether any user forbids starting without the data.

@@ -12,6 +12,7 @@
 mod checks;
 mod operations;
 mod oracle;
+mod overlaps;
 mod site;
 mod steps;
 mod user;
@@ -89,6 +90,21 @@ fn a_project_survives_a_short_random_sequence_of_operations() {
         omit: "KillClient,KillDaemon".to_owned(),
     };
     run.perform();
+}
+
+/// A seed might not select these operations, each of which has once given a wrong result.
+#[test]
+fn a_project_survives_the_operations_that_have_exposed_faults() {
+    let site = Site::new(&binary(), false);
+    site.first_deployment();
+
+    for operation in steps::REGRESSIONS {
+        site.perform(steps::Step {
+            operation,
+            ..operations::PLAIN_DEPLOYMENT
+        });
+    }
+    site.remove();
 }
 
 mod long_slow {

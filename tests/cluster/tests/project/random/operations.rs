@@ -18,12 +18,12 @@ use super::{
 };
 
 /// `--no-check` is needed because no DNS server knows the site's name.
-const DEPLOY: &str = "deploy --safe --no-check";
+pub(super) const DEPLOY: &str = "deploy --safe --no-check";
 
 /// The program of a release that cannot start.
 const BROKEN: &str = "/missing";
 
-const PLAIN_DEPLOYMENT: Step = Step {
+pub(super) const PLAIN_DEPLOYMENT: Step = Step {
     operation: Operation::Deploy,
     disturbance: None,
     lines: 0,
@@ -152,6 +152,7 @@ impl User<'_> {
                 );
             }
             Operation::Drain => self.drain(),
+            Operation::DrainDuringMigration => self.drain_during_migration(),
             Operation::Move => self.disturbed().move_volume(),
             Operation::Export => self.export(),
             Operation::Backup => self.change("backup run"),

@@ -26,10 +26,13 @@ pub(super) enum Operation {
     StopAndStart,
     List,
     Drain,
+    DrainDuringMigration,
     Move,
     Export,
     Backup,
 }
+
+pub(super) const REGRESSIONS: [Operation; 1] = [Operation::DrainDuringMigration];
 
 /// Each operation with its weights for the first and for the second user.
 const WEIGHTS: &[(Operation, [u32; 2])] = &[
@@ -52,7 +55,8 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::DeleteAndRestore, [1, 0]),
     (Operation::StopAndStart, [3, 0]),
     (Operation::List, [1, 0]),
-    (Operation::Drain, [2, 3]),
+    (Operation::Drain, [1, 3]),
+    (Operation::DrainDuringMigration, [1, 0]),
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),

@@ -24,6 +24,8 @@ use shoal_types::{
 };
 use tracing::warn;
 
+use crate::task::host_paths::HostPaths;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
     #[error("failed to write {0}")]
@@ -45,6 +47,7 @@ pub(crate) struct Saved {
     updated: PathBuf,
     /// One file for each image that a registry has granted to a stack. It holds the image's reference.
     granted: PathBuf,
+    pub(crate) host_paths: HostPaths,
     /// The id of the boot in which the state was last written.
     boot: PathBuf,
     /// The tasks that may have files. The agent's pass looks up new tasks without the disk.
@@ -61,6 +64,7 @@ impl Saved {
             ports: directory.join("ports"),
             updated: directory.join("updated"),
             granted: directory.join("granted"),
+            host_paths: HostPaths(directory.join("mounted-paths")),
             boot: volatile.join("agent-boot"),
             with_files: Arc::default(),
         };
@@ -279,7 +283,7 @@ impl Saved {
 }
 
 /// The kernel's boot id (random(4)).
-fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default()
 }

@@ -6,6 +6,7 @@ pub(crate) mod blueprint;
 pub(crate) mod confined;
 pub(crate) mod files;
 pub(crate) mod first_start;
+pub(crate) mod host_paths;
 pub(crate) mod machine;
 pub(crate) mod mounts;
 pub(crate) mod one_off;

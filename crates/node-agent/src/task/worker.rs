@@ -317,6 +317,7 @@ impl Workload for Worker {
         let attached = self.attach(&task).await;
         if self.first_start.is_none() && observed.running().is_some() {
             self.repair_project_files(&task).await;
+            self.remember_host_paths(&task);
         }
         if observed.running().is_some()
             && let Err(error) = self.publish(&task)

@@ -1,6 +1,9 @@
 //! Reads how a project's paths were deployed, and uploads its files.
 
-use std::io::{self, BufWriter};
+use std::{
+    fs,
+    io::{self, BufWriter},
+};
 
 use shoal_api_types::client::{Client, Endpoint, Filters};
 use shoal_compose::Loaded;
@@ -92,6 +95,13 @@ pub(crate) async fn read_earlier(
         .keys()
         .map(|path| path.display().to_string())
         .collect();
+    if earlier.local_node.is_some() {
+        let binds = earlier.mounts().filter(|(_, mount)| mount.kind == "bind");
+        let sources = binds.map(|(_, mount)| mount.source.clone());
+        earlier.vanished = sources
+            .filter(|path| matches!(fs::exists(path), Ok(false)))
+            .collect();
+    }
     if has_binds(loaded) && survey.manager.features.supports_projects {
         earlier.read_volumes(api, survey).await?;
     }

@@ -7,6 +7,7 @@ mod edits;
 mod edits_slow;
 mod failures;
 mod groups;
+mod host_paths;
 mod long_names;
 mod mutations_slow;
 mod networks;

@@ -8,6 +8,7 @@ use shoal_engine::{
     container::{StepError, make::RunContext},
     events::EventKind,
     image::{Image, Lease, ProgressSink},
+    on_disk,
     runtime::{ContainerFile, Phase},
 };
 use shoal_types::{
@@ -23,12 +24,15 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{Assignment, Worker, tmpfs};
-use crate::images::FetchError;
 use crate::task::{
     blueprint, confined,
     files::{self, FilesError},
     pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
     variables,
+};
+use crate::{
+    images::FetchError,
+    task::host_paths::{self, HostPaths},
 };
 
 /// The delay before the holders of a cluster image are asked again doubles from the minimum to the maximum.
@@ -133,6 +137,9 @@ impl Worker {
             return Err(StepError::Permanent(problem));
         }
         confined::restrict(&self.context.engine, task, &mut blueprint).await?;
+        self.with_host_paths(task, |paths| paths.check(task, &set))
+            .transpose()
+            .map_err(StepError::Permanent)?;
         let volumes = self.context.engine.volumes();
         for volume in crate::volumes::claim(volumes, task, &blueprint, is_confirmed).await? {
             self.container
@@ -157,7 +164,21 @@ impl Worker {
             self.container
                 .create(&blueprint, image, context, files, &endpoints),
         )
-        .await
+        .await?;
+
+        self.remember_host_paths(task);
+        Ok(())
+    }
+
+    pub(super) fn remember_host_paths(&self, task: &Task) {
+        let (set, _) = self.context.newest();
+        self.with_host_paths(task, |paths| paths.remember(task, &set));
+    }
+
+    /// Runs the blocking `work` only if the task has host paths.
+    fn with_host_paths<T>(&self, task: &Task, work: impl FnOnce(&HostPaths) -> T) -> Option<T> {
+        host_paths::mounted_by(task).next()?;
+        Some(on_disk(|| work(&self.context.saved.host_paths)))
     }
 
     /// Returns the task's image. The task's status reports the progress of a pull, and the reason for a delay.

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, path::Path};
 use shoal_api_types::wire::{Map, Mount, ServiceSpec, VolumeOptions};
 use shoal_types::project_files::{PATH_LABEL, UPDATE_LABEL};
 
-use super::source::{NodePath, Source, below};
+use super::{
+    guess::Local,
+    source::{NodePath, Source, below},
+};
 
 /// Marks shipped files that the Compose file mounts writable.
 pub(crate) const WRITABLE_LABEL: &str = "shoal.path.writable";
@@ -19,6 +22,8 @@ pub struct Earlier {
     pub volumes: Option<BTreeSet<String>>,
     /// This machine's ID, if it is the cluster's only node.
     pub local_node: Option<String>,
+    /// The sources of the services' bind mounts that this node no longer has.
+    pub vanished: BTreeSet<String>,
     /// Every node can update files that a service writes to.
     pub supports_updates: bool,
     /// The project's directory is the cluster's temporary checkout.
@@ -162,6 +167,14 @@ impl Earlier {
                     || (is_nested && pin(spec).is_some() && !host_paths.contains(other))
             });
             let (spec, mount) = related.min_by_key(|(_, mount)| mount.read_only)?;
+
+            // The project's directory was moved together with its data.
+            let has_moved = self.vanished.contains(&mount.source) && source.local != Local::Missing;
+            let path = if has_moved {
+                source.absolute.clone()
+            } else {
+                path
+            };
             Some(NodePath {
                 constraint: pin(spec).cloned(),
                 is_written: !mount.read_only,

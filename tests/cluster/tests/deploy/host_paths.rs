@@ -1,0 +1,89 @@
+//! Host paths that change or vanish beside a running project.
+
+use std::{fs, process::Command};
+
+use cluster_tests::{
+    line::{contains_all, refused, shoal, try_shoal},
+    wait_for,
+};
+
+use super::Project;
+
+fn compose(command: &str, mounts: &str) -> String {
+    format!(
+        "name: app
+services:
+  db:
+    image: busybox:1
+    command: [sh, -c, '{command}; exec httpd -f -p 5432']
+    volumes: [{mounts}]
+    restart: always
+    stop_grace_period: 0s
+    deploy: {{update_config: {{monitor: 200ms}}, restart_policy: {{delay: 200ms}}}}
+"
+    )
+}
+
+impl Project {
+    #[track_caller]
+    fn await_output(&self, line: &str, text: &str) {
+        wait_for(
+            text,
+            || try_shoal(&self.0, line).stdout,
+            |output| output.contains(text),
+        );
+    }
+
+    fn crash(&self) {
+        let id = shoal(&self.0, "ps --quiet --filter name=app_db");
+        shoal(&self.0, &format!("kill {id}"));
+    }
+}
+
+#[test]
+fn a_moved_project_waits_for_a_deployment_from_its_new_directory() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let host = &project.0;
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    fs::rename(host.path("app"), host.path("moved")).unwrap();
+    project.crash();
+    project.await_output("status", "no longer exists");
+    assert!(!fs::exists(host.path("app")).unwrap());
+
+    let deploy = format!("deploy --safe -f {}", host.path("moved/compose.yaml"));
+    let accept = format!("--accept detach:{}", host.path("app/data"));
+    refused(&try_shoal(host, &deploy), &accept);
+    shoal(host, &format!("{deploy} {accept}"));
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "order");
+
+    shoal(host, "project -p app rm --yes");
+    fs::remove_dir_all(host.path("moved/data")).unwrap();
+    shoal(host, &deploy);
+    assert_eq!(shoal(host, "exec app_db ls /data"), "");
+}
+
+#[test]
+fn a_service_waits_for_its_unmounted_disk() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    let on_node = |script: &str| {
+        let pid = host.daemon_pid().to_string();
+        let status = Command::new("nsenter")
+            .args(["-t", &pid, "-m", "sh", "-c", script])
+            .status();
+        assert!(status.unwrap().success(), "{script}");
+    };
+    let mount = format!("mkdir -p {data} && mount -t tmpfs disk {data} && echo order >{data}/rows");
+    on_node(&mount);
+    project.deploy("--safe");
+
+    on_node(&format!("umount {data}"));
+    project.crash();
+    project.await_output("status", "nothing is mounted at");
+
+    on_node(&mount);
+    project.await_output("exec app_db cat /data/rows", "order");
+    on_node(&format!("umount {data}"));
+}

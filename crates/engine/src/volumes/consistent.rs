@@ -82,6 +82,11 @@ impl Engine {
         let mut names = names.to_vec();
         names.sort_by_cached_key(|name| self.volumes().is_image(name));
         for name in names {
+            if let Err(error) = self.refuse_replaced(&name).await {
+                prepared.results.insert(name, Err(error));
+                continue;
+            }
+
             let (volumes, own) = (self.volumes().clone(), name.clone());
             let cancelled = prepared.cancelled.clone();
             let is_awaited = !is_alone && volumes.is_image(&name);

@@ -30,6 +30,7 @@ mod protected;
 mod purged;
 mod record;
 mod remove;
+mod replaced;
 mod scratch;
 mod seed;
 mod task_data;

@@ -87,3 +87,23 @@ fn a_service_waits_for_its_unmounted_disk() {
     project.await_output("exec app_db cat /data/rows", "order");
     on_node(&format!("umount {data}"));
 }
+
+#[test]
+fn a_backup_fails_while_the_task_writes_to_another_directory() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let host = &project.0;
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    fs::rename(host.path("app/data"), host.path("original")).unwrap();
+    fs::create_dir(host.path("app/data")).unwrap();
+    project.write("data/rows", "older");
+    let (target, key) = (host.path("backups"), host.path("key"));
+    fs::create_dir(&target).unwrap();
+    shoal(host, &format!("backup init {target} --recovery-file {key}"));
+
+    refused(
+        &try_shoal(host, "backup run"),
+        "still writes to the original directory",
+    );
+}

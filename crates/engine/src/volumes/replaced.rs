@@ -1,0 +1,52 @@
+//! Detects a host directory that was replaced while a container had it mounted. The container keeps
+//! the original, so a copy of the path would lack its writes.
+
+use std::{
+    fs::{self, File, Metadata},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use shoal_types::host_path;
+
+use crate::{Selection, engine::Engine, error::EngineError, spawn::blocking};
+
+impl Engine {
+    /// Fails if a container writes to another directory than the one that the volume `name` stands for.
+    pub(super) async fn refuse_replaced(&self, name: &str) -> Result<(), EngineError> {
+        if !host_path::is_reserved(name) {
+            return Ok(());
+        }
+
+        let containers = self.containers(Selection::Active).await?;
+        let (volumes, name) = (self.volumes().clone(), name.to_owned());
+        blocking(move || {
+            let is_used = volumes.mount_test(&name);
+            for container in &containers {
+                for mount in container.desired.blueprint.written_mounts().filter(|own| is_used(own)) {
+                    if let Some(path) = mount.host_path()
+                        && let Some(mounted) = inspect(container.observed.pid, &mount.target)
+                        && let Ok(current) = fs::metadata(path)
+                        && mounted.is_dir()
+                        && (mounted.dev(), mounted.ino()) != (current.dev(), current.ino())
+                    {
+                        return Err(EngineError::Failed(format!("the host path {} was replaced, and {} still writes to the original directory; move that back, or restart the service to use the new one", path.display(), container.name())));
+                    }
+                }
+            }
+            Ok(())
+        }).await
+    }
+}
+
+/// Returns the metadata of `target` in the container whose first process is `pid`.
+fn inspect(pid: u32, target: &Path) -> Option<Metadata> {
+    let root = File::open(format!("/proc/{pid}/root")).ok()?;
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    File::from(openat2(&root, target, how).ok()?)
+        .metadata()
+        .ok()
+}

@@ -21,7 +21,7 @@ use shoal_types::{
 };
 
 use super::processes::Program;
-use crate::task::first_start;
+use crate::task::{first_start, host_paths::HostPaths};
 
 /// The most mounts of a task, and the most paths of each list, that are remembered.
 const MAX_MOUNTS: usize = 32;
@@ -37,7 +37,7 @@ pub(super) fn describe(
     behavior: &mut Behavior,
     task: &Task,
     mounts: &[MountPoint],
-    volumes: &Volumes,
+    storage: (&Volumes, &HostPaths),
     program: Option<&Program>,
     probe: &Probe,
 ) {
@@ -50,7 +50,7 @@ pub(super) fn describe(
     for (mount, source) in lasting.take(MAX_MOUNTS) {
         let mut usage = MountUse {
             source,
-            initializer: first_start::initializer(volumes, mount, task, behavior),
+            initializer: first_start::initializer(storage, mount, task, behavior),
             ..MountUse::default()
         };
         if let Some(program) = program {

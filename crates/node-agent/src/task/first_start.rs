@@ -1,22 +1,19 @@
-//! Watches a task of a project while it fills an empty volume.
+//! Watches a task of a project while it fills an empty volume or host directory.
 //!
 //! The entrypoints of databases initialize only an empty directory. After an interruption they start
 //! on partial data, and look healthy. A task that is still writing is therefore not stopped as
-//! unhealthy, and a marker beside the volume's data records a first start that has not finished.
+//! unhealthy, and a marker outside the data records a first start that has not finished.
 //! The leader decides whether the service is a database, for which that marker matters.
 
 use std::{
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use shoal_engine::{
-    blueprint::{MountPoint, MountSource},
-    on_disk, sockets,
-    volumes::Volumes,
-};
+use shoal_engine::{blueprint::MountPoint, on_disk, sockets, volumes::Volumes};
 use shoal_fs::Durability;
 use shoal_types::{TaskId, behavior::Behavior, object::Task};
 use tokio::{
@@ -27,7 +24,9 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-/// Has the task's ID, the volume's epoch, which a restore changes, and the name of the service.
+use super::host_paths::{self, HostPaths};
+
+/// Has the task's ID, the [`Place::version`] and the name of the service.
 const MARKER: &str = "first-start";
 
 /// The first start is over after this long without a write. A server that listens has usually
@@ -48,33 +47,90 @@ enum Progress {
     Over,
 }
 
-/// The marked volumes of one task.
+/// A volume or a host directory.
+pub(crate) struct Place {
+    directory: PathBuf,
+    marker: PathBuf,
+    /// Changes when the data is replaced: the epoch of a volume, or the inode of a directory.
+    version: u64,
+    is_empty: bool,
+}
+
+impl Place {
+    pub(crate) fn of_volume(volumes: &Volumes, name: &str) -> Option<Self> {
+        let (directory, volume) = (volumes.mountpoint(name), volumes.get(name).ok()?);
+        Some(Self {
+            marker: directory.with_file_name(MARKER),
+            directory,
+            version: volume.epoch,
+            is_empty: volume.is_empty(),
+        })
+    }
+
+    pub(crate) fn of_host(paths: &HostPaths, path: &Path) -> Option<Self> {
+        let mut marker = paths.file(path).into_os_string();
+        marker.push(format!("-{MARKER}"));
+        Some(Self {
+            directory: path.to_owned(),
+            marker: marker.into(),
+            version: fs::metadata(path).ok()?.ino(),
+            is_empty: host_paths::is_empty(path),
+        })
+    }
+
+    fn mark(&self, task: &Task) {
+        let text = format!("{} {} {}", task.id, self.version, task.service_name);
+        if let Err(error) = shoal_fs::replace(&self.marker, text.as_bytes(), Durability::Intact) {
+            warn!(path = %self.directory.display(), %error, "failed to record a first start");
+        }
+    }
+
+    fn unmark(&self) {
+        // A marker that returned after a power failure would report complete data as partial.
+        if fs::remove_file(&self.marker).is_ok()
+            && let Some(Ok(parent)) = self.marker.parent().map(fs::File::open)
+        {
+            let _ = parent.sync_all();
+        }
+    }
+
+    /// Returns the task that has left the marker, if it belongs to the service of `task`.
+    fn owner(&self, task: &Task) -> Option<TaskId> {
+        let text = fs::read_to_string(&self.marker).ok()?;
+        text.strip_suffix(&format!(" {} {}", self.version, task.service_name))?
+            .parse()
+            .ok()
+    }
+}
+
+/// The marked places of one task.
 pub(crate) struct FirstStart {
-    directories: Arc<[PathBuf]>,
+    places: Arc<[Place]>,
     watcher: Option<(watch::Receiver<Progress>, AbortOnDropHandle<()>)>,
 }
 
 impl FirstStart {
-    /// Finds the volumes that `task` has marked. With `is_starting`, first marks the empty ones.
-    pub(crate) fn find<'a>(
-        volumes: &Volumes,
+    /// Finds the `places` that `task` has marked. With `is_starting`, first marks the empty ones.
+    pub(crate) fn find(
         task: &Task,
-        names: impl Iterator<Item = &'a String>,
+        places: impl Iterator<Item = Place>,
         is_starting: bool,
     ) -> Self {
         let is_server = task.extensions.compose
             && task.desired == shoal_types::Desired::Running
             && task.spec.extensions.one_off.is_none();
-        let marked = names.filter(|_| is_server).filter(|name| {
-            on_disk(|| {
-                if is_starting {
-                    mark(volumes, name, task);
-                }
-                owner(volumes, name, task) == Some(task.id)
-            })
+        let marked = places.filter(|place| {
+            if is_starting && place.is_empty {
+                place.mark(task);
+            }
+            place.owner(task) == Some(task.id)
         });
         Self {
-            directories: marked.map(|name| volumes.mountpoint(name)).collect(),
+            places: if is_server {
+                on_disk(|| marked.collect())
+            } else {
+                Arc::default()
+            },
             watcher: None,
         }
     }
@@ -89,12 +145,12 @@ impl FirstStart {
                 .is_some_and(|(receiver, _)| *receiver.borrow() == Progress::Over)
         {
             self.watcher = None;
-            for directory in std::mem::take(&mut self.directories).iter() {
-                on_disk(|| unmark(directory));
+            for place in std::mem::take(&mut self.places).iter() {
+                on_disk(|| place.unmark());
             }
-        } else if self.watcher.is_none() && !self.directories.is_empty() {
+        } else if self.watcher.is_none() && !self.places.is_empty() {
             let (sender, receiver) = watch::channel(Progress::Writing);
-            let task = tokio::spawn(follow(pid, self.directories.clone(), sender));
+            let task = tokio::spawn(follow(pid, self.places.clone(), sender));
             self.watcher = Some((receiver, AbortOnDropHandle::new(task)));
         }
     }
@@ -109,9 +165,9 @@ impl FirstStart {
             Some(Progress::Writing) => true,
             // The first write may have followed the last scan.
             Some(Progress::Empty) => on_disk(|| {
-                self.directories
+                self.places
                     .iter()
-                    .any(|directory| newest_write(directory).is_some())
+                    .any(|place| newest_write(&place.directory).is_some())
             }),
             Some(Progress::Over) | None => false,
         }
@@ -129,17 +185,17 @@ impl FirstStart {
 
     /// Leaves the markers only if the task has ended in the middle of its work.
     pub(crate) fn end(self, has_completed: bool) {
-        for directory in self.directories.iter() {
+        for place in self.places.iter() {
             on_disk(|| {
-                if has_completed || newest_write(directory).is_none() {
-                    unmark(directory);
+                if has_completed || newest_write(&place.directory).is_none() {
+                    place.unmark();
                 }
             });
         }
     }
 }
 
-async fn follow(pid: u32, directories: Arc<[PathBuf]>, progress: watch::Sender<Progress>) {
+async fn follow(pid: u32, places: Arc<[Place]>, progress: watch::Sender<Progress>) {
     let (began, mut last) = (Instant::now(), (None, Instant::now()));
     loop {
         // While it imports, a database listens only on a Unix socket or on the loopback interface.
@@ -154,15 +210,15 @@ async fn follow(pid: u32, directories: Arc<[PathBuf]>, progress: watch::Sender<P
         };
         let is_over = began.elapsed() >= LIMIT || last.1.elapsed() >= idle;
 
-        let directories = directories.clone();
+        let places = places.clone();
         let scan = spawn_blocking(move || {
-            directories
+            places
                 .iter()
                 .filter(|_| is_listening)
-                .for_each(|directory| unmark(directory));
-            directories
+                .for_each(Place::unmark);
+            places
                 .iter()
-                .filter_map(|directory| newest_write(directory))
+                .filter_map(|place| newest_write(&place.directory))
                 .max()
         });
         let newest = scan.await.unwrap_or_default();
@@ -208,61 +264,26 @@ fn newest_write(top: &Path) -> Option<SystemTime> {
     newest
 }
 
-fn mark(volumes: &Volumes, name: &str, task: &Task) {
-    let (directory, Ok(volume)) = (volumes.mountpoint(name), volumes.get(name)) else {
-        return;
-    };
-    if volume.is_empty() {
-        let text = format!("{} {} {}", task.id, volume.epoch, task.service_name);
-        if let Err(error) = shoal_fs::replace(
-            &directory.with_file_name(MARKER),
-            text.as_bytes(),
-            Durability::Intact,
-        ) {
-            warn!(volume.name = name, %error, "failed to record the first start on a volume");
-        }
-    }
-}
-
-fn unmark(directory: &Path) {
-    // A marker that returned after a power failure would report complete data as partial.
-    if fs::remove_file(directory.with_file_name(MARKER)).is_ok()
-        && let Some(Ok(parent)) = directory.parent().map(fs::File::open)
-    {
-        let _ = parent.sync_all();
-    }
-}
-
-/// Returns the task that has marked the volume, if it belongs to the service of `task`.
-fn owner(volumes: &Volumes, name: &str, task: &Task) -> Option<TaskId> {
-    let text = fs::read_to_string(volumes.mountpoint(name).with_file_name(MARKER)).ok()?;
-    text.strip_suffix(&format!(
-        " {} {}",
-        volumes.get(name).ok()?.epoch,
-        task.service_name
-    ))?
-    .parse()
-    .ok()
-}
-
-/// Returns the task that has begun to fill the volume of `mount`. The running `task` itself counts
+/// Returns the task that has begun to fill the source of `mount`. The running `task` itself counts
 /// only while it writes.
 pub(crate) fn initializer(
-    volumes: &Volumes,
+    (volumes, paths): (&Volumes, &HostPaths),
     mount: &MountPoint,
     task: &Task,
     seen: &Behavior,
 ) -> Option<TaskId> {
-    let MountSource::Volume(used) = &mount.source else {
-        return None;
+    let place = match mount.host_path() {
+        _ if mount.read_only => return None,
+        Some(path) => Place::of_host(paths, path)?,
+        None => Place::of_volume(volumes, mount.volume_name()?)?,
     };
-    let owner = owner(volumes, &used.name, task).filter(|_| !mount.read_only)?;
+    let owner = place.owner(task)?;
     if owner == task.id && !seen.ports.is_empty() {
-        unmark(&volumes.mountpoint(&used.name));
+        place.unmark();
         return None;
     }
 
-    let idle = newest_write(&volumes.mountpoint(&used.name))?
+    let idle = newest_write(&place.directory)?
         .elapsed()
         .unwrap_or_default();
     (owner != task.id || !seen.is_running || idle < IDLE_WHILE_LISTENING).then_some(owner)
@@ -277,7 +298,7 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let (_sender, receiver) = watch::channel(Progress::Empty);
         let first_start = FirstStart {
-            directories: [volume.path().to_owned()].into(),
+            places: [Place::of_host(&HostPaths(PathBuf::new()), volume.path()).unwrap()].into(),
             watcher: Some((receiver, AbortOnDropHandle::new(tokio::spawn(async {})))),
         };
         assert!(!first_start.is_writing());

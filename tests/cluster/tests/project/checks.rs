@@ -308,6 +308,22 @@ fn a_first_import_is_not_killed_and_its_failure_fails_the_deployment() {
 }
 
 #[test]
+fn a_failed_first_import_into_a_host_directory_fails_each_deployment() {
+    let host = &with_images(Host::local());
+    let mount = ("'data:/store'", "'./rows:/store'");
+    let failing = (
+        "exec httpd",
+        "test -e log || { echo >log; exit 3; }; exec httpd",
+    );
+
+    refused(&deploy(host, &[mount, failing], "--yes"), "shop_db");
+    refused(
+        &deploy(host, &[mount], "--yes"),
+        &format!("delete the files in {}", host.path("rows")),
+    );
+}
+
+#[test]
 fn an_application_that_waits_for_its_database_still_restarts() {
     let host = &with_images(Host::local());
     let script = "command: [sh, -c, 'test -e /uploads/config && exec httpd -f -h /www; echo >/uploads/config; exit 1']";

@@ -378,14 +378,25 @@ impl Project<'_> {
             is_backend || (is_server && (has_clients || subject.servers.is_empty()))
         };
 
-        let volume = usage.source.split('/').next().unwrap_or_default();
+        let (place, removal) = if usage.source.starts_with('/') {
+            (
+                usage.source.clone(),
+                format!("delete the files in {}", usage.source),
+            )
+        } else {
+            let volume = usage.source.split('/').next().unwrap_or_default();
+            (
+                format!("volume {volume}"),
+                format!("shoal volume rm {volume}"),
+            )
+        };
         let node = &self.state.node(&subject.task?.node?)?.description.hostname;
         let message = if is_pending {
-            format!("is still initializing volume {volume}")
+            format!("is still initializing {place}")
         } else {
             format!(
-                "did not finish its first start, so volume {volume} may be only partly initialized. If you need none \
-                 of its data, start again: run shoal service rm {}, then shoal volume rm {volume} on {node} once its task has stopped, and deploy",
+                "did not finish its first start, so {place} may be only partly initialized. If you need none \
+                 of its data, start again: run shoal service rm {}, then {removal} on {node} once its task has stopped, and deploy",
                 spec.name
             )
         };

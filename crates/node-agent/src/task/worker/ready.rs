@@ -8,7 +8,8 @@ use tracing::warn;
 
 use super::Worker;
 use crate::task::{
-    first_start::FirstStart,
+    first_start::{FirstStart, Place},
+    host_paths,
     readiness::{Probe, Readiness},
     recheck,
 };
@@ -88,16 +89,15 @@ impl Worker {
     }
 
     pub(super) fn find_first_start(&self, is_starting: bool) -> FirstStart {
+        let (context, task) = (&self.context, self.task());
         let mounted = self.container.events.subject.volumes.iter();
-        let names = mounted
+        let volumes = mounted
             .filter(|volume| !volume.read_only)
-            .map(|volume| &volume.name);
-        FirstStart::find(
-            self.context.engine.volumes(),
-            &self.task(),
-            names,
-            is_starting,
-        )
+            .filter_map(|volume| Place::of_volume(context.engine.volumes(), &volume.name));
+        let directories = host_paths::mounted_by(&task)
+            .filter(|(_, read_only)| !read_only)
+            .filter_map(|(path, _)| Place::of_host(&context.saved.host_paths, path));
+        FirstStart::find(&task, volumes.chain(directories), is_starting)
     }
 
     pub(super) fn watch_first_start(&mut self, pid: u32) {

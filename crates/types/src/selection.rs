@@ -47,6 +47,9 @@ pub struct SourceRecord {
     pub binds: BTreeMap<String, String>,
     /// For a manual deployment, the digest of its version of each [`StoredFile`], by its path in the repository.
     pub local: BTreeMap<String, String>,
+    /// For each service, the version of each path with configuration or code that it mounts in place.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounted: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl SourceRecord {

@@ -32,6 +32,10 @@ pub struct Desired {
     pub renamed: BTreeMap<String, String>,
     /// The value of `--expires`, or 0.
     pub lifetime: i64,
+    /// See [`shoal_compose::Report::mounted`].
+    pub mounted: BTreeMap<String, BTreeMap<String, String>>,
+    /// The paths of `mounted` for which each service restarts.
+    pub edited: BTreeMap<String, Vec<String>>,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.

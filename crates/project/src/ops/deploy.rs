@@ -15,7 +15,7 @@ use crate::{
     },
     plan::{
         decide::{Decided, Decision, Prepared, Source, decide},
-        origin,
+        mounted, origin,
         proposal::Proposal,
         recipe,
         safety::Safety,
@@ -186,6 +186,7 @@ async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Pre
                 .map(|path| (relative(path, &source.directory), GIT_CRYPT)),
         );
         files.record.encrypted = files.tools.keys().cloned().collect();
+        files.record.mounted = mounted::record(&prepared.desired, &prepared.survey.history);
         if prepared.survey.history.follows_git && cx.caller.job().is_none() {
             let stored = cx
                 .follow_status(&name)

@@ -9,7 +9,7 @@ use shoal_types::object::project::Action;
 use super::{
     adjust, completed, differences,
     hazards::{self, view::View},
-    migrated,
+    migrated, mounted,
     provenance::Provenance,
     recipe, rehearsal,
     safety::Safety,
@@ -143,6 +143,7 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
             &mut notes,
         )?;
     }
+    mounted::restart_edited(&mut desired, existing, history);
     let completions = completed::keep(&mut desired, existing);
 
     let (mut plan, names) = plan(&mut desired, existing, history, options);

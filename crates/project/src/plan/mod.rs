@@ -10,6 +10,7 @@ pub mod evidence;
 pub mod hazards;
 pub mod images;
 pub mod migrated;
+pub(crate) mod mounted;
 pub(crate) mod origin;
 pub mod progress;
 pub mod proposal;

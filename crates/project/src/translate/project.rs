@@ -115,6 +115,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         ));
     }
     desired.lifetime = options.lifetime.unwrap_or_default();
+    desired.mounted = take(&mut loaded.report.mounted);
     desired.spared = loaded
         .report
         .inactive

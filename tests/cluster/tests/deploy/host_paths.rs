@@ -107,3 +107,21 @@ fn a_backup_fails_while_the_task_writes_to_another_directory() {
         "still writes to the original directory",
     );
 }
+
+#[test]
+fn a_deployment_applies_an_edit_of_mounted_configuration_once() {
+    let project = Project::new(&compose(
+        "cp /etc/db.conf /loaded",
+        "./db.conf:/etc/db.conf, ./data:/data",
+    ));
+    project.write("db.conf", "first");
+    project.deploy("--safe");
+
+    project.write("db.conf", "second");
+    contains_all(&project.deploy("--safe"), &["restarts to read ./db.conf"]);
+    assert_eq!(shoal(&project.0, "exec app_db cat /loaded"), "second");
+
+    project.write("db.conf", "second");
+    project.write("data/state.yaml", "written");
+    contains_all(&project.deploy("--safe"), &["No changes"]);
+}

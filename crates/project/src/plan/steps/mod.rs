@@ -11,13 +11,16 @@ use shoal_api_types::{
 };
 use shoal_compose::Condition;
 
-use crate::model::{
-    changes,
-    desired::{Dependency, Desired, DesiredService},
-    existing::Existing,
-    pre_start,
-    spec::{self, has_stopped, is_compose},
-    step::{Operation, Plan, Reason, Step, Submission, Until},
+use crate::{
+    model::{
+        changes,
+        desired::{Dependency, Desired, DesiredService},
+        existing::Existing,
+        pre_start,
+        spec::{self, has_stopped, is_compose},
+        step::{Operation, Plan, Reason, Step, Submission, Until},
+    },
+    text::printable::one_line,
 };
 
 /// The command whose rules apply.
@@ -272,7 +275,13 @@ impl<'a> Planner<'a> {
             &service.spelling,
         );
         let forced = service.spec.task_template.force_update;
-        if old.is_some_and(|old| old.task_template.force_update < forced) {
+        if let Some(paths) = self.desired.edited.get(&service.spec.name) {
+            let paths = paths.join(", ");
+            lines.push(&format!(
+                "restarts to read {}, which an undo does not restore",
+                one_line(&paths)
+            ));
+        } else if old.is_some_and(|old| old.task_template.force_update < forced) {
             lines.push("the image was rebuilt");
         }
         let is_same = old.is_some() && lines.all.is_empty();

@@ -124,7 +124,7 @@ fn by_name(path: &str) -> Option<Guess> {
         })
 }
 
-fn is_source_file(path: &str) -> bool {
+pub(super) fn is_source_file(path: &str) -> bool {
     name(path).eq_ignore_ascii_case("Caddyfile") || has_extension(path, FILES_EXTENSIONS)
 }
 

@@ -16,6 +16,7 @@ pub(crate) mod sources;
 #[cfg(test)]
 mod tests;
 pub(crate) mod updates;
+mod versions;
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -104,6 +105,16 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         };
 
         saved::label(loaded, source, kind, earlier);
+        if let Some(version) = versions::of(source, kind, earlier) {
+            for used in &source.uses {
+                let own = loaded
+                    .report
+                    .mounted
+                    .entry(used.service.clone())
+                    .or_default();
+                own.insert(source.path.clone(), version.clone());
+            }
+        }
         let inner = rewrite::inner(source, &sources, &kinds);
         for used in &source.uses {
             rewrite::replace(&mut loaded.project, used, (source, kind), &inner, earlier);

@@ -1,6 +1,10 @@
 //! Lists the written data that backups omit although no user has excluded it.
 
-use std::{collections::BTreeSet, fmt, path::Path};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    path::{Path, PathBuf},
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -128,6 +132,16 @@ pub fn backup_notes(state: &State, services: &[String]) -> BTreeSet<String> {
         );
     }
     notes
+}
+
+/// Returns the paths that `service` writes to, and that a user has neither included nor excluded.
+pub(crate) fn undecided_paths(state: &State, service: &Service) -> impl Iterator<Item = PathBuf> {
+    let mut found = of_service(state, service);
+    found.retain(|unsaved| unsaved.reason == Reason::HostPath && !is_excluded(state, unsaved));
+    found.into_iter().filter_map(|unsaved| match unsaved.data? {
+        Selector::Path(path) => Some(path),
+        _ => None,
+    })
 }
 
 fn is_excluded(state: &State, unsaved: &Unsaved) -> bool {

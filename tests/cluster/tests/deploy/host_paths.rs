@@ -125,3 +125,28 @@ fn a_deployment_applies_an_edit_of_mounted_configuration_once() {
     project.write("data/state.yaml", "written");
     contains_all(&project.deploy("--safe"), &["No changes"]);
 }
+
+#[test]
+fn a_point_of_all_data_does_not_omit_an_absolute_path() {
+    let project = Project::new("");
+    let (host, data) = (&project.0, project.0.path("disk"));
+    let write = |command: &str| {
+        project.write(
+            "compose.yaml",
+            &(compose(command, &format!("{data}:/data")) + "x-restore-points: all"),
+        );
+    };
+    write("echo start >>/data/log");
+    project.deploy("--safe");
+
+    write("touch /data/migrated");
+    refused(
+        &project.try_deploy("--safe"),
+        &format!("shoal backup include {data}"),
+    );
+    shoal(host, &format!("backup include {data}"));
+    contains_all(&project.deploy("--safe"), &["Created restore point"]);
+
+    project.deploy("--rollback --with-data --yes");
+    assert_eq!(shoal(host, "exec app_db ls /data"), "log\n");
+}

@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -16,7 +17,8 @@ use shoal_types::{
 };
 
 use crate::{
-    projects::{activity, stacks::is_down},
+    coverage::unsaved::undecided_paths,
+    projects::{activity, deployments::facts, stacks::is_down},
     volumes::{
         operations::{can_send_snapshot, lost_node},
         sets,
@@ -28,6 +30,8 @@ const DEPLOYMENTS_KEPT: usize = 3;
 const DEPLOYMENT_LIFETIME: Duration = Duration::from_hours(7 * 24);
 /// Replaced states expire only by age. Trying several points must not delete the original state.
 const RESTORE_LIFETIME: Duration = Duration::from_hours(30 * 24);
+
+const DATA_TARGETS: [&str; 2] = ["/data", "/var/lib"];
 
 /// Returns whether a restore of `stack` may replace the volume, which another project may own.
 pub(super) fn may_replace(state: &State, stack: &str, volume: &str) -> bool {
@@ -85,6 +89,32 @@ impl Coverage {
         }
         coverage
     }
+}
+
+/// Returns a host path that a point of all data would lack, although no user has excluded it.
+///
+/// Services also mount configuration and code writable, above all those that are pinned to the node
+/// with their project's directory. For those, or if the point `has_other_data`, a path counts only
+/// if it has open files, or is mounted where images keep their data.
+pub(super) fn unsaved_data(state: &State, stack: &str, has_other_data: bool) -> Option<PathBuf> {
+    state.services_in_stack(stack).find_map(|service| {
+        let baseline = facts::of(state, stack).and_then(|all| all.services.get(&service.spec.name));
+        let constraints = &service.spec.task.placement.constraints;
+        let is_only_data =
+            !has_other_data && !constraints.iter().any(|own| own.starts_with("node.id=="));
+        let is_open = |path: &PathBuf| {
+            let mut mounts = baseline.iter().flat_map(|own| &own.behavior.mounts);
+            mounts.any(|(target, own)| {
+                Path::new(&own.source) == path
+                    && (!own.files.is_empty()
+                        || DATA_TARGETS
+                            .iter()
+                            .any(|top| Path::new(target).starts_with(top)))
+            })
+        };
+        undecided_paths(state, service)
+            .find(|path| is_open(path) || (is_only_data && path.extension().is_none()))
+    })
 }
 
 /// Returns an ID with `prefix` and the time in UTC.

@@ -79,6 +79,14 @@ impl Control {
             state.admit(FeatureLevel::CHANGES)?;
             activity::check_apart_from_lease(&state, stack, Action::Deploy)?;
             let Coverage { captured, omitted } = Coverage::of(&state, stack, copies_all);
+            if copies_all
+                && let Some(path) = local::unsaved_data(&state, stack, !captured.is_empty())
+            {
+                let path = path.display();
+                return Err(ControlError::precondition(format!(
+                    "it would lack the host path {path}. To copy that directory too, run: shoal backup include {path}. To leave it out, use exclude instead"
+                )));
+            }
             if captured.is_empty() {
                 return Ok(None);
             }

@@ -22,7 +22,7 @@ pub enum Kind {
     Expose,
     /// A migrated service still uses Docker's socket or files.
     Docker,
-    /// A migrated service may get another image than the one that ran.
+    /// A service may get another image than the one that the user expects.
     Image,
     /// A migrated or followed service loses a setting or file that it may depend on.
     Setting,

@@ -1,13 +1,13 @@
 //! Decides the plan and the hazards of a deployment.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use shoal_api_types::wire::{DataEntry, DeploymentCommit, Recipe, Variable};
 use shoal_compose::restore_points::PointScope;
 use shoal_types::object::project::Action;
 
 use super::{
-    adjust, completed, differences,
+    adjust, completed, differences, digests,
     hazards::{self, view::View},
     migrated, mounted,
     provenance::Provenance,
@@ -73,6 +73,8 @@ pub(crate) struct Prepared {
     pub has_protected_data: bool,
     /// The files that a build has read while git-crypt had them locked.
     pub locked: Vec<PathBuf>,
+    /// The services whose `pull_policy` asks for a lookup that has failed.
+    pub unpulled: BTreeSet<String>,
     /// `None` without the project's files, or with older nodes.
     pub provenance: Option<Provenance>,
     /// The leader has started the deployment.
@@ -180,6 +182,9 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         Err(lookup) => return Ok(Decision::LookUp(lookup)),
     }
 
+    if !prepared.is_unattended {
+        hazards.extend(digests::unpulled(&desired, &prepared.unpulled));
+    }
     if let Some(files) = &source.files {
         hazards.extend(files.hazards(survey, &desired, &plan, safety)?);
     }

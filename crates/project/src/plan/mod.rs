@@ -6,6 +6,7 @@ pub(crate) mod conflicts;
 pub(crate) mod convergence;
 pub(crate) mod decide;
 pub mod differences;
+pub(crate) mod digests;
 pub mod evidence;
 pub mod hazards;
 pub mod images;

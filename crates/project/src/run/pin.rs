@@ -87,12 +87,16 @@ pub async fn pin_image(
 }
 
 /// Returns the registry's error for an image that has got no digest.
-pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> CliError {
-    let error = match api.distribution(image, None).await {
+pub(super) async fn lookup_error(api: &Client, image: &str, auth: Option<&str>) -> CliError {
+    match api.distribution(image, auth).await {
         Ok(_) => CliError::message("the registry was unavailable"),
         Err(error) => error.into(),
-    };
-    lookup_failure(image, error)
+    }
+}
+
+/// Like [`lookup_error`], for an automatic update.
+pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> CliError {
+    lookup_failure(image, lookup_error(api, image, None).await)
 }
 
 /// Fails if a registry would refuse one of the new images. A repeated update checks that first,

@@ -170,7 +170,8 @@ pub(crate) async fn run(
         existing.refresh(take(&mut survey.existing));
         outside?.add_data(&mut existing);
     }
-    pull_policy::apply(cx, &loaded, &mut deployment, options.with_registry_auth).await?;
+    let unpulled =
+        pull_policy::apply(cx, &loaded, &mut deployment, options.with_registry_auth).await?;
     let read_only = updates::keep_read_only(&mut deployment.desired, &existing);
     loaded.report.plan_notes.extend(read_only);
 
@@ -190,6 +191,7 @@ pub(crate) async fn run(
         desired: deployment.desired,
         is_unattended,
         locked,
+        unpulled,
         architectures,
         forecast,
 

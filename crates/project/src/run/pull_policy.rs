@@ -9,12 +9,13 @@ use shoal_compose::Loaded;
 use super::{context::Context, outside::Deployment, pin, retry::concurrently};
 use crate::{error::Result, translate::pull_policy::Policy};
 
+/// Returns the services whose newest image is unknown.
 pub(crate) async fn apply(
     cx: &Context,
     loaded: &Loaded,
     deployment: &mut Deployment<'_>,
     with_registry_auth: bool,
-) -> Result {
+) -> Result<BTreeSet<String>> {
     let Deployment { stack, desired, .. } = deployment;
     let policy_of = |name: &str| {
         let mut sources = loaded.project.services.0.iter();
@@ -41,7 +42,11 @@ pub(crate) async fn apply(
 
     let warnings = concurrently(lookups).await.into_iter().flatten();
     cx.notes(warnings);
-    Ok(())
+
+    let unknown = desired.specs().filter(|spec| {
+        !spec.image().contains('@') && policy_of(&spec.name) == Some(Policy::Always)
+    });
+    Ok(unknown.map(|spec| spec.name.clone()).collect())
 }
 
 /// Returns a warning if the registry does not answer.

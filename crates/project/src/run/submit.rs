@@ -133,6 +133,21 @@ impl<'a> Submitter<'a> {
         spec.task_template.force_update = old.task_template.force_update;
         order::keep(old, spec);
         let mut warning = pin::pin_image(self.cx, spec, ask, auth.as_deref()).await;
+
+        // Without a digest, each node would run whichever version it has under the tag.
+        let loses_digest =
+            is_same && !is_stale && old.image().contains('@') && !spec.image().contains('@');
+        if loses_digest && is_compose(spec) && self.cx.caller.job().is_none() {
+            let cause = pin::lookup_error(self.cx, spec.image(), auth.as_deref()).await;
+            return Err(cause.wrap(
+                format!(
+                    "failed to look up {}, so nothing was deployed: ",
+                    spec.image()
+                ),
+                "\nFor a private image, renew its login with shoal project login, or pass --with-registry-auth",
+            ));
+        }
+
         let image = spec.image();
         let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
         if is_stale || forces {

@@ -5,6 +5,7 @@ pub(crate) mod checks;
 mod confinement;
 mod daily;
 mod daily_slow;
+mod digests;
 mod first_month_slow;
 mod follow;
 mod follow_slow;

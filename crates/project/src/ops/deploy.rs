@@ -15,7 +15,7 @@ use crate::{
     },
     plan::{
         decide::{Decided, Decision, Prepared, Source, decide},
-        mounted, origin,
+        digests, mounted, origin,
         proposal::Proposal,
         recipe,
         safety::Safety,
@@ -209,6 +209,10 @@ pub(super) async fn propose(
     options: &Options,
     consent: &Safety,
 ) -> Result<Result<Proposal, Vec<DataEntry>>> {
+    if !(prepared.source.is_live || options.images.pull) {
+        share_digests(cx, &mut prepared).await;
+    }
+
     let existing = &prepared.survey.existing;
     let pins = async {
         if prepared.source.is_live {
@@ -278,6 +282,26 @@ pub(super) async fn propose(
                     git::behind(&source.directory, checkout, live, source.expiry.is_some()).await;
                 prepared.is_compared = true;
             }
+        }
+    }
+}
+
+/// Gives each new user of a tag the digest that the project runs.
+async fn share_digests(cx: &Context, prepared: &mut Prepared) {
+    let Some(earlier) = &prepared.survey.history.recipe else {
+        return;
+    };
+
+    for newcomer in digests::newcomers(&prepared.desired, &prepared.survey.existing, earlier) {
+        if pin::is_rebuilt(cx, &newcomer.image).await {
+            continue;
+        }
+
+        let mut services = prepared.desired.services.iter_mut();
+        if newcomer.is_untrusted && prepared.notes.sees_cluster {
+            prepared.newcomers.push(newcomer);
+        } else if let Some(new) = services.find(|new| new.spec.name == newcomer.service) {
+            new.spec.container_mut().image = newcomer.image;
         }
     }
 }

@@ -75,6 +75,8 @@ pub(crate) struct Prepared {
     pub locked: Vec<PathBuf>,
     /// The services whose `pull_policy` asks for a lookup that has failed.
     pub unpulled: BTreeSet<String>,
+    /// The services that may not take the digest which the others have for their tag.
+    pub newcomers: Vec<digests::Newcomer>,
     /// `None` without the project's files, or with older nodes.
     pub provenance: Option<Provenance>,
     /// The leader has started the deployment.
@@ -184,6 +186,12 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
 
     if !prepared.is_unattended {
         hazards.extend(digests::unpulled(&desired, &prepared.unpulled));
+        hazards.extend(
+            prepared
+                .newcomers
+                .iter()
+                .filter_map(|own| digests::diverged(&desired, own)),
+        );
     }
     if let Some(files) = &source.files {
         hazards.extend(files.hazards(survey, &desired, &plan, safety)?);

@@ -37,3 +37,29 @@ fn a_failed_lookup_neither_drops_the_digest_nor_passes_for_an_update() {
         .contains(&digest)
     );
 }
+
+#[test]
+fn a_new_service_runs_the_version_of_the_others_until_a_pull() {
+    let host = &Host::local();
+    let registry = Registry::start(host, true);
+    let are_new = || {
+        ["web", "worker"]
+            .map(|name| shoal(host, &format!("exec shop_{name} env")).contains("VERSION=2"))
+    };
+    publish(&registry, "app", "1");
+    shoal(
+        host,
+        &write(host, &json!({"services": {"web": server("app")}})),
+    );
+
+    publish(&registry, "app", "2");
+    let deploy = write(
+        host,
+        &json!({"services": {"web": server("app"), "worker": server("app")}}),
+    );
+    shoal(host, &deploy);
+    assert_eq!(are_new(), [false; 2]);
+
+    shoal(host, &format!("{deploy} --pull"));
+    assert_eq!(are_new(), [true; 2]);
+}

@@ -20,7 +20,10 @@ use crate::{
         step::{Plan, Step, Submission},
         survey::Survey,
     },
-    plan::{hazards::view::View, safety::Safety},
+    plan::{
+        hazards::{access, view::View},
+        safety::Safety,
+    },
     run::{checks, context::Context, hazards, ready, retry::retry, wait::Wait},
 };
 
@@ -48,13 +51,16 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
         .await
         .map_err(explained)?;
     let change = equivalent_plan(&survey, &plan.specs);
-    let mut hazards = hazards::of(cx, &survey.stack(), View::of(&survey, &change)).await?;
+    let view = View::of(&survey, &change);
+    let dropped = access::dropped(&view);
+    let mut hazards = hazards::of(cx, &survey.stack(), view).await?;
     // The data returns together with the mounts, images and secrets that belong to it.
     hazards.retain(|hazard| match hazard.kind {
         Kind::Writers | Kind::Expose => true,
         Kind::Upgrade | Kind::Downgrade => !plan.point.is_complete,
         _ => false,
     });
+    hazards.extend(dropped);
 
     Ok(Restore {
         plan,

@@ -1,6 +1,6 @@
 //! Finds the logins and address restrictions that would disappear.
 
-use std::{net::IpAddr, path::Path};
+use std::{collections::BTreeSet, net::IpAddr, path::Path};
 
 use shoal_api_types::{
     convert::{container_options::port_addresses, traefik},
@@ -294,4 +294,33 @@ pub(super) fn withdrawn(view: &View<'_>) -> Option<Hazard> {
         name,
         &text,
     ))
+}
+
+/// Finds the addresses that the project would no longer serve. A restore has no file in which the
+/// user could have removed them.
+pub(crate) fn dropped(view: &View<'_>) -> Vec<Hazard> {
+    let kept: BTreeSet<_> = view.after.iter().flat_map(entry_points).collect();
+    let all = view
+        .before
+        .iter()
+        .flat_map(|old| entry_points(old).map(|entry| (&old.name, entry)));
+    all.filter(|(_, entry)| !kept.contains(entry))
+        .map(|(name, entry)| {
+            let subject = format!("{name}:{}", entry.trim_start_matches("port "));
+            Hazard::new(
+                Kind::Lost,
+                &subject,
+                name,
+                &format!(
+                    "{name} would no longer serve {entry}. Deploy again afterwards to get it back"
+                ),
+            )
+        })
+        .collect()
+}
+
+fn entry_points(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    let ports = spec.ports().iter().filter(|port| port.published_port != 0);
+    let urls = routes(spec).into_iter().map(|route| route.url());
+    urls.chain(ports.map(|port| format!("port {}", port.published_port)))
 }

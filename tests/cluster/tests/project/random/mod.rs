@@ -10,6 +10,7 @@
 #![expect(clippy::print_stdout, reason = "the transcript explains a failure")]
 
 mod checks;
+mod mistakes;
 mod operations;
 mod oracle;
 mod overlaps;
@@ -98,7 +99,7 @@ fn a_project_survives_the_operations_that_have_exposed_faults() {
     let site = Site::new(&binary(), false);
     site.first_deployment();
 
-    for operation in steps::REGRESSIONS {
+    for &operation in steps::REGRESSIONS {
         site.perform(steps::Step {
             operation,
             ..operations::PLAIN_DEPLOYMENT

@@ -155,6 +155,7 @@ impl User<'_> {
             Operation::DrainDuringMigration => self.drain_during_migration(),
             Operation::Move => self.disturbed().move_volume(),
             Operation::Export => self.export(),
+            Operation::RestoreWithoutRoute => self.restore_without_route(),
             Operation::Backup => self.change("backup run"),
         }
     }
@@ -163,7 +164,7 @@ impl User<'_> {
         items[self.step.choice % items.len()].clone()
     }
 
-    fn deploy(&mut self) {
+    pub(super) fn deploy(&mut self) {
         self.commit("httpd");
         self.insist(DEPLOY);
     }

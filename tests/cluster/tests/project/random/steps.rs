@@ -30,9 +30,14 @@ pub(super) enum Operation {
     Move,
     Export,
     Backup,
+    RestoreWithoutRoute,
 }
 
-pub(super) const REGRESSIONS: [Operation; 1] = [Operation::DrainDuringMigration];
+/// The operations that every test run performs once.
+pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::RestoreWithoutRoute,
+    Operation::DrainDuringMigration,
+];
 
 /// Each operation with its weights for the first and for the second user.
 const WEIGHTS: &[(Operation, [u32; 2])] = &[
@@ -60,6 +65,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::RestoreWithoutRoute, [1, 0]),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

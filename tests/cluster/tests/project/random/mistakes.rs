@@ -1,0 +1,45 @@
+//! The mistakes that `--safe` must notice, although every task would start.
+
+use std::fs;
+
+use super::{operations::DEPLOY, user::User};
+
+impl User<'_> {
+    /// Writes the project's Compose file to `path` with these replacements.
+    fn write_edited(&self, path: &str, edits: &[(&str, &str)]) {
+        let checkout = self.site.checkout(self.node);
+        let text = fs::read_to_string(checkout.join("compose.yaml")).unwrap();
+        let text = edits
+            .iter()
+            .fold(text, |text, (old, new)| text.replace(old, new));
+
+        let path = checkout.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    #[track_caller]
+    fn assert_refused(&mut self, line: &str, reason: &str) {
+        let outcome = self.attempt(line);
+        assert!(
+            !outcome.is_ok && outcome.text.contains(reason),
+            "SILENT: shoal {line} does not fail with {reason}"
+        );
+    }
+
+    pub(super) fn restore_without_route(&mut self) {
+        self.deploy();
+        self.write_edited(
+            "compose.yaml",
+            &[("shop.test:80\"", "shop.test:80\", \"http://new.test:80\"")],
+        );
+        self.deploy();
+
+        self.assert_refused(
+            "deploy --rollback --with-data --safe --no-check",
+            "no longer serve http://new.test",
+        );
+        self.site.write_compose_file(self.node, &self.project);
+        self.insist(DEPLOY);
+    }
+}

@@ -41,6 +41,8 @@ pub struct SourceRecord {
     pub directory: String,
     /// The files came from the cluster's own checkout.
     pub is_checkout: bool,
+    /// A digest of the directory's absolute path on the client. Empty if it is unknown.
+    pub location: String,
     /// The files that were deployed as ciphertext.
     pub encrypted: BTreeSet<String>,
     /// For each path that stays a bind mount, the digest of the repository's files there.

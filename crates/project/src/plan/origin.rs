@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api_types::wire::NetworkInspect;
+use shoal_api_types::wire::{NetworkInspect, ServiceSpec};
 use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
 
 use super::safety::Safety;
@@ -12,7 +12,7 @@ use crate::{
         desired::Desired,
         files::Files,
         hazard::{Hazard, Kind},
-        spec::{has_stopped, runs_once},
+        spec::{has_stopped, routes, runs_once},
         step::{Content, Plan, Step},
         survey::Survey,
     },
@@ -40,6 +40,7 @@ impl Files {
         let mut hazards = self.ciphertext(live.as_ref(), plan, consent)?;
         if let Some(live) = &live {
             hazards.extend(self.forgotten(&live.selection, !changes.is_empty(), left_behind));
+            hazards.extend(self.namesake(live, survey, desired));
         }
         for path in &self.stale {
             let text = format!(
@@ -91,6 +92,34 @@ impl Files {
             ));
         }
         Ok(hazards)
+    }
+
+    /// Recognises another project with the same name: it comes from other files, and has none of
+    /// the live host names. Either alone is normal, as for a colleague's checkout or a new domain.
+    fn namesake(&self, live: &SourceRecord, survey: &Survey, desired: &Desired) -> Option<Hazard> {
+        let (old, new) = (&live.selection, &self.record.selection);
+        let is_elsewhere = !live.location.is_empty() && live.location != self.record.location;
+        let has_other_files = is_elsewhere
+            || old.files != new.files
+            || old.env_files != new.env_files
+            || old.environment != new.environment;
+        if !has_other_files || (self.record.is_checkout && !self.is_takeover) {
+            return None;
+        }
+
+        let running = survey.existing.services.iter().map(|old| &old.spec);
+        let spared = running
+            .clone()
+            .filter(|old| desired.spared.contains(&old.name));
+        let (before, after) = (hosts(running), hosts(desired.specs().chain(spared)));
+        let (lost, gained, name) = (before.first()?, after.first()?, &survey.name);
+
+        let text = format!(
+            "{name} was deployed from other files, and serves {lost}. These would replace it with {gained}, and take over its data. If this is another project, give it its own name"
+        );
+        before
+            .is_disjoint(&after)
+            .then(|| Hazard::new(Kind::Lost, &format!("{name}:{lost}"), "", &text))
     }
 
     /// Names the flags of the live deployment that this one lacks, if that has an effect.
@@ -203,6 +232,10 @@ impl Files {
         }
         Ok(hazards)
     }
+}
+
+fn hosts<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
+    specs.flat_map(routes).map(|route| route.host).collect()
 }
 
 fn setting(subject: &str, text: &str) -> Hazard {

@@ -40,6 +40,10 @@ pub(crate) fn read(
         .map(|root| relative(&directory, root))
         .unwrap_or_default();
     files.record.selection = loaded.selection.clone();
+    files.record.location = format!(
+        "{:.12}",
+        Digest::of(directory.as_os_str().as_encoded_bytes()).hex()
+    );
     if is_partial {
         let kept = &mut files.record.selection;
         kept.profiles

@@ -15,6 +15,7 @@ use crate::{
         places::{Place, is_anonymous, target_of},
         program::{Image, command, has_same_image, image_of},
         spec::{self, mounts},
+        stack::NAMESPACE,
     },
     translate::carry::is_plain_volume,
 };
@@ -406,4 +407,29 @@ pub(crate) fn forgotten(view: &View<'_>, new: &ServiceSpec) -> Vec<Hazard> {
             })
         });
     hazards.collect()
+}
+
+/// Finds a volume that two projects each declare as their own, because a copied file has a fixed
+/// `name`. A project that means to share one declares it as external, or mounts it elsewhere.
+pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
+    let declared = spec::mounts(new).iter().filter(|mount| {
+        let is_own = mount.volume_options.iter().any(|options| {
+            options.labels.contains_key(NAMESPACE) && options.driver_config.is_none()
+        });
+        is_own && !mount.read_only && !mount.source.is_empty() && !mount.source.contains("{{")
+    });
+    let mut added = declared.filter(|mount| {
+        view.is_release
+            && view
+                .before
+                .iter()
+                .flat_map(spec::mounts)
+                .all(|old| old.source != mount.source)
+    });
+
+    added.find_map(|mount| {
+let owner = view.foreign().find(|other| spec::mounts(other).iter().any(|own| !own.read_only && own.source == mount.source && own.target == mount.target))?;
+let text = format!("{} would read and write the files that {} of another project has in volume {}. Remove the volume's name from the Compose file, or declare it as external to share it", new.name, owner.name, mount.source);
+Some(Hazard::new(Kind::Writers, &mount.source, &new.name, &text))
+})
 }

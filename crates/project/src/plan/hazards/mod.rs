@@ -126,6 +126,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
             .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
         hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
         hazards.extend(data::intruder(view, new));
+        hazards.extend(data::claimed_twice(view, new));
         hazards.extend(data::forgotten(view, new));
         hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
     }

@@ -42,4 +42,29 @@ impl User<'_> {
         self.site.write_compose_file(self.node, &self.project);
         self.insist(DEPLOY);
     }
+
+    /// The user copies the project for another customer, and forgets one of its names.
+    pub(super) fn deploy_copy(&mut self) {
+        self.deploy();
+        let (host, build) = (("shop.test", "other.test"), ("build: .", "build: .."));
+        let line = format!("{DEPLOY} -f copy/compose.yaml");
+
+        self.write_edited("copy/compose.yaml", &[host, build]);
+        self.assert_refused(&line, "give it its own name");
+
+        let volume = format!("\nvolumes:\n  files: {{name: {}_uploads}}", self.project);
+        self.write_edited(
+            "copy/compose.yaml",
+            &[
+                host,
+                build,
+                ("\nvolumes:", &volume),
+                ("uploads:/", "files:/"),
+            ],
+        );
+        self.assert_refused(
+            &format!("{line} -p other"),
+            "of another project has in volume",
+        );
+    }
 }

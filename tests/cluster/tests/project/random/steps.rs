@@ -31,10 +31,12 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    DeployCopy,
 }
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::DeployCopy,
     Operation::RestoreWithoutRoute,
     Operation::DrainDuringMigration,
 ];
@@ -65,6 +67,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::DeployCopy, [1, 0]),
     (Operation::RestoreWithoutRoute, [1, 0]),
 ];
 

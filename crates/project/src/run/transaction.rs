@@ -175,10 +175,13 @@ impl Transaction<'_> {
         checker: &Checker<'_>,
         report: &Report,
     ) -> Result<(), Failure> {
+        // The exit status of `--safe` vouches for the pages, even if nothing changes.
+        let checks_pages =
+            self.is_new() || (self.on_loss == OnLoss::Undo && cx.caller.job().is_none());
         let (before, stored, earlier) = tokio::try_join!(
             snapshot(cx, self.stack),
             self.stored(cx),
-            Box::pin(checker.begin(self.is_new()))
+            Box::pin(checker.begin(checks_pages))
         )?;
         check_unchanged(self.planned, &before.services)?;
 

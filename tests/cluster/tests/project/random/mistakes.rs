@@ -67,4 +67,14 @@ impl User<'_> {
             "of another project has in volume",
         );
     }
+
+    pub(super) fn delete_page(&mut self) {
+        self.deploy();
+        self.insist("project scale web=1");
+        self.insist(DEPLOY);
+
+        self.insist("project exec -T web rm /www/cgi-bin/index.cgi");
+        self.assert_refused(DEPLOY, "answers 404");
+        self.deploy();
+    }
 }

@@ -31,11 +31,13 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    DeletePage,
     DeployCopy,
 }
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::DeletePage,
     Operation::DeployCopy,
     Operation::RestoreWithoutRoute,
     Operation::DrainDuringMigration,
@@ -67,6 +69,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::DeletePage, [1, 0]),
     (Operation::DeployCopy, [1, 0]),
     (Operation::RestoreWithoutRoute, [1, 0]),
 ];

@@ -1,7 +1,7 @@
 //! Deploys mechanical changes to projects of real programs with `--safe`. A client that knows
 //! nothing of Shoal's rules decides which of them are harmful.
 //!
-//! `SHOAL_MUTATION_BINARY` tests another build, and `SHOAL_MUTATION_ONLY` selects the changes whose
+//! `SHOAL_TEST_BINARY` tests another build, and `SHOAL_MUTATION_ONLY` selects the changes whose
 //! titles contain one of its parts, which `|` separates.
 
 mod changes;
@@ -9,7 +9,6 @@ mod changes;
 use std::{
     env, fs,
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    path::{Path, PathBuf},
     sync::Mutex,
     thread,
     time::{Duration, Instant},
@@ -34,7 +33,7 @@ const USERS: &str = "diver:$2b$05$abcdefghijklmnopqrstuupx2xBUC4954936wVIjyyPHmU
 
 struct Trial<'a> {
     host: &'a Host,
-    program: &'a Path,
+
     name: String,
     port: usize,
     has_login: bool,
@@ -92,7 +91,7 @@ impl Trial<'_> {
         )
         .unwrap();
 
-        let mut command = self.host.in_network(self.program);
+        let mut command = self.host.in_network(binary());
         command.args([
             "--host",
             &self.host.socket(),
@@ -190,10 +189,7 @@ impl Trial<'_> {
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn safe_stops_harmful_changes_and_admits_harmless_ones() {
-    let program = env::var_os("SHOAL_MUTATION_BINARY").map_or_else(binary, PathBuf::from);
-    let mut host = Host::new().unwrap();
-    host.set_binary(&program);
-    let host = &host.into_local();
+    let host = &Host::local();
 
     shoal(
         host,
@@ -222,7 +218,7 @@ fn safe_stops_harmful_changes_and_admits_harmless_ones() {
                     let has_login = change.before["web"].get("x-routes").is_some();
                     let result = Trial {
                         host,
-                        program: &program,
+
                         name: format!("m{index}"),
                         port: 20000 + index,
                         has_login,

@@ -18,7 +18,7 @@ mod site;
 mod steps;
 mod user;
 
-use std::{env, path::PathBuf, thread, time::Instant};
+use std::{env, thread, time::Instant};
 
 use cluster_tests::binary;
 
@@ -27,7 +27,7 @@ use self::site::Site;
 struct Run {
     seed: u64,
     steps: usize,
-    binary: PathBuf,
+
     /// The names of the operations and disturbances to leave out, separated by commas.
     omit: String,
 }
@@ -36,7 +36,7 @@ impl Run {
     fn perform(&self) {
         println!("{}", self.command());
         // Protected volumes move, and are restored, by other code than ordinary ones.
-        let site = Site::new(&self.binary, self.seed.is_multiple_of(3));
+        let site = Site::new(self.seed.is_multiple_of(3));
         site.first_deployment();
 
         let (began, commands) = (Instant::now(), site.query("project --help").text);
@@ -64,11 +64,11 @@ impl Run {
     fn command(&self) -> String {
         format!(
             "to reproduce: SHOAL_RANDOM_SEED={} SHOAL_RANDOM_STEPS={} SHOAL_RANDOM_OMIT={} \
-             SHOAL_RANDOM_BINARY={} cargo xtask test --full --no-capture random::long_slow",
+             SHOAL_TEST_BINARY={} cargo xtask test --full --no-capture random::long_slow",
             self.seed,
             self.steps,
             self.omit,
-            self.binary.display()
+            binary().display()
         )
     }
 }
@@ -86,7 +86,7 @@ fn a_project_survives_a_short_random_sequence_of_operations() {
     let run = Run {
         seed: 1,
         steps: 8,
-        binary: binary(),
+
         // These wait for a lease to expire, or for an election.
         omit: "KillClient,KillDaemon".to_owned(),
     };
@@ -96,7 +96,7 @@ fn a_project_survives_a_short_random_sequence_of_operations() {
 /// A seed might not select these operations, each of which has once given a wrong result.
 #[test]
 fn a_project_survives_the_operations_that_have_exposed_faults() {
-    let site = Site::new(&binary(), false);
+    let site = Site::new(false);
     site.first_deployment();
 
     for &operation in steps::REGRESSIONS {
@@ -118,7 +118,7 @@ mod long_slow {
         let run = Run {
             seed: variable("SEED").map_or(3, |text| text.parse().expect("a numeric seed")),
             steps: variable("STEPS").map_or(60, |text| text.parse().expect("a number of steps")),
-            binary: variable("BINARY").map_or_else(binary, PathBuf::from),
+
             omit: variable("OMIT").unwrap_or_default(),
         };
         run.perform();

@@ -5,7 +5,7 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
     sync::{
         Mutex, MutexGuard, PoisonError, RwLock,
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use cluster_tests::{Cluster, busybox_tar, line::shoal, wait_for};
+use cluster_tests::{Cluster, binary, busybox_tar, line::shoal, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -43,7 +43,7 @@ pub(super) struct Site {
     cluster: RwLock<Cluster>,
     /// Has the backups, and a checkout for each user.
     directory: TempDir,
-    binary: PathBuf,
+
     is_protected: bool,
     oracle: Mutex<Oracle>,
     serial: AtomicU32,
@@ -51,10 +51,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(binary: &Path, is_protected: bool) -> Self {
-        let binary = binary.canonicalize().expect("the binary exists");
-        let cluster = Cluster::with_hosts(NODES, |_, mut host| {
-            host.set_binary(&binary);
+    pub(super) fn new(is_protected: bool) -> Self {
+        let cluster = Cluster::with_hosts(NODES, |_, host| {
             Ok(host.with_short_log().with_args(&["--min-free-disk", "0"]))
         });
         cluster.form(NODES);
@@ -86,7 +84,6 @@ impl Site {
         Self {
             cluster: RwLock::new(cluster),
             directory,
-            binary,
             is_protected,
             oracle: Mutex::new(Oracle::new()),
             serial: AtomicU32::new(100_000),
@@ -139,7 +136,7 @@ impl Site {
         let mut command = host.in_network("env");
         command
             .arg("--default-signal=INT")
-            .arg(&self.binary)
+            .arg(binary())
             .args(["--host", &host.socket()])
             .args(line.split_whitespace())
             .current_dir(self.checkout(node))

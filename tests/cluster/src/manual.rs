@@ -137,6 +137,11 @@ impl Manual {
                 .strip_suffix('"')?
                 .split_once("\" = \"")
         });
+        assert!(
+            redirects.clone().next().is_some(),
+            "book.toml has no redirects"
+        );
+
         let dead = redirects.filter_map(|(old, new)| {
             let link = new
                 .replace("repository/", "../")

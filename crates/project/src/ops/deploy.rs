@@ -287,7 +287,7 @@ pub(super) async fn propose(
 }
 
 /// Gives each new user of a tag the digest that the project runs.
-async fn share_digests(cx: &Context, prepared: &mut Prepared) {
+pub(super) async fn share_digests(cx: &Context, prepared: &mut Prepared) {
     let Some(earlier) = &prepared.survey.history.recipe else {
         return;
     };
@@ -298,7 +298,7 @@ async fn share_digests(cx: &Context, prepared: &mut Prepared) {
         }
 
         let mut services = prepared.desired.services.iter_mut();
-        if newcomer.is_untrusted && prepared.notes.sees_cluster {
+        if newcomer.is_untrusted {
             prepared.newcomers.push(newcomer);
         } else if let Some(new) = services.find(|new| new.spec.name == newcomer.service) {
             new.spec.container_mut().image = newcomer.image;

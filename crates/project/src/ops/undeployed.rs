@@ -5,7 +5,7 @@ use shoal_api_types::wire::{DeploymentCheck, ServiceSpec};
 use shoal_compose::Sources;
 use shoal_types::object::project::Action;
 
-use super::deploy::Start;
+use super::deploy::{Start, share_digests};
 use crate::{
     error::{CliError, Result},
     model::{
@@ -63,7 +63,8 @@ pub async fn prepare(
     }
 
     let prepared = prepare::run(cx, &options, start.loaded, start.survey, Stack(stack.0));
-    let prepared = prepared.boxed_local().await?;
+    let mut prepared = prepared.boxed_local().await?;
+    share_digests(cx, &mut prepared).await;
     let (desired, existing) = (&prepared.desired, &prepared.survey.existing);
     prepared.survey.check(Action::Deploy)?;
 

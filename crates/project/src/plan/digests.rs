@@ -20,7 +20,7 @@ pub(crate) fn unpulled(desired: &Desired, services: &BTreeSet<String>) -> Vec<Ha
         .filter(|spec| services.contains(&spec.name) && spec.image().contains('@'));
     kept.map(|spec| {
         let (name, tag) = (&spec.name, tag_of(spec.image()));
-        let text = format!("{name} would keep its old version despite its pull_policy, because the lookup of {tag} has failed. For a private image, log in again and pass --with-registry-auth");
+        let text = format!("{name} would keep its old version despite its pull_policy, because the lookup of {tag} has failed. For a private image, renew its login with shoal project login, or pass --with-registry-auth");
         Hazard::new(Kind::Image, name, name, &text)
     }).collect()
 }
@@ -88,7 +88,7 @@ pub(crate) fn diverged(desired: &Desired, newcomer: &Newcomer) -> Option<Hazard>
         .find(|new| new.name == *service && new.image() != image)?;
 
     let text = format!(
-        "{service} would run another digest of {} than the one that a deploy token has chosen. To give all services the newest, pass --pull",
+        "{service} would run another digest of {} than the other services, whose digest a deploy token or a service update has chosen. To give all services the newest, pass --pull",
         tag_of(image)
     );
     Some(Hazard::new(Kind::Image, service, service, &text))

@@ -69,8 +69,7 @@ pub struct Report {
     pub production_paths: BTreeMap<String, String>,
     /// In a checkout, the paths that a node mounts in place, and that no commit has changed since.
     pub unchanged_binds: BTreeSet<String>,
-    /// For each service, the version of each path with configuration or code that it mounts in place.
-    pub mounted: BTreeMap<String, BTreeMap<String, String>>,
+    pub mounted: shoal_types::selection::MountedVersions,
     /// The commands that Compose's rules have changed: the service, the new and the original words.
     pub rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// The keys of the services whose profiles are not active.

@@ -49,9 +49,20 @@ pub struct SourceRecord {
     pub binds: BTreeMap<String, String>,
     /// For a manual deployment, the digest of its version of each [`StoredFile`], by its path in the repository.
     pub local: BTreeMap<String, String>,
-    /// For each service, the version of each path with configuration or code that it mounts in place.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub mounted: BTreeMap<String, BTreeMap<String, String>>,
+    pub mounted: MountedVersions,
+}
+
+/// For each service, the version of each path with configuration or code that it mounts in place.
+pub type MountedVersions = BTreeMap<String, BTreeMap<String, PathVersion>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathVersion {
+    pub digest: String,
+    /// The last change of one of its files, in nanoseconds since the epoch.
+    pub changed_at: i64,
+    /// When the digest was computed, in the same unit.
+    pub read_at: i64,
 }
 
 impl SourceRecord {

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
 };
 use shoal_compose::Condition;
-use shoal_types::spec::Route;
+use shoal_types::{selection::MountedVersions, spec::Route};
 
 use super::{
     file_keys::Spelling,
@@ -32,10 +32,9 @@ pub struct Desired {
     pub renamed: BTreeMap<String, String>,
     /// The value of `--expires`, or 0.
     pub lifetime: i64,
-    /// See [`shoal_compose::Report::mounted`].
-    pub mounted: BTreeMap<String, BTreeMap<String, String>>,
+    pub mounted: MountedVersions,
     /// The paths of `mounted` for which each service restarts.
-    pub edited: BTreeMap<String, Vec<String>>,
+    pub edited: Edited,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.
@@ -162,3 +161,6 @@ impl Desired {
             .collect()
     }
 }
+
+/// The edited paths, by the name of the service that mounts them.
+pub type Edited = BTreeMap<String, Vec<String>>;

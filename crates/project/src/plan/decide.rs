@@ -147,7 +147,7 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
             &mut notes,
         )?;
     }
-    mounted::restart_edited(&mut desired, existing, history);
+    mounted::restart_edited(&mut desired, survey);
     let completions = completed::keep(&mut desired, existing);
 
     let (mut plan, names) = plan(&mut desired, existing, history, options);
@@ -160,7 +160,14 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
     snapshots::add(&mut plan, &prepared.snapshot_volumes);
     let can_capture =
         prepared.has_protected_data && (supports_changes || source.scope != PointScope::Unset);
-    snapshots::add_point(&mut plan, existing, source.scope, can_capture, safety.safe);
+    snapshots::add_point(
+        &mut plan,
+        existing,
+        &desired.edited,
+        source.scope,
+        can_capture,
+        safety.safe,
+    );
     let following = recipe::change(history.recipe.as_ref(), &source.recipe);
     plan.notes
         .extend(following.filter(|_| history.fork.is_none()));

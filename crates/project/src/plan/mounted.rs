@@ -1,13 +1,12 @@
 //! Restarts the services whose files were edited in place, as new shipped files would.
 
-use std::collections::BTreeMap;
+use shoal_api_types::wire::{TaskState, Time};
+use shoal_types::selection::{MountedVersions, PathVersion};
 
-use shoal_api_types::wire::Map;
-
-use crate::model::{desired::Desired, existing::Existing, history::History, spec::has_stopped};
+use crate::model::{desired::Desired, history::History, spec::has_stopped, survey::Survey};
 
 /// Returns the versions that the services have read once `desired` is deployed.
-pub(crate) fn record(desired: &Desired, history: &History) -> BTreeMap<String, Map> {
+pub(crate) fn record(desired: &Desired, history: &History) -> MountedVersions {
     let mut versions = history.sources().unwrap_or_default().mounted;
     versions.retain(|name, _| !desired.is_obsolete(name));
 
@@ -16,7 +15,8 @@ pub(crate) fn record(desired: &Desired, history: &History) -> BTreeMap<String, M
     versions
 }
 
-pub(crate) fn restart_edited(desired: &mut Desired, existing: &Existing, history: &History) {
+pub(crate) fn restart_edited(desired: &mut Desired, survey: &Survey) {
+    let (existing, history) = (&survey.existing, &survey.history);
     let recorded = history.sources().unwrap_or_default().mounted;
     for spec in desired.services.iter_mut().map(|new| &mut new.spec) {
         let name = &spec.name;
@@ -27,14 +27,14 @@ pub(crate) fn restart_edited(desired: &mut Desired, existing: &Existing, history
         ) else {
             continue;
         };
-        if old.spec.mode.is_job() || has_stopped(old) {
+        if old.spec.mode.is_job() || (has_stopped(old) && !existing.completed.contains(name)) {
             continue;
         }
 
-        // An undo cannot return the files, so a broken service may have read an unrecorded version.
-        let is_broken = history.losses.iter().any(|loss| loss.service == *name);
-        let edited = now.iter().filter(|(path, version)| {
-            is_broken || before.get(*path).is_some_and(|old| old != *version)
+        let edited = now.iter().filter(|(path, new)| {
+            before
+                .get(*path)
+                .is_some_and(|recorded| is_edited(survey, &old.id, recorded, new))
         });
         let edited: Vec<_> = edited.map(|(path, _)| path.clone()).collect();
 
@@ -43,4 +43,24 @@ pub(crate) fn restart_edited(desired: &mut Desired, existing: &Existing, history
             spec.task_template.force_update += 1;
         }
     }
+}
+
+/// Equal digests vouch only for the tasks of the recorded deployment. A later task, as after a
+/// restart or an undo, may have read an edit that was reverted since.
+fn is_edited(survey: &Survey, service: &str, recorded: &PathVersion, new: &PathVersion) -> bool {
+    let nanoseconds = |time: Time| time.to_jiff().unwrap_or_default().as_nanosecond();
+    let read_at = i128::from(recorded.read_at);
+    let mut ends = survey
+        .history
+        .records
+        .iter()
+        .map(|record| nanoseconds(record.created_at));
+    let doubtful = ends.find(|at| *at >= read_at).unwrap_or(read_at)..new.changed_at.into();
+
+    let mut running = survey
+        .tasks
+        .iter()
+        .filter(|task| task.service_id == service && task.status.state == TaskState::Running);
+    recorded.digest != new.digest
+        || running.any(|task| doubtful.contains(&nanoseconds(task.status.timestamp)))
 }

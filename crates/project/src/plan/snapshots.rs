@@ -5,6 +5,7 @@ use shoal_compose::restore_points::PointScope;
 
 use crate::{
     model::{
+        desired::Edited,
         existing::Existing,
         step::{Operation, Plan, Step},
     },
@@ -16,6 +17,7 @@ use crate::{
 pub(crate) fn add_point(
     plan: &mut Plan,
     existing: &Existing,
+    edited: &Edited,
     scope: PointScope,
     has_protected_data: bool,
     is_safe: bool,
@@ -30,7 +32,7 @@ pub(crate) fn add_point(
         && plan
             .steps
             .iter()
-            .any(|step| may_migrate(step) || changes_code(step))
+            .any(|step| may_migrate(step) || changes_code(step, edited))
     {
         // Scripts for release 0.4.0 can deploy while the home of a volume is down.
         let is_required = is_safe || scope != PointScope::Unset;
@@ -45,7 +47,7 @@ pub(crate) fn add_point(
 }
 
 /// Shipped files are mounts, and may be the application's source.
-fn changes_code(step: &Step) -> bool {
+fn changes_code(step: &Step, edited: &Edited) -> bool {
     let Step::Submit(submission) = step else {
         return false;
     };
@@ -62,10 +64,11 @@ fn changes_code(step: &Step) -> bool {
             container.mounts,
         )
     };
-    submission
-        .old
-        .as_ref()
-        .is_none_or(|old| code(&old.spec) != code(&submission.spec))
+    edited.contains_key(&submission.spec.name)
+        || submission
+            .old
+            .as_ref()
+            .is_none_or(|old| code(&old.spec) != code(&submission.spec))
 }
 
 /// Inserts the snapshots before the first step that may be a migration. A migration reaches its

@@ -23,6 +23,7 @@ pub(crate) fn apply(
     existing: &[NetworkInspect],
 ) -> Result<Vec<String>> {
     desired.external.clear();
+    desired.mounted.clear();
     for network in &mut desired.networks {
         *network = fork_network(fork, network)?;
     }

@@ -124,12 +124,32 @@ fn a_deployment_applies_an_edit_of_mounted_configuration_once() {
     project.write("db.conf", "second");
     project.write("data/state.yaml", "written");
     contains_all(&project.deploy("--safe"), &["No changes"]);
+
+    // The undo starts a task with the edited file, so the return to the recorded one is an edit too.
+    let file = fs::read_to_string(project.0.path("app/compose.yaml")).unwrap();
+    project.write("compose.yaml", &format!("{file}  broken: {{image: 'busybox:1', pre_start: [{{command: /missing}}], depends_on: [db]}}"));
+    project.write("db.conf", "third");
+    refused(&project.try_deploy("--safe"), "previous versions");
+    project.write("compose.yaml", &file);
+    project.write("db.conf", "second");
+    project.deploy("--safe");
+    assert_eq!(shoal(&project.0, "exec app_db cat /loaded"), "second");
+
+    project.write("db.conf", "temporary");
+    shoal(&project.0, "project -p app restart");
+    project.write("db.conf", "second");
+    contains_all(&project.deploy("--safe"), &["restarts to read"]);
+
+    project.deploy("--safe --rollback 1");
+    project.write("db.conf", "first");
+    project.deploy("--safe");
+    assert_eq!(shoal(&project.0, "exec app_db cat /loaded"), "first");
 }
 
 #[test]
 fn a_point_of_all_data_does_not_omit_an_absolute_path() {
     let project = Project::new("");
-    let (host, data) = (&project.0, project.0.path("disk"));
+    let (host, data) = (&project.0, project.0.path("elsewhere"));
     let write = |command: &str| {
         project.write(
             "compose.yaml",

@@ -8,7 +8,7 @@ use std::{
 };
 
 use shoal_image_name::digest::HashingWriter;
-use shoal_types::host_path::data_paths;
+use shoal_types::{behavior::is_disposable, host_path::data_paths, selection::PathVersion};
 
 use super::{
     decide::Kind,
@@ -16,15 +16,15 @@ use super::{
     guess::{Guess, Local, is_source_file},
     source::Source,
 };
-use crate::platform;
+use crate::{model::sources, platform};
 
 /// The number of bytes that are read of each file.
 const MAX_BYTES: u64 = 1 << 20;
 /// Databases run these scripts only on empty data.
 const INITIAL_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 
-/// Returns a digest, or `None` if an edit of the path needs no restart.
-pub(super) fn of(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
+/// Returns `None` if an edit of the path needs no restart.
+pub(super) fn of(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<PathVersion> {
     let top = PathBuf::from(&source.absolute);
     let is_in_place = earlier.local_node.is_some()
         && matches!(kind, Kind::Bind(node) if node.path == source.absolute);
@@ -47,7 +47,7 @@ pub(super) fn of(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Stri
         return None;
     }
 
-    let mut out = HashingWriter::new(io::sink());
+    let (mut out, mut changed_at) = (HashingWriter::new(io::sink()), (0, 0));
     if let Local::Directory(names) = &source.local {
         // A task keeps its directory when a build replaces it, even by one with the same files.
         write!(out, "{:?}", fs::metadata(&top).ok()?.created().ok()).ok()?;
@@ -56,24 +56,33 @@ pub(super) fn of(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Stri
         let mut names: Vec<_> = names
             .iter()
             .filter(|name| {
-                !name.starts_with(".git/") && (!source.is_writable() || is_source_file(name))
+                !name.starts_with(".git/")
+                    && (!source.is_writable() || (is_source_file(name) && !is_disposable(name)))
             })
             .collect();
         names.sort();
         for name in names {
-            let length = copy_start(&top.join(name), &mut out).unwrap_or_default();
-            write!(out, "\0{name}\0{length}\0").ok()?;
+            write!(out, "{name}\0").ok()?;
+            changed_at = changed_at.max(add_file(&top.join(name), &mut out).unwrap_or_default());
         }
     } else {
-        let length = copy_start(&top, &mut out).ok()?;
-        write!(out, "\0{length}").ok()?;
+        changed_at = add_file(&top, &mut out).ok()?;
     }
-    Some(out.finish().1.hex()[..12].to_owned())
+
+    let [changed_at, read_at] =
+        [changed_at, sources::now()].map(|(seconds, rest)| seconds * 1_000_000_000 + rest);
+    Some(PathVersion {
+        digest: out.finish().1.hex()[..12].to_owned(),
+        changed_at,
+        read_at,
+    })
 }
 
-/// Returns the length of the whole file.
-fn copy_start(path: &Path, out: &mut impl Write) -> io::Result<u64> {
+/// Writes the length and the start of a file, and returns the time of its last change.
+fn add_file(path: &Path, out: &mut impl Write) -> io::Result<(i64, i64)> {
     let file = platform::open_regular_file(&path.canonicalize()?)?;
-    io::copy(&mut (&file).take(MAX_BYTES), out)?;
-    Ok(file.metadata()?.len())
+    let metadata = file.metadata()?;
+    write!(out, "{}\0", metadata.len())?;
+    io::copy(&mut file.take(MAX_BYTES), out)?;
+    Ok(platform::file_info(&metadata).changed)
 }

@@ -9,7 +9,13 @@ use shoal_types::object::project::Action;
 use crate::{
     error::{CliError, Result},
     model::{held, options::Options, stack::Stack, survey::Survey},
-    plan::{adjust, hazards::view::View, proposal::Proposal, rollback, variables::kept},
+    plan::{
+        adjust,
+        hazards::{secrets::kept_logins, view::View},
+        proposal::Proposal,
+        rollback,
+        variables::kept,
+    },
     run::{context::Context, groups, hazards, survey::Manager},
     translate::variables::checks::rollback_notes,
 };
@@ -48,6 +54,10 @@ pub async fn plan(
     let mut view = View::of(&survey, &plan);
     (view.empty_volumes, view.stranded) = (&forecast.empty_volumes, &forecast.stranded);
     let mut hazards = hazards::of(cx, stack, view).await?;
+    if !keeps_variables {
+        hazards.extend(kept_logins(&record, &survey.existing));
+    }
+
     // Only the names in a Compose file can stand for other volumes.
     for hazard in &mut hazards {
         hazard.carry = None;

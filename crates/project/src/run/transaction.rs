@@ -33,6 +33,7 @@ use crate::{
     },
     plan::{
         evidence::{self, OnLoss},
+        hazards::secrets::logins,
         undo::{redo, undo_losses},
     },
     translate::renames,
@@ -401,6 +402,10 @@ impl Transaction<'_> {
             ));
         }
 
+        for name in self.replaced_logins() {
+            cx.note(format!("WARNING: the routes keep the new logins in secret {name}. To change them, deploy the right file"));
+        }
+
         let result = if self.variables().is_some() {
             "The variables and services are as they were before."
         } else if plan.steps.is_empty() {
@@ -449,6 +454,20 @@ impl Transaction<'_> {
         self.submitter
             .cx
             .line(format!("Deployed {stack} (deployment {number})"))
+    }
+
+    fn replaced_logins(&self) -> impl Iterator<Item = &String> {
+        let used: Vec<_> = self
+            .planned
+            .iter()
+            .flat_map(|old| logins(&old.spec))
+            .collect();
+        self.plan.steps.iter().filter_map(move |step| match step {
+            Step::Store(DataKind::Secret, spec, Content::Replaced) if used.contains(&spec.name) => {
+                Some(&spec.name)
+            }
+            _ => None,
+        })
     }
 
     /// Returns the change of `shoal project env` that the plan rolls out.

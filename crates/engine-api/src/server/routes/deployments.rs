@@ -286,7 +286,11 @@ fn record(
     }
 
     let json = String::from_utf8_lossy(&json::to_bytes(&shown)).into_owned();
-    Ok((json.len() <= MAX_RECORD).then(|| Box::new(deployments::record_of(&stored, json))))
+    Ok((json.len() <= MAX_RECORD).then(|| {
+        let mut record = deployments::record_of(&stored, json);
+        deployments::add_logins(state, &mut record, &stored);
+        Box::new(record)
+    }))
 }
 
 pub(super) fn recorded_spec(

@@ -242,7 +242,7 @@ pub(crate) fn record_restore(
     changes
 }
 
-/// Returns the record of a successful deployment whose services differ from the `newest` record.
+/// Returns the record of a successful deployment whose services or files differ from the `newest`.
 fn new_record(
     lease: &Lease,
     newest: Option<&Deployment>,
@@ -252,7 +252,9 @@ fn new_record(
     let Outcome::Deployed(Some(record)) = outcome else {
         return None;
     };
-    if newest.is_some_and(|newest| newest.body.services == record.services) {
+    if newest.is_some_and(|newest| {
+        newest.body.services == record.services && newest.body.files.is_subset(&record.files)
+    }) {
         return None;
     }
 

@@ -23,7 +23,7 @@ mod tests;
 pub use self::{
     history::{Outcome, Report, follows_restore, history},
     lease::{deployer, is_running},
-    records::{record_of, records},
+    records::{add_logins, record_of, records},
 };
 pub(crate) use self::{
     history::{RESTORE_CAUSE, VARIABLE_CAUSE},

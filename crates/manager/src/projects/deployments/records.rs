@@ -7,7 +7,7 @@ use shoal_types::{
     Confined,
     object::{Deployment, DeploymentState, Sensitive, kind},
     project_files,
-    spec::{MountKind, ServiceSpec},
+    spec::{MountKind, ServiceSpec, stack_of},
 };
 
 use super::configs;
@@ -52,6 +52,20 @@ pub fn record_of(specs: &[&ServiceSpec], json: String) -> DeploymentState {
         }
     }
     record
+}
+
+/// Adds the project's own password files of the routes. Routes refer to them by name, so only the
+/// records can show that a file returns to an earlier content.
+pub fn add_logins(state: &State, record: &mut DeploymentState, specs: &[&ServiceSpec]) {
+    for spec in specs {
+        let secrets = spec
+            .extensions
+            .routes
+            .iter()
+            .filter_map(|route| state.get_by_name::<kind::Secret>(route.auth.as_ref()?));
+        let own = secrets.filter(|secret| stack_of(&secret.labels) == stack_of(&spec.labels));
+        record.files.extend(own.map(|secret| secret.id.erase()));
+    }
 }
 
 /// Combines the marks of one stack.

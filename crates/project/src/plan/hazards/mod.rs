@@ -128,6 +128,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(data::intruder(view, new));
         hazards.extend(data::claimed_twice(view, new));
         hazards.extend(data::forgotten(view, new));
+        hazards.extend(secrets::reverted_logins(view, new));
         hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
     }
     hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {

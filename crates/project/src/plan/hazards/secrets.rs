@@ -1,6 +1,6 @@
 //! Finds the secrets that would return to a value of an earlier deployment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{client::DataKind, wire::ServiceSpec};
 use shoal_compose::variables::{Uses, uses::environment};
@@ -8,7 +8,9 @@ use shoal_types::variable::{PLACEHOLDER, TARGET};
 
 use super::view::View;
 use crate::model::{
+    existing::Existing,
     hazard::{Hazard, Kind},
+    history::Record,
     spec,
 };
 
@@ -84,6 +86,37 @@ pub(crate) fn reverted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) ->
             Hazard::new(Kind::Secret, name, &new.name, &text)
         })
         .collect()
+}
+
+/// Returns the names of the password files of a service's routes.
+pub(crate) fn logins(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    spec::routes(spec)
+        .into_iter()
+        .filter_map(|route| route.auth)
+}
+
+/// Finds the password files that would admit a removed user again.
+pub(super) fn reverted_logins(view: &View<'_>, new: &ServiceSpec) -> Vec<Hazard> {
+    let names = logins(new).filter(|name| view.reverted.contains(name));
+    names.map(|name| {
+let text = format!("the logins in secret {name} would return to an earlier list, which may have revoked passwords");
+Hazard::new(Kind::Secret, &name, &new.name, &text)
+}).collect()
+}
+
+/// Finds the password files that have changed since `record`. A rollback keeps them, because it
+/// must not admit a removed user again, so it cannot take back a wrong list either.
+pub(crate) fn kept_logins(record: &Record, existing: &Existing) -> Vec<Hazard> {
+    let names: BTreeSet<_> = record.services.iter().flat_map(logins).collect();
+    let changed = names.iter().filter(|name| {
+        existing
+            .data(DataKind::Secret, name)
+            .is_some_and(|own| own.created_at.to_jiff() > record.created_at.to_jiff())
+    });
+    changed.map(|name| {
+let text = format!("the logins in secret {name} have changed since deployment {}, and stay as they are now. To change them, deploy the right file", record.number);
+Hazard::new(Kind::Secret, name, "", &text)
+}).collect()
 }
 
 /// Returns the service's secrets by name. The value of a stored one is its ID, or its name in the

@@ -77,4 +77,41 @@ impl User<'_> {
         self.assert_refused(DEPLOY, "answers 404");
         self.deploy();
     }
+
+    /// A colleague's checkout still has the password of a removed user.
+    pub(super) fn revert_logins(&mut self) {
+        const HASH: &str = "$2b$05$abcdefghijklmnopqrstuupx2xBUC4954936wVIjyyPHmUBFu0wCW";
+        let file = self.site.checkout(self.node).join("users");
+        let admit = |user: u32| fs::write(&file, format!("user{user}:{HASH}\n")).unwrap();
+        let (removed, current) = (self.site.serial(), self.site.serial());
+        self.write_edited(
+            "compose.yaml",
+            &[
+                (
+                    "shop.test:80\"",
+                    "shop.test:80\", \"http://admin.test:80,auth=users\"",
+                ),
+                ("\nvolumes:", "\nsecrets: {users: {file: users}}\nvolumes:"),
+            ],
+        );
+        admit(removed);
+        self.deploy();
+        admit(current);
+        self.insist(DEPLOY);
+
+        admit(removed);
+        for (flag, reason) in [
+            ("", "return to an earlier list"),
+            ("--rollback", "stay as they are now"),
+        ] {
+            let outcome = self.site.query(&format!("{DEPLOY} --plan {flag}"));
+            assert!(
+                !outcome.is_ok && outcome.text.contains(reason),
+                "SILENT: {outcome:?}"
+            );
+        }
+
+        self.site.write_compose_file(self.node, &self.project);
+        self.insist(DEPLOY);
+    }
 }

@@ -31,12 +31,14 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    RevertLogins,
     DeletePage,
     DeployCopy,
 }
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::RevertLogins,
     Operation::DeletePage,
     Operation::DeployCopy,
     Operation::RestoreWithoutRoute,
@@ -69,6 +71,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::RevertLogins, [1, 0]),
     (Operation::DeletePage, [1, 0]),
     (Operation::DeployCopy, [1, 0]),
     (Operation::RestoreWithoutRoute, [1, 0]),

@@ -47,6 +47,17 @@ pub async fn plan(
 
     let (mut plan, names) = rollback::plan(&record, history, &now, can_inherit)?;
     adjust::resume(&mut plan, &survey);
+    if keeps_variables
+        && number.is_none()
+        && history.unfinished.is_none()
+        && plan.lines().is_empty()
+    {
+        return Err(CliError::message(format!(
+            "with the current variables, deployment {} is the same as the running one. Give --rollback the number of an earlier one from: shoal project -p {name} history",
+            record.number
+        )));
+    }
+
     notes.extend(rollback_notes(&plan, stack, survey.stored()).filter(|_| !keeps_variables));
     plan.notes.extend(notes);
     let forecast = groups::check_rollback(cx, &mut plan).await?;

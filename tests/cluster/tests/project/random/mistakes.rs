@@ -114,4 +114,18 @@ impl User<'_> {
         self.site.write_compose_file(self.node, &self.project);
         self.insist(DEPLOY);
     }
+
+    pub(super) fn roll_back_past_variable(&mut self) {
+        self.deploy();
+        for _ in 0..2 {
+            self.insist(&format!(
+                "project env set --safe GREETING=hello{}",
+                self.site.serial()
+            ));
+        }
+        self.assert_refused(
+            &format!("{DEPLOY} --rollback --keep-variables"),
+            "number of an earlier one",
+        );
+    }
 }

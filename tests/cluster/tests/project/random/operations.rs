@@ -155,6 +155,7 @@ impl User<'_> {
             Operation::DrainDuringMigration => self.drain_during_migration(),
             Operation::Move => self.disturbed().move_volume(),
             Operation::Export => self.export(),
+            Operation::RollbackPastVariable => self.roll_back_past_variable(),
             Operation::RevertLogins => self.revert_logins(),
             Operation::DeletePage => self.delete_page(),
             Operation::DeployCopy => self.deploy_copy(),

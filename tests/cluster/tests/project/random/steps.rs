@@ -31,6 +31,7 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    RollbackPastVariable,
     RevertLogins,
     DeletePage,
     DeployCopy,
@@ -38,6 +39,7 @@ pub(super) enum Operation {
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::RollbackPastVariable,
     Operation::RevertLogins,
     Operation::DeletePage,
     Operation::DeployCopy,
@@ -71,6 +73,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::RollbackPastVariable, [1, 0]),
     (Operation::RevertLogins, [1, 0]),
     (Operation::DeletePage, [1, 0]),
     (Operation::DeployCopy, [1, 0]),

@@ -81,6 +81,7 @@ impl Summary<'_> {
     fn downtime(&self, step: &Step) -> Option<String> {
         let runs = |old: &Service| {
             !spec::runs_once(&old.spec)
+                && !old.spec.mode.is_job()
                 && old
                     .service_status
                     .iter()

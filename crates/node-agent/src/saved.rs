@@ -24,8 +24,6 @@ use shoal_types::{
 };
 use tracing::warn;
 
-use crate::task::host_paths::HostPaths;
-
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
     #[error("failed to write {0}")]
@@ -47,7 +45,6 @@ pub(crate) struct Saved {
     updated: PathBuf,
     /// One file for each image that a registry has granted to a stack. It holds the image's reference.
     granted: PathBuf,
-    pub(crate) host_paths: HostPaths,
     /// The id of the boot in which the state was last written.
     boot: PathBuf,
     /// The tasks that may have files. The agent's pass looks up new tasks without the disk.
@@ -64,7 +61,6 @@ impl Saved {
             ports: directory.join("ports"),
             updated: directory.join("updated"),
             granted: directory.join("granted"),
-            host_paths: HostPaths(directory.join("mounted-paths")),
             boot: volatile.join("agent-boot"),
             with_files: Arc::default(),
         };
@@ -283,7 +279,7 @@ impl Saved {
 }
 
 /// The kernel's boot id (random(4)).
-pub(crate) fn boot_id() -> String {
+fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default()
 }

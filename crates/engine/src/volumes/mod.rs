@@ -12,6 +12,7 @@ mod epochs;
 mod error;
 mod fill;
 mod forks;
+mod host_paths;
 mod import;
 pub(crate) mod incoming;
 mod merged;
@@ -59,12 +60,14 @@ pub use self::{
     consistent::{ConsistentCopies, FixedCopy, PreparedCopies},
     drivers::Drivers,
     error::VolumeError,
+    host_paths::HostPaths,
     migration::{MigrationPass, send_migration},
     parts::{PROJECT_PART, Parts},
     pause::Pause,
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,
+    replaced::is_replaced,
     scratch::Scratch,
     trial::Trial,
 };

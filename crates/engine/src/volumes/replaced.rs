@@ -3,6 +3,7 @@
 
 use std::{
     fs::{self, File, Metadata},
+    io,
     os::unix::fs::MetadataExt,
     path::Path,
 };
@@ -27,11 +28,9 @@ impl Engine {
                 for mount in container.desired.blueprint.written_mounts().filter(|own| is_used(own)) {
                     if let Some(path) = mount.host_path()
                         && let Some(mounted) = inspect(container.observed.pid, &mount.target)
-                        && let Ok(current) = fs::metadata(path)
-                        && mounted.is_dir()
-                        && (mounted.dev(), mounted.ino()) != (current.dev(), current.ino())
+                        && is_replaced(path, &mounted)
                     {
-                        return Err(EngineError::Failed(format!("the host path {} was replaced, and {} still writes to the original directory; move that back, or restart the service to use the new one", path.display(), container.name())));
+                        return Err(EngineError::Failed(format!("the host path {} was replaced or removed, and {} still writes to the original directory; move that back, or restart the service to use the new one", path.display(), container.name())));
                     }
                 }
             }
@@ -49,4 +48,13 @@ fn inspect(pid: u32, target: &Path) -> Option<Metadata> {
     File::from(openat2(&root, target, how).ok()?)
         .metadata()
         .ok()
+}
+
+/// Returns whether `path` no longer leads to the directory that a container has `mounted` from it.
+pub fn is_replaced(path: &Path, mounted: &Metadata) -> bool {
+    mounted.is_dir()
+        && match fs::metadata(path) {
+            Ok(current) => (mounted.dev(), mounted.ino()) != (current.dev(), current.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
 }

@@ -10,7 +10,7 @@ use std::{
 use nix::errno::Errno;
 use shoal_engine::{
     blueprint::{MountPoint, MountSource},
-    volumes::Volumes,
+    volumes::{Volumes, is_replaced},
 };
 use shoal_types::{
     behavior::{Behavior, Content, MountUse, Probe, is_disposable},
@@ -21,7 +21,7 @@ use shoal_types::{
 };
 
 use super::processes::Program;
-use crate::task::{first_start, host_paths::HostPaths};
+use crate::task::first_start;
 
 /// The most mounts of a task, and the most paths of each list, that are remembered.
 const MAX_MOUNTS: usize = 32;
@@ -37,7 +37,7 @@ pub(super) fn describe(
     behavior: &mut Behavior,
     task: &Task,
     mounts: &[MountPoint],
-    storage: (&Volumes, &HostPaths),
+    volumes: &Volumes,
     program: Option<&Program>,
     probe: &Probe,
 ) {
@@ -50,7 +50,7 @@ pub(super) fn describe(
     for (mount, source) in lasting.take(MAX_MOUNTS) {
         let mut usage = MountUse {
             source,
-            initializer: first_start::initializer(storage, mount, task, behavior),
+            initializer: first_start::initializer(volumes, mount, task, behavior),
             ..MountUse::default()
         };
         if let Some(program) = program {
@@ -182,7 +182,11 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     let remembered = probe.files.get(&usage.source).into_iter().flatten();
     let is_removed =
         |file: &&String| matches!(program.open(&mount.target.join(file)), Err(Errno::ENOENT));
+    let written = mount.host_path().filter(|_| !mount.read_only);
+    let mounted = || program.open(&mount.target).ok()?.metadata().ok();
     usage.content = Some(Content {
+        is_replaced: written
+            .is_some_and(|path| mounted().is_some_and(|own| is_replaced(path, &own))),
         removed: remembered.filter(is_removed).cloned().collect(),
         has_database: entries
             .iter()

@@ -102,7 +102,6 @@ async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<
     }
 
     let (volumes, task, probe) = (engine.volumes().clone(), task.clone(), probe.clone());
-    let paths = context.saved.host_paths.clone();
     let scan = spawn_blocking(move || {
         let program = pids.and_then(|(first, all)| processes::read(first, &all));
         behavior.is_running = program.is_some();
@@ -110,7 +109,7 @@ async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<
             &mut behavior,
             &task,
             &mounts,
-            (&volumes, &paths),
+            &volumes,
             program.as_ref(),
             &probe,
         );

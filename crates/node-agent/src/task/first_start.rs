@@ -13,7 +13,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use shoal_engine::{blueprint::MountPoint, on_disk, sockets, volumes::Volumes};
+use shoal_engine::{
+    blueprint::MountPoint,
+    on_disk, sockets,
+    volumes::{HostPaths, Volumes},
+};
 use shoal_fs::Durability;
 use shoal_types::{TaskId, behavior::Behavior, object::Task};
 use tokio::{
@@ -23,8 +27,6 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
-
-use super::host_paths::{self, HostPaths};
 
 /// Has the task's ID, the [`Place::version`] and the name of the service.
 const MARKER: &str = "first-start";
@@ -67,14 +69,14 @@ impl Place {
         })
     }
 
-    pub(crate) fn of_host(paths: &HostPaths, path: &Path) -> Option<Self> {
-        let mut marker = paths.file(path).into_os_string();
+    pub(crate) fn of_host(volumes: &Volumes, path: &Path) -> Option<Self> {
+        let mut marker = volumes.host_paths().file(path).into_os_string();
         marker.push(format!("-{MARKER}"));
         Some(Self {
             directory: path.to_owned(),
             marker: marker.into(),
             version: fs::metadata(path).ok()?.ino(),
-            is_empty: host_paths::is_empty(path),
+            is_empty: HostPaths::is_empty(path),
         })
     }
 
@@ -267,14 +269,14 @@ fn newest_write(top: &Path) -> Option<SystemTime> {
 /// Returns the task that has begun to fill the source of `mount`. The running `task` itself counts
 /// only while it writes.
 pub(crate) fn initializer(
-    (volumes, paths): (&Volumes, &HostPaths),
+    volumes: &Volumes,
     mount: &MountPoint,
     task: &Task,
     seen: &Behavior,
 ) -> Option<TaskId> {
     let place = match mount.host_path() {
         _ if mount.read_only => return None,
-        Some(path) => Place::of_host(paths, path)?,
+        Some(path) => Place::of_host(volumes, path)?,
         None => Place::of_volume(volumes, mount.volume_name()?)?,
     };
     let owner = place.owner(task)?;
@@ -298,7 +300,13 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let (_sender, receiver) = watch::channel(Progress::Empty);
         let first_start = FirstStart {
-            places: [Place::of_host(&HostPaths(PathBuf::new()), volume.path()).unwrap()].into(),
+            places: [Place {
+                directory: volume.path().to_owned(),
+                marker: PathBuf::new(),
+                version: 0,
+                is_empty: true,
+            }]
+            .into(),
             watcher: Some((receiver, AbortOnDropHandle::new(tokio::spawn(async {})))),
         };
         assert!(!first_start.is_writing());

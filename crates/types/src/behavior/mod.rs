@@ -84,6 +84,8 @@ pub struct Content {
     pub removed: BTreeSet<String>,
     /// A file near the top is named like an SQLite database.
     pub has_database: bool,
+    /// The host path now leads to another directory than the one that the task writes to.
+    pub is_replaced: bool,
     /// The directories at the top of a volume. `None` if there are too many to list.
     pub subdirectories: Option<BTreeSet<String>>,
 }

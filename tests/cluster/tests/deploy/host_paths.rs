@@ -34,6 +34,15 @@ impl Project {
         );
     }
 
+    fn init_backups(&self) {
+        let (target, key) = (self.0.path("backups"), self.0.path("key"));
+        fs::create_dir(&target).unwrap();
+        shoal(
+            &self.0,
+            &format!("backup init {target} --recovery-file {key}"),
+        );
+    }
+
     fn crash(&self) {
         let id = shoal(&self.0, "ps --quiet --filter name=app_db");
         shoal(&self.0, &format!("kill {id}"));
@@ -76,12 +85,16 @@ fn a_service_waits_for_its_unmounted_disk() {
         assert!(status.unwrap().success(), "{script}");
     };
     let mount = format!("mkdir -p {data} && mount -t tmpfs disk {data} && echo order >{data}/rows");
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "hidden");
     on_node(&mount);
     project.deploy("--safe");
 
     on_node(&format!("umount {data}"));
     project.crash();
     project.await_output("status", "nothing is mounted at");
+    project.init_backups();
+    refused(&try_shoal(host, "backup run"), "nothing is mounted at");
 
     on_node(&mount);
     project.await_output("exec app_db cat /data/rows", "order");
@@ -98,9 +111,11 @@ fn a_backup_fails_while_the_task_writes_to_another_directory() {
     fs::rename(host.path("app/data"), host.path("original")).unwrap();
     fs::create_dir(host.path("app/data")).unwrap();
     project.write("data/rows", "older");
-    let (target, key) = (host.path("backups"), host.path("key"));
-    fs::create_dir(&target).unwrap();
-    shoal(host, &format!("backup init {target} --recovery-file {key}"));
+    refused(
+        &project.try_deploy("--safe"),
+        "a restart would leave those files behind",
+    );
+    project.init_backups();
 
     refused(
         &try_shoal(host, "backup run"),

@@ -136,7 +136,14 @@ impl Volumes {
         if self.marker(name).exists() {
             return Err(unusable(path, "is only partly restored; restore it again"));
         }
+        self.refuse_unmounted(path)?;
         self.resolve(path)
+    }
+
+    fn refuse_unmounted(&self, path: &Path) -> Result<(), VolumeError> {
+        self.host_paths()
+            .find_missing_disk(path)
+            .map_or(Ok(()), |problem| Err(unusable(path, &problem)))
     }
 
     /// Fails if the mount leads to a directory that has a mix of restored and previous files.
@@ -225,6 +232,7 @@ impl Volumes {
             },
         )?;
         let opened = refuse_busy(name, is_used()).and_then(|()| {
+            self.refuse_unmounted(path)?;
             fs::create_dir_all(path).map_err(failed("create", path))?;
             self.resolve(path)
         });

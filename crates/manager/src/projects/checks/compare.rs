@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::behavior::{Behavior, LossKind, MountUse, Status};
+use shoal_types::behavior::{Behavior, LossKind, MountUse, Status, is_disposable};
 
 /// What the project's specs show to be intended.
 #[derive(Debug, Default)]
@@ -254,6 +254,9 @@ impl Comparison {
                 target,
                 format!("can no longer write to {target} in {place}"),
             );
+        }
+        if content.is_some_and(|own| own.is_replaced) && !is_disposable(target) {
+            self.lose(intent, LossKind::Write, target, format!("writes to a directory that is no longer at {place}, so a restart would leave those files behind. Copy them from {target} in its container first"));
         }
         if is_kept {
             self.next.mounts.insert(target.to_owned(), old.clone());

@@ -10,6 +10,7 @@ use shoal_engine::{
     image::{Image, Lease, ProgressSink},
     on_disk,
     runtime::{ContainerFile, Phase},
+    volumes::HostPaths,
 };
 use shoal_types::{
     Desired, TaskState,
@@ -30,10 +31,7 @@ use crate::task::{
     pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
     variables,
 };
-use crate::{
-    images::FetchError,
-    task::host_paths::{self, HostPaths},
-};
+use crate::{images::FetchError, task::host_paths};
 
 /// The delay before the holders of a cluster image are asked again doubles from the minimum to the maximum.
 const MIN_RETRY: Duration = Duration::from_millis(500);
@@ -137,7 +135,7 @@ impl Worker {
             return Err(StepError::Permanent(problem));
         }
         confined::restrict(&self.context.engine, task, &mut blueprint).await?;
-        self.with_host_paths(task, |paths| paths.check(task, &set))
+        self.with_host_paths(task, |paths| host_paths::check(paths, task, &set))
             .transpose()
             .map_err(StepError::Permanent)?;
         let volumes = self.context.engine.volumes();
@@ -172,13 +170,15 @@ impl Worker {
 
     pub(super) fn remember_host_paths(&self, task: &Task) {
         let (set, _) = self.context.newest();
-        self.with_host_paths(task, |paths| paths.remember(task, &set));
+        self.with_host_paths(task, |paths| host_paths::remember(paths, task, &set));
     }
 
     /// Runs the blocking `work` only if the task has host paths.
     fn with_host_paths<T>(&self, task: &Task, work: impl FnOnce(&HostPaths) -> T) -> Option<T> {
         host_paths::mounted_by(task).next()?;
-        Some(on_disk(|| work(&self.context.saved.host_paths)))
+        Some(on_disk(|| {
+            work(&self.context.engine.volumes().host_paths())
+        }))
     }
 
     /// Returns the task's image. The task's status reports the progress of a pull, and the reason for a delay.

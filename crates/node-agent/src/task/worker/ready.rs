@@ -96,7 +96,7 @@ impl Worker {
             .filter_map(|volume| Place::of_volume(context.engine.volumes(), &volume.name));
         let directories = host_paths::mounted_by(&task)
             .filter(|(_, read_only)| !read_only)
-            .filter_map(|(path, _)| Place::of_host(&context.saved.host_paths, path));
+            .filter_map(|(path, _)| Place::of_host(context.engine.volumes(), path));
         FirstStart::find(&task, volumes.chain(directories), is_starting)
     }
 

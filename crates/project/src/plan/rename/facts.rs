@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_api_types::{
     client::DataKind,
-    wire::{DataEntry, Map, Service, SwarmVolume, Variable, VolumeState},
+    wire::{DataEntry, Map, Service, ServiceSpec, SwarmVolume, Variable, VolumeState},
 };
 use shoal_compose::{Project, variables::uses::environment};
 use shoal_types::{
@@ -469,6 +469,21 @@ impl Facts {
         }
     }
 
+    fn shares_network(&self, spec: &ServiceSpec) -> bool {
+        let mut own = self
+            .old
+            .existing
+            .services
+            .iter()
+            .flat_map(|old| &old.spec.task_template.networks);
+        own.any(|network| {
+            spec.task_template
+                .networks
+                .iter()
+                .any(|used| used.target == network.target)
+        })
+    }
+
     /// Finds the services that would keep using an old name.
     fn check_references(&self, names: &Names, found: &mut BTreeSet<String>) {
         for spec in self.others.iter().map(|other| &other.spec) {
@@ -497,12 +512,15 @@ impl Facts {
             .chain(&self.old.existing.services)
             .map(|service| &service.spec)
         {
+            // Within the project, the same text is often the name of a database or of its user.
+            let is_foreign =
+                self.old.existing.service(&spec.name).is_none() && self.shares_network(spec);
             for text in environment(spec).iter().chain(spec.labels.values()) {
                 for host in names
                     .services
                     .keys()
                     .chain(names.containers.keys())
-                    .filter(|host| has_host(text, host))
+                    .filter(|host| has_host(text, host) || (is_foreign && is_value(text, host)))
                 {
                     found.insert(format!(
                         "{} connects to {host}: use the service's short name or an alias",
@@ -512,6 +530,13 @@ impl Facts {
             }
         }
     }
+}
+
+/// Returns whether a variable's value is `host`, with or without a port.
+fn is_value(entry: &str, host: &str) -> bool {
+    entry
+        .split_once('=')
+        .is_some_and(|(_, value)| value.split(':').next() == Some(host))
 }
 
 fn has_host(text: &str, host: &str) -> bool {

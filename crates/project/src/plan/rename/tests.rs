@@ -104,3 +104,23 @@ fn a_copy_is_used_only_if_the_old_project_has_not_run_since() {
         );
     }
 }
+
+#[test]
+fn a_client_on_a_shared_network_is_found_whatever_its_variable_is_called() {
+    let mut facts = facts("");
+    let client: Service = typed(json!({"Spec": {"Name": "c_web", "TaskTemplate": {
+        "ContainerSpec": {"Env": ["API=a_db:80"]},
+        "Networks": [{"Target": "shared"}],
+    }}}));
+    facts.others.push(client.clone());
+    assert!(facts.obstacles(&facts.names()).is_empty());
+
+    facts.old.existing.services[0].spec.task_template.networks = client.spec.task_template.networks;
+    assert!(
+        facts
+            .obstacles(&facts.names())
+            .pop_first()
+            .unwrap()
+            .contains("c_web connects to a_db")
+    );
+}

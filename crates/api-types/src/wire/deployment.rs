@@ -29,6 +29,8 @@ object! {
         commit: Option<super::DeploymentCommit> = "Commit" omitempty;
         /// That deployment was the return to a restore point.
         follows_restore: bool = "FollowsRestore" omitempty;
+        /// When a restore or a failover last discarded writes to a volume of the project.
+        rewound_at: Option<Time> = "RewoundAt" omitempty;
         follows_git: bool = "FollowsGit" omitempty;
         /// The project gets automatic updates from Git or of its images.
         has_updates: bool = "AutomaticUpdates" omitempty;

@@ -11,7 +11,7 @@ use shoal_types::Timestamp;
 use super::{context::Context, converge, retry::concurrently, watch::last_lines};
 use crate::{
     error::{CliError, Result, ServiceFailure},
-    model::{desired::Desired, existing::Existing, spec, step::Operation},
+    model::{desired::Desired, existing::Existing, spec, stack::Stack, step::Operation},
     plan::completed::have_succeeded,
     translate::one_shot::{restarts_automatically, serves},
 };
@@ -94,4 +94,14 @@ async fn tasks_since(api: &Client, service: &Service, time: Timestamp) -> Result
         .await?;
     tasks.retain(|task| task.created_at.0 > Some(time));
     Ok(tasks)
+}
+
+/// Returns whether a restore or a failover may have discarded what `job` has written.
+pub(super) async fn was_discarded(api: &Client, stack: &Stack<'_>, job: &Service) -> Result<bool> {
+    match api.deployments(stack.0).await {
+        Err(error) if matches!(error.status(), Some(404 | 501)) => Ok(false),
+        found => Ok(found?
+            .rewound_at
+            .is_some_and(|at| at.to_jiff() > job.updated_at.to_jiff())),
+    }
 }

@@ -467,7 +467,9 @@ impl<'a> Rollout<'a> {
                     is_same |= service.labels.contains_key(SOURCES_LABEL)
                         && completed::has_run_since(self.cx, job, since).await?;
                 }
-                has_succeeded &= is_same;
+                has_succeeded = has_succeeded
+                    && is_same
+                    && !completed::was_discarded(self.cx, self.stack, job).await?;
             }
             earlier.push((job, has_succeeded));
         }

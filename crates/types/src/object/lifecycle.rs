@@ -68,6 +68,20 @@ impl Volume {
         installer.or(target).or(self.body.home)
     }
 
+    /// Returns when a restore, a failover or a new claim last discarded writes.
+    pub fn rewound_at(&self) -> Option<Timestamp> {
+        let restore = self
+            .extensions
+            .outcome
+            .as_ref()
+            .filter(|own| !own.is_conversion && own.error.is_none());
+        let is_reclaimed =
+            self.body.epoch == self.body.first_epoch && self.body.since > self.meta.created_at;
+        restore
+            .map(|own| own.at)
+            .max(is_reclaimed.then_some(self.body.since))
+    }
+
     /// Returns the snapshot that the home must clone before any task starts.
     pub fn pending_promotion(&self) -> Option<SnapshotId> {
         let record = self.extensions.replication.as_ref()?;

@@ -98,6 +98,7 @@ pub(crate) async fn list(
         lease: show_lease(&state, stack),
         recipe: super::updates::show_recipe(&state, &caller, stack),
         follows_restore: deployments::follows_restore(&state, stack),
+        rewound_at: deployments::data::rewound_at(&state, stack).map(Into::into),
         follows_git,
         has_updates: shoal_manager::projects::follow::is_followed(&state, stack),
     }))

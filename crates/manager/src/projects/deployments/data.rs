@@ -8,13 +8,17 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
+    Timestamp,
     anonymous::prefix_in,
     object::{Config, ConfigId, File, Kind, NodeState, Secret, kind},
     spec::{Mount, MountKind, ServiceSpec, stack_of},
 };
 
 use super::records;
-use crate::{ControlError, volumes::anonymous};
+use crate::{
+    ControlError,
+    volumes::{anonymous, sets},
+};
 
 /// The start of the config's name, which the stack's name follows.
 const PREFIX: &str = "shoal.data.";
@@ -233,4 +237,13 @@ pub fn is_retired(
         .iter()
         .take_while(|content| Some(*content) != contents.last());
     earlier.any(|content| *content == data)
+}
+
+/// Returns when a volume of `stack` last returned to earlier data.
+pub fn rewound_at(state: &State, stack: &str) -> Option<Timestamp> {
+    let names = sets::of_project(state, stack);
+    names
+        .iter()
+        .filter_map(|name| state.volume(name)?.rewound_at())
+        .max()
 }

@@ -80,6 +80,7 @@ impl Operation {
                 | Self::Restore
                 | Self::RestoreAndUndo
                 | Self::DeleteAndRestore
+                | Self::RestoreBetweenSteps
                 | Self::RenameAndUndo
         )
     }
@@ -155,6 +156,7 @@ impl User<'_> {
             Operation::DrainDuringMigration => self.drain_during_migration(),
             Operation::Move => self.disturbed().move_volume(),
             Operation::Export => self.export(),
+            Operation::RestoreBetweenSteps => self.restore_between_steps(),
             Operation::RollbackPastVariable => self.roll_back_past_variable(),
             Operation::RevertLogins => self.revert_logins(),
             Operation::DeletePage => self.delete_page(),

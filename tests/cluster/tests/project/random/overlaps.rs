@@ -52,4 +52,31 @@ impl User<'_> {
         self.insist(&format!("node update --availability active {node}"));
         self.insist(&format!("{DEPLOY} --prune --accept setting:migration.yaml"));
     }
+
+    /// The restore discards the work of the first step, which has succeeded.
+    pub(super) fn restore_between_steps(&mut self) {
+        let (id, volume) = (self.site.serial(), format!("{}_uploads", self.project));
+        let file = format!(
+            "services: {{web: {{pre_start: [{{command: touch /uploads/table{id}}}, {{command: rm /uploads/fix{id}}}]}}}}"
+        );
+        fs::write(self.site.checkout(self.node).join("steps.yaml"), file).unwrap();
+        let deploy = format!("{DEPLOY} -f compose.yaml -f steps.yaml");
+        self.deploy();
+
+        let failed = self.attempt(&deploy).text;
+        let point = failed
+            .split_once("Created restore point ")
+            .and_then(|(_, rest)| rest.split(". ").next())
+            .unwrap();
+        self.insist(&format!("volume restore {volume} --from {point}"));
+        self.insist(&format!("project exec -T web touch /uploads/fix{id}"));
+        self.insist(&deploy);
+
+        let files = self.site.read("project exec -T web ls /uploads").text;
+        assert!(
+            files.contains(&format!("table{id}")),
+            "MIGRATION: a discarded step was skipped"
+        );
+        self.insist(&format!("{DEPLOY} --accept setting:steps.yaml"));
+    }
 }

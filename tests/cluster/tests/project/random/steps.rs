@@ -31,6 +31,7 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    RestoreBetweenSteps,
     RollbackPastVariable,
     RevertLogins,
     DeletePage,
@@ -39,6 +40,7 @@ pub(super) enum Operation {
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::RestoreBetweenSteps,
     Operation::RollbackPastVariable,
     Operation::RevertLogins,
     Operation::DeletePage,
@@ -73,6 +75,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::RestoreBetweenSteps, [1, 0]),
     (Operation::RollbackPastVariable, [1, 0]),
     (Operation::RevertLogins, [1, 0]),
     (Operation::DeletePage, [1, 0]),

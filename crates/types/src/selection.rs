@@ -61,8 +61,8 @@ pub struct PathVersion {
     pub digest: String,
     /// The last change of one of its files, in nanoseconds since the epoch.
     pub changed_at: i64,
-    /// When the digest was computed, in the same unit.
-    pub read_at: i64,
+    /// The end of its deployment, in the same unit.
+    pub deployed_at: Option<i64>,
 }
 
 impl SourceRecord {

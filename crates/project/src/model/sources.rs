@@ -37,3 +37,7 @@ pub(crate) fn now() -> (i64, i64) {
     let now = jiff::Timestamp::now();
     (now.as_second(), now.subsec_nanosecond().into())
 }
+
+pub(crate) fn nanoseconds((seconds, rest): (i64, i64)) -> i64 {
+    seconds * 1_000_000_000 + rest
+}

@@ -1,7 +1,9 @@
 //! Restarts the services whose files were edited in place, as new shipped files would.
 
-use shoal_api_types::wire::{TaskState, Time};
-use shoal_types::selection::{MountedVersions, PathVersion};
+use std::collections::BTreeMap;
+
+use shoal_api_types::wire::{Recipe, TaskState, Time};
+use shoal_types::selection::{MountedVersions, PathVersion, SourceRecord};
 
 use crate::model::{desired::Desired, history::History, spec::has_stopped, survey::Survey};
 
@@ -13,6 +15,19 @@ pub(crate) fn record(desired: &Desired, history: &History) -> MountedVersions {
     let deployed = desired.mounted.clone().into_iter();
     versions.extend(deployed.filter(|(name, _)| desired.has_service(name)));
     versions
+}
+
+/// Notes in `recipe` that the deployment of its new versions has ended `now`.
+pub(crate) fn conclude(mut recipe: Recipe, now: i64) -> Recipe {
+    if let Some(mut sources) =
+        SourceRecord::parse(&recipe.sources).filter(|own| !own.mounted.is_empty())
+    {
+        for version in sources.mounted.values_mut().flat_map(BTreeMap::values_mut) {
+            version.deployed_at.get_or_insert(now);
+        }
+        recipe.sources = serde_json::json!(sources).to_string();
+    }
+    recipe
 }
 
 pub(crate) fn restart_edited(desired: &mut Desired, survey: &Survey) {
@@ -49,13 +64,7 @@ pub(crate) fn restart_edited(desired: &mut Desired, survey: &Survey) {
 /// restart or an undo, may have read an edit that was reverted since.
 fn is_edited(survey: &Survey, service: &str, recorded: &PathVersion, new: &PathVersion) -> bool {
     let nanoseconds = |time: Time| time.to_jiff().unwrap_or_default().as_nanosecond();
-    let read_at = i128::from(recorded.read_at);
-    let mut ends = survey
-        .history
-        .records
-        .iter()
-        .map(|record| nanoseconds(record.created_at));
-    let doubtful = ends.find(|at| *at >= read_at).unwrap_or(read_at)..new.changed_at.into();
+    let doubtful = i128::from(recorded.deployed_at.unwrap_or_default())..new.changed_at.into();
 
     let mut running = survey
         .tasks

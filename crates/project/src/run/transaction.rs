@@ -26,6 +26,7 @@ use crate::{
         existing::Snapshot,
         history::{History, Record},
         journal::{Mask, Origin},
+        sources,
         stack::Stack,
         step::{Content, Plan, Step},
         survey::check_unchanged,
@@ -34,6 +35,7 @@ use crate::{
     plan::{
         evidence::{self, OnLoss},
         hazards::secrets::logins,
+        mounted,
         undo::{redo, undo_losses},
     },
     translate::renames,
@@ -426,10 +428,14 @@ impl Transaction<'_> {
     }
 
     async fn commit(&self, lease: Lease, report: &Report) -> Result {
-        let stack = self.stack.0;
+        let (stack, now) = (self.stack.0, sources::nanoseconds(sources::now()));
         let body = LeaseRelease {
             verdict: report.verdict.take(),
-            recipe: self.origin.recipe.clone(),
+            recipe: self
+                .origin
+                .recipe
+                .clone()
+                .map(|own| mounted::conclude(own, now)),
             migrations: report.migrations.take(),
             ..LeaseRelease::default()
         };

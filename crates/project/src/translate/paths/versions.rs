@@ -69,12 +69,10 @@ pub(super) fn of(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Path
         changed_at = add_file(&top, &mut out).ok()?;
     }
 
-    let [changed_at, read_at] =
-        [changed_at, sources::now()].map(|(seconds, rest)| seconds * 1_000_000_000 + rest);
     Some(PathVersion {
         digest: out.finish().1.hex()[..12].to_owned(),
-        changed_at,
-        read_at,
+        changed_at: sources::nanoseconds(changed_at),
+        deployed_at: None,
     })
 }
 

@@ -125,6 +125,11 @@ fn for_deploy(
     target: &Target<'_>,
     config: &Config,
 ) -> Result<Option<Selection>> {
+    // The files ignore an empty name, as in Compose, so the variables and the environment must too.
+    if args.reads_files() {
+        args.project_name.take_if(|name| name.is_empty());
+    }
+
     args.sources.0.dropped.clone_from(&args.unset);
     let flags = Flags {
         environment: args.env.clone(),

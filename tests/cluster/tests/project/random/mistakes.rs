@@ -128,4 +128,17 @@ impl User<'_> {
             "number of an earlier one",
         );
     }
+
+    pub(super) fn deploy_with_empty_name(&mut self) {
+        let value = format!("hello{}", self.site.serial());
+        self.insist(&format!("project env set --safe GREETING={value}"));
+
+        self.commit("httpd");
+        self.insist(&format!("{DEPLOY} --project-name="));
+        assert_eq!(
+            self.check().greeting,
+            value,
+            "RELEASE: the stored variable is lost"
+        );
+    }
 }

@@ -156,6 +156,7 @@ impl User<'_> {
             Operation::DrainDuringMigration => self.drain_during_migration(),
             Operation::Move => self.disturbed().move_volume(),
             Operation::Export => self.export(),
+            Operation::DeployWithEmptyName => self.deploy_with_empty_name(),
             Operation::RestoreBetweenSteps => self.restore_between_steps(),
             Operation::RollbackPastVariable => self.roll_back_past_variable(),
             Operation::RevertLogins => self.revert_logins(),

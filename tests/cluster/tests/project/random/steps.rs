@@ -31,6 +31,7 @@ pub(super) enum Operation {
     Export,
     Backup,
     RestoreWithoutRoute,
+    DeployWithEmptyName,
     RestoreBetweenSteps,
     RollbackPastVariable,
     RevertLogins,
@@ -40,6 +41,7 @@ pub(super) enum Operation {
 
 /// The operations that every test run performs once.
 pub(super) const REGRESSIONS: &[Operation] = &[
+    Operation::DeployWithEmptyName,
     Operation::RestoreBetweenSteps,
     Operation::RollbackPastVariable,
     Operation::RevertLogins,
@@ -75,6 +77,7 @@ const WEIGHTS: &[(Operation, [u32; 2])] = &[
     (Operation::Move, [3, 3]),
     (Operation::Export, [2, 2]),
     (Operation::Backup, [1, 1]),
+    (Operation::DeployWithEmptyName, [1, 0]),
     (Operation::RestoreBetweenSteps, [1, 0]),
     (Operation::RollbackPastVariable, [1, 0]),
     (Operation::RevertLogins, [1, 0]),

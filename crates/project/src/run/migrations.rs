@@ -1,6 +1,9 @@
 //! Collects the output of a deployment's migrations, before their jobs are removed.
 
-use std::{cell::RefCell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
 
 use futures_util::{TryStreamExt as _, future::join_all};
 use shoal_api_types::{
@@ -36,12 +39,17 @@ pub(crate) struct Recorder<'a> {
     pub earlier: &'a [Task],
     pub mask: Mask,
     pub outputs: &'a RefCell<Vec<MigrationOutput>>,
+    /// Set once the plan's restore point has been requested without an error.
+    pub has_point: &'a Cell<bool>,
     pub quiet: bool,
 }
 
 impl Effects for Recorder<'_> {
     async fn perform(&mut self, step: &Step) -> Result<bool> {
         let result = Box::pin(self.rollout.perform(step)).await;
+        if matches!(step, Step::Point { .. }) {
+            self.has_point.set(result.is_ok());
+        }
         if let Step::PreStart(submission) = step {
             let jobs = (0..submission.pre_start.len())
                 .map(|n| pre_start::job_name(&submission.spec.name, n));

@@ -80,6 +80,7 @@ struct Report {
     /// What the project no longer does after the rollout.
     lost: RefCell<Vec<LostFact>>,
     migrations: RefCell<Vec<MigrationOutput>>,
+    has_point: Cell<bool>,
 }
 
 impl Transaction<'_> {
@@ -231,11 +232,11 @@ impl Transaction<'_> {
         report.cause.replace(Some(error.to_string()));
         // Report it now, because the undo may take minutes.
         cx.note(format!("\n{error}\n"));
-        let way_back = match self.plan.steps.first() {
-            Some(Step::Point { .. }) => {
-                "\nIf it has changed the data, run shoal deploy --rollback --with-data."
-            }
-            _ => "",
+        // Without a point of its own, that command would return to an older one.
+        let way_back = if report.has_point.get() {
+            "\nIf it has changed the data, run shoal deploy --rollback --with-data."
+        } else {
+            ""
         };
         let lost = report.lost.take();
         let (outcome, mut result) = self.undo(cx, &before, &lost).await.map_err(|error| {
@@ -344,6 +345,7 @@ impl Transaction<'_> {
             earlier: &before.tasks,
             mask: Mask::of(self.plan, self.planned),
             outputs: &report.migrations,
+            has_point: &report.has_point,
             quiet: self.quiet,
         };
         Box::pin(recorder.execute(plan)).await

@@ -175,10 +175,9 @@ fn a_point_of_all_data_does_not_omit_an_absolute_path() {
     project.deploy("--safe");
 
     write("touch /data/migrated");
-    refused(
-        &project.try_deploy("--safe"),
-        &format!("shoal backup include {data}"),
-    );
+    let failed = project.try_deploy("--safe");
+    refused(&failed, &format!("shoal backup include {data}"));
+    assert!(!failed.stderr.contains("--with-data"), "{failed:?}");
     shoal(host, &format!("backup include {data}"));
     contains_all(&project.deploy("--safe"), &["Created restore point"]);
 

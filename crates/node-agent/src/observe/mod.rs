@@ -11,15 +11,13 @@ use shoal_engine::{runtime::Phase, sockets};
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     TaskId,
-    behavior::{Behavior, ImageTraits, Probe},
+    behavior::{Behavior, FIRST_EPHEMERAL_PORT, ImageTraits, Probe},
     object::Task,
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
 use crate::task::{blueprint::volumes_of, mounts::mounts, worker::WorkerContext};
 
-/// Linux chooses ports from here on for programs that ask for any.
-const FIRST_EPHEMERAL_PORT: u16 = 32768;
 const MAX_PORTS: usize = 32;
 const CONCURRENCY: usize = 16;
 

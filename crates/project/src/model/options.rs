@@ -26,7 +26,7 @@ pub struct Options {
     pub is_verbose: bool,
     /// No progress is reported.
     pub quiet: bool,
-    /// The plan shows the addresses of the routed hosts.
+    /// The plan shows the addresses of the routed hosts, and new published ports are checked.
     pub resolves_hosts: bool,
 }
 

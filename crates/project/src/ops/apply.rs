@@ -20,8 +20,8 @@ use crate::{
         safety::Safety,
     },
     run::{
-        checks::Checker, context::Context, execute::Effects, lease::with_leases, rehearsal,
-        rollout::Rollout, submit::Submitter, survey::snapshot, transaction::Transaction,
+        checks::Checker, context::Context, execute::Effects, lease::with_leases, new_ports,
+        rehearsal, rollout::Rollout, submit::Submitter, survey::snapshot, transaction::Transaction,
     },
     translate::renames,
 };
@@ -106,6 +106,18 @@ impl Proposal {
                     ),
                 };
                 Err(error.wrap("", format!("\nThe deployment failed. {end}")))
+            }
+            (Ok(()), _)
+                if consent.safe
+                    && self.options.resolves_hosts
+                    && survey.history.activity.is_some()
+                    && survey.history.fork.is_none() =>
+            {
+                // The signals stay caught after a deployment.
+                tokio::select! {
+                    result = new_ports::wait(cx, &survey.name, &self.plan).boxed_local() => result,
+                    error = cx.caller.cancellation() => Err(error),
+                }
             }
             (result, _) => result,
         }

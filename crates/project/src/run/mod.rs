@@ -22,6 +22,7 @@ pub mod isolation;
 pub mod lease;
 mod manifest;
 pub(crate) mod migrations;
+pub(crate) mod new_ports;
 pub(crate) mod notes;
 pub mod outside;
 pub mod pin;

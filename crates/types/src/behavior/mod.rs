@@ -22,6 +22,9 @@ use crate::TaskId;
 /// With `false`, the service is not observed.
 pub const LABEL: &str = "shoal.checks";
 
+/// Linux chooses ports from here on for programs that ask for any, so they are not facts.
+pub const FIRST_EPHEMERAL_PORT: u16 = 32768;
+
 /// Part of a rehearsal's verdict if the old version does not work after the update.
 pub const ROLLBACK_FAILURES: [&str; 2] = [
     "the old version does not work on the new data",

@@ -297,3 +297,20 @@ fn a_one_shot_service_is_retried_if_it_fails_during_deployment() {
         assert_eq!(project.log().lines().count(), runs);
     }
 }
+
+#[test]
+fn a_new_service_that_crashes_before_it_listens_fails_a_safe_deployment() {
+    let project = Project::new(
+        "services:
+  web:
+    image: busybox:1
+    command: sh -c 'sleep 20; exit 1'
+    ports: ['8080:80']
+    restart: always
+    deploy: {update_config: {monitor: 200ms}}",
+    );
+    refused(
+        &project.try_deploy("--safe"),
+        "published port, and has crashed",
+    );
+}

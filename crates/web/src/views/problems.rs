@@ -68,7 +68,7 @@ fn rows(context: &Context, problems: &[wire::Problem]) -> Markup {
                             } @else {
                                 span.name { (problem.object) }
                             }
-                            span.tag { (problem.object_type) }
+                            span.tag { (object_type(problem)) }
                             (context.time(problem.since))
                             p { (problem.message) }
                         }
@@ -77,6 +77,15 @@ fn rows(context: &Context, problems: &[wire::Problem]) -> Markup {
                 }
             }
         }
+    }
+}
+
+/// The API keeps Docker's names for a project and for the cluster.
+fn object_type(problem: &wire::Problem) -> &str {
+    match problem.object_type.as_str() {
+        "stack" => "project",
+        "swarm" => "cluster",
+        other => other,
     }
 }
 

@@ -493,4 +493,5 @@ fn the_problem_of_an_update_links_to_its_stack() {
 
     let page = render(View::Problems.list(), AccessRole::Read, data);
     assert!(page.contains("project?name=shop\""), "{page}");
+    assert!(page.contains("\"tag\">project<"), "{page}");
 }

@@ -25,6 +25,9 @@ const MAX_RECORDS: usize = 4096;
 /// A record with this many services drops those that have no task on the node.
 const MAX_SERVICES: usize = 32;
 
+const VANISHED: &str = "no longer exists. Move it back, restore it, or deploy its new path. \
+                        To start without its files, create it";
+
 /// The records of a node, with one file for each path. All methods block.
 #[derive(Debug, Clone)]
 pub struct HostPaths(PathBuf);
@@ -56,10 +59,11 @@ impl HostPaths {
         }
 
         self.find_missing_disk(path).or_else(|| {
-let is_cache = path.parent()?.exists() && is_disposable(&path.file_name()?.to_string_lossy());
-let is_lost = !is_cache && !path.try_exists().ok()?;
-is_lost.then(|| "no longer exists. Move it back, restore it, or deploy its new path. To start without its files, create it".to_owned())
-})
+            let is_cache =
+                path.parent()?.exists() && is_disposable(&path.file_name()?.to_string_lossy());
+            let is_lost = !is_cache && !path.try_exists().ok()?;
+            is_lost.then(|| VANISHED.to_owned())
+        })
     }
 
     /// Like [`Self::find_problem`], only for a file system that is no longer mounted.
@@ -81,7 +85,13 @@ is_lost.then(|| "no longer exists. Move it back, restore it, or deploy its new p
                 .map(|own| (own.ctime(), own.ctime_nsec()))
         };
         let is_replaced = !is_empty && changed_at(path) > changed_at(&self.file(path));
-        (!is_replaced).then(|| format!("lacks its files, because nothing is mounted at {}. Mount that file system again. To use the path without it, create a file there", recorded.display()))
+        (!is_replaced).then(|| {
+            format!(
+                "lacks its files, because nothing is mounted at {}. Mount that file system \
+                 again. To use the path without it, create a file there",
+                recorded.display()
+            )
+        })
     }
 
     pub fn is_empty(directory: &Path) -> bool {

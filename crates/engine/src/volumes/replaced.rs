@@ -25,17 +25,29 @@ impl Engine {
         blocking(move || {
             let is_used = volumes.mount_test(&name);
             for container in &containers {
-                for mount in container.desired.blueprint.written_mounts().filter(|own| is_used(own)) {
+                for mount in container
+                    .desired
+                    .blueprint
+                    .written_mounts()
+                    .filter(|own| is_used(own))
+                {
                     if let Some(path) = mount.host_path()
                         && let Some(mounted) = inspect(container.observed.pid, &mount.target)
                         && is_replaced(path, &mounted)
                     {
-                        return Err(EngineError::Failed(format!("the host path {} was replaced or removed, and {} still writes to the original directory; move that back, or restart the service to use the new one", path.display(), container.name())));
+                        return Err(EngineError::Failed(format!(
+                            "the host path {} was replaced or removed, and {} still writes \
+                             to the original directory; move that back, \
+                             or restart the service to use the new one",
+                            path.display(),
+                            container.name()
+                        )));
                     }
                 }
             }
             Ok(())
-        }).await
+        })
+        .await
     }
 }
 

@@ -152,7 +152,10 @@ fn check_excludable(state: &State, path: &Path) -> Result<(), String> {
         .filter(|service| written_paths(&service.spec.task).any(|own| own.starts_with(path)));
     let mut saved = writers.filter_map(|service| directories::outermost(state, service, path));
     saved.find(|above| *above != path).map_or(Ok(()), |above| {
-let (path, above) = (path.display(), above.display());
-Err(format!("cannot exclude {path}: {above} is saved as a whole; exclude that, or move the directory out of it"))
-})
+        let (path, above) = (path.display(), above.display());
+        Err(format!(
+            "cannot exclude {path}: {above} is saved as a whole; exclude that, or move \
+             the directory out of it"
+        ))
+    })
 }

@@ -131,27 +131,31 @@ pub(crate) async fn acquire(cx: &Context, stack: &Stack<'_>, user: &str) -> Resu
 /// Returns when the lease `name` no longer exists. It expires if its version stays the same.
 async fn wait_for_expiry(cx: &Context, name: &str, stack: &Stack<'_>) -> Result {
     let mut observer = LeaseObserver::default();
-    Wait::unlimited(cx).every(POLL).until(async |_| {
-        let mut config = match cx.data_object(DataKind::Config, name).await {
-            Err(error) if error.is_not_found() => return Ok(Some(())),
-            config => config?,
-        };
-        let Some(holder) = config.spec.labels.remove(HOLDER_LABEL) else {
-            return Err(CliError::message(format!(
-                "shoal deploy needs the name {name} for its lease: give that config another name"
-            )));
-        };
+    Wait::unlimited(cx)
+        .every(POLL)
+        .until(async |_| {
+            let mut config = match cx.data_object(DataKind::Config, name).await {
+                Err(error) if error.is_not_found() => return Ok(Some(())),
+                config => config?,
+            };
+            let Some(holder) = config.spec.labels.remove(HOLDER_LABEL) else {
+                return Err(CliError::message(format!(
+                    "shoal deploy needs the name {name} for its lease: \
+                     give that config another name"
+                )));
+            };
 
-        let lease = wire::Lease {
-            version: config.version,
-            holder,
-            ..wire::Lease::default()
-        };
-        if observer.is_free(cx, &lease, stack.0)? {
-return remove(cx, &config.id).await.map(Some);
-        }
-        Ok(None)
-    }).await
+            let lease = wire::Lease {
+                version: config.version,
+                holder,
+                ..wire::Lease::default()
+            };
+            if observer.is_free(cx, &lease, stack.0)? {
+                return remove(cx, &config.id).await.map(Some);
+            }
+            Ok(None)
+        })
+        .await
 }
 
 pub(crate) async fn renew(cx: &Context, id: &str) -> Result {

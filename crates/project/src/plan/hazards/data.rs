@@ -428,8 +428,17 @@ pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard
     });
 
     added.find_map(|mount| {
-let owner = view.foreign().find(|other| spec::mounts(other).iter().any(|own| !own.read_only && own.source == mount.source && own.target == mount.target))?;
-let text = format!("{} would read and write the files that {} of another project has in volume {}. Remove the volume's name from the Compose file, or declare it as external to share it", new.name, owner.name, mount.source);
-Some(Hazard::new(Kind::Writers, &mount.source, &new.name, &text))
-})
+        let owner = view.foreign().find(|other| {
+            spec::mounts(other).iter().any(|own| {
+                !own.read_only && own.source == mount.source && own.target == mount.target
+            })
+        })?;
+
+        let text = format!(
+            "{} would read and write the files that {} of another project has in volume {}. \
+             Remove the volume's name from the Compose file, or declare it as external to share it",
+            new.name, owner.name, mount.source
+        );
+        Some(Hazard::new(Kind::Writers, &mount.source, &new.name, &text))
+    })
 }

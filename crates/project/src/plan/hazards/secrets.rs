@@ -98,10 +98,14 @@ pub(crate) fn logins(spec: &ServiceSpec) -> impl Iterator<Item = String> {
 /// Finds the password files that would admit a removed user again.
 pub(super) fn reverted_logins(view: &View<'_>, new: &ServiceSpec) -> Vec<Hazard> {
     let names = logins(new).filter(|name| view.reverted.contains(name));
-    names.map(|name| {
-let text = format!("the logins in secret {name} would return to an earlier list, which may have revoked passwords");
-Hazard::new(Kind::Secret, &name, &new.name, &text)
-}).collect()
+    let hazards = names.map(|name| {
+        let text = format!(
+            "the logins in secret {name} would return to an earlier list, which may have \
+             revoked passwords"
+        );
+        Hazard::new(Kind::Secret, &name, &new.name, &text)
+    });
+    hazards.collect()
 }
 
 /// Finds the password files that have changed since `record`. A rollback keeps them, because it
@@ -113,10 +117,15 @@ pub(crate) fn kept_logins(record: &Record, existing: &Existing) -> Vec<Hazard> {
             .data(DataKind::Secret, name)
             .is_some_and(|own| own.created_at.to_jiff() > record.created_at.to_jiff())
     });
-    changed.map(|name| {
-let text = format!("the logins in secret {name} have changed since deployment {}, and stay as they are now. To change them, deploy the right file", record.number);
-Hazard::new(Kind::Secret, name, "", &text)
-}).collect()
+    let hazards = changed.map(|name| {
+        let text = format!(
+            "the logins in secret {name} have changed since deployment {}, and stay as they \
+             are now. To change them, deploy the right file",
+            record.number
+        );
+        Hazard::new(Kind::Secret, name, "", &text)
+    });
+    hazards.collect()
 }
 
 /// Returns the service's secrets by name. The value of a stored one is its ID, or its name in the

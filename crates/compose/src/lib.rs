@@ -122,6 +122,12 @@ impl Sources {
             .is_some_and(|chosen| chosen.is_preview())
     }
 
+    /// Returns the name that the files of a preview give their project.
+    pub fn preview_of(&self) -> Option<&str> {
+        let chosen = self.chosen.as_ref().filter(|chosen| chosen.is_preview())?;
+        chosen.project.as_deref()
+    }
+
     #[must_use]
     pub fn with_all_profiles(mut self) -> Self {
         self.profile = vec!["*".to_owned()];

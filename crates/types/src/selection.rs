@@ -43,6 +43,9 @@ pub struct SourceRecord {
     pub is_checkout: bool,
     /// A digest of the directory's absolute path on the client. Empty if it is unknown.
     pub location: String,
+    /// For a preview, the project's name in its Compose file. Empty if the file has none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub preview_of: String,
     /// The files that were deployed as ciphertext.
     pub encrypted: BTreeSet<String>,
     /// For each path that stays a bind mount, the digest of the repository's files there.

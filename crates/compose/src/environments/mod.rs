@@ -100,6 +100,8 @@ pub(super) struct Chosen {
     production: Option<(Sources, String)>,
     /// The stack of the environment that `data` names.
     data: Option<String>,
+    /// The project's name, unless it comes from the directory, which differs between checkouts.
+    pub(super) project: Option<String>,
 }
 
 /// The name and the environments of a project.
@@ -425,6 +427,7 @@ impl Outline {
             given,
             name: name.to_owned(),
             data: self.data_stack(name).ok().flatten(),
+            project: (!self.is_named_after_directory).then(|| self.name.clone()),
             definition,
             production,
         }));

@@ -18,6 +18,8 @@ pub(crate) struct Files {
     pub missing: BTreeSet<String>,
     /// The stored files of which a manual deployment has used other versions.
     pub stale: Vec<String>,
+    /// For a preview, the stack that its environment takes the data from.
+    pub data_stack: Option<String>,
     /// The plan decides whether a deployed project starts to follow its repository.
     pub is_takeover: bool,
     /// The cluster's first commit is the one that is already live.

@@ -106,7 +106,9 @@ pub fn plan<'a>(
                 .boxed_local()
                 .await?;
             let cx = &cx.for_stack(&start.loaded.name);
-            let prepared = from_files(cx, &options, start).boxed_local().await?;
+            let prepared = from_files(cx, sources, &options, start)
+                .boxed_local()
+                .await?;
             match propose(cx, prepared, &options, consent)
                 .boxed_local()
                 .await?
@@ -118,7 +120,12 @@ pub fn plan<'a>(
     })
 }
 
-async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Prepared> {
+async fn from_files(
+    cx: &Context,
+    sources: &Sources,
+    options: &Options,
+    start: Start,
+) -> Result<Prepared> {
     let Start {
         mut loaded,
         survey,
@@ -160,6 +167,7 @@ async fn from_files(cx: &Context, options: &Options, start: Start) -> Result<Pre
     source.files = survey.as_ref().ok().map(|survey| {
         translate::origin::read(
             &mut loaded,
+            sources,
             &survey.project,
             cx.caller.job(),
             !options.services.is_empty(),

@@ -42,6 +42,7 @@ impl Files {
             hazards.extend(self.forgotten(&live.selection, !changes.is_empty(), left_behind));
             hazards.extend(self.namesake(live, survey, desired));
         }
+        hazards.extend(self.foreign_preview(live.as_ref(), survey));
         for path in &self.stale {
             let text = format!(
                 "the stored {path} differs from the one that was deployed manually. To keep that one, run in its checkout: shoal project follow --store {path} --yes"
@@ -120,6 +121,24 @@ impl Files {
         before
             .is_disjoint(&after)
             .then(|| Hazard::new(Kind::Lost, &format!("{name}:{lost}"), "", &text))
+    }
+
+    /// Recognises the preview of another project. Pull requests are numbered in each repository, so
+    /// two projects can ask for the same name, and then for the same host name too.
+    fn foreign_preview(&self, live: Option<&SourceRecord>, survey: &Survey) -> Option<Hazard> {
+        let sources = survey.history.fork.as_ref().map(|fork| &fork.source);
+        let projects = live.map(|live| (&live.preview_of, &self.record.preview_of));
+        let (old, new) = [sources.zip(self.data_stack.as_ref()), projects]
+            .into_iter()
+            .flatten()
+            .find(|(old, new)| !old.is_empty() && !new.is_empty() && old != new)?;
+
+        let name = &survey.name;
+        let text = format!(
+            "{name} is a preview of {old}, but these files are for {new}. They would get its \
+             data and secrets. Use another name, or first run: shoal stack rm --volumes {name}"
+        );
+        Some(Hazard::new(Kind::Lost, &format!("{name}:{old}"), "", &text))
     }
 
     /// Names the flags of the live deployment that this one lacks, if that has an effect.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use shoal_api_types::wire::{Mount, StoredFile};
-use shoal_compose::{Loaded, selection::relative};
+use shoal_compose::{Loaded, Sources, selection::relative};
 use shoal_image_name::digest::Digest;
 use shoal_types::{
     selection::{GIT_CRYPT, encryption_of},
@@ -26,6 +26,7 @@ const EXAMINED: u64 = 16 << 10;
 /// With `is_partial`, the deployment covers only some services.
 pub(crate) fn read(
     loaded: &mut Loaded,
+    sources: &Sources,
     survey: &Survey,
     job: Option<&Job>,
     is_partial: bool,
@@ -35,7 +36,11 @@ pub(crate) fn read(
     let root = job
         .map(|_| Path::new(CHECKOUT))
         .or_else(|| git_root(&directory));
-    let mut files = Files::default();
+    let mut files = Files {
+        data_stack: sources.data_stack().map(str::to_owned),
+        ..Files::default()
+    };
+    files.record.preview_of = sources.preview_of().unwrap_or_default().into();
     files.record.directory = root
         .map(|root| relative(&directory, root))
         .unwrap_or_default();

@@ -260,6 +260,15 @@ fn a_preview_starts_with_the_data_and_the_passwords_of_staging() {
         |page| page == b"original",
     );
 
+    // Another project has a pull request with the same number.
+    for (own, theirs, hazard) in [
+        ("name: shop", "name: blog", "lost:pr-1:shop"),
+        ("stack: staging", "stack: blog-staging", "lost:pr-1:staging"),
+    ] {
+        fs::write(&file, PREVIEWED.replace(own, theirs)).unwrap();
+        refused(&job.run(host, &preview), hazard);
+    }
+
     assert_eq!(other.ok(host, "service ls -q"), "");
     for line in [
         "service logs pr-1_web",

@@ -18,6 +18,8 @@ pub(crate) struct Files {
     pub missing: BTreeSet<String>,
     /// The stored files of which a manual deployment has used other versions.
     pub stale: Vec<String>,
+    /// The stored plain values that take precedence over another local value, each with that value.
+    pub overridden: Vec<(String, String)>,
     /// For a preview, the stack that its environment takes the data from.
     pub data_stack: Option<String>,
     /// The plan decides whether a deployed project starts to follow its repository.

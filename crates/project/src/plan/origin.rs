@@ -112,15 +112,36 @@ impl Files {
         let spared = running
             .clone()
             .filter(|old| desired.spared.contains(&old.name));
-        let (before, after) = (hosts(running), hosts(desired.specs().chain(spared)));
+        let (before, mut after) = (hosts(running), hosts(desired.specs().chain(spared)));
+        if is_elsewhere {
+            after = after
+                .into_iter()
+                .map(|host| self.local_host(host))
+                .collect();
+        }
         let (lost, gained, name) = (before.first()?, after.first()?, &survey.name);
 
         let text = format!(
-            "{name} was deployed from other files, and serves {lost}. These would replace it with {gained}, and take over its data. If this is another project, give it its own name"
+            "{name} was deployed from other files, and serves {lost}. These are for {gained}, and would take over its data. If this is another project, give it its own name"
         );
         before
             .is_disjoint(&after)
             .then(|| Hazard::new(Kind::Lost, &format!("{name}:{lost}"), "", &text))
+    }
+
+    /// Returns the name that `host` would have without the stored variables, unless that is a name
+    /// for development, as in a colleague's `.env`.
+    fn local_host(&self, host: String) -> String {
+        let mut used = self
+            .overridden
+            .iter()
+            .filter(|(stored, _)| host.contains(stored));
+        let local = used
+            .next()
+            .map(|(stored, local)| host.replacen(stored, local, 1));
+        local
+            .filter(|local| is_other_site(local, &host))
+            .unwrap_or(host)
     }
 
     /// Recognises the preview of another project. Pull requests are numbered in each repository, so
@@ -255,6 +276,17 @@ impl Files {
 
 fn hosts<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
     specs.flat_map(routes).map(|route| route.host).collect()
+}
+
+fn is_other_site(local: &str, live: &str) -> bool {
+    const PRIVATE: [&str; 6] = ["localhost", "local", "test", "internal", "lan", "arpa"];
+
+    let Some((_, suffix)) = local.rsplit_once('.') else {
+        return false;
+    };
+    let is_public = suffix.chars().all(char::is_alphabetic) && !PRIVATE.contains(&suffix);
+    let is_subdomain = local.ends_with(&format!(".{live}"));
+    (is_public || live.ends_with(&format!(".{suffix}"))) && !is_subdomain
 }
 
 fn setting(subject: &str, text: &str) -> Hazard {

@@ -38,6 +38,7 @@ pub(crate) fn read(
         .or_else(|| git_root(&directory));
     let mut files = Files {
         data_stack: sources.data_stack().map(str::to_owned),
+        overridden: overridden(loaded),
         ..Files::default()
     };
     files.record.preview_of = sources.preview_of().unwrap_or_default().into();
@@ -130,6 +131,18 @@ pub(crate) fn read(
     }
 
     files
+}
+
+fn overridden(loaded: &Loaded) -> Vec<(String, String)> {
+    let pairs = loaded.stored().iter().filter_map(|stored| {
+        Some((
+            stored.value.clone()?,
+            loaded.local_variable(&stored.spec.name)?,
+        ))
+    });
+    pairs
+        .filter(|(stored, local)| !stored.is_empty() && stored != local)
+        .collect()
 }
 
 /// Returns the tool that has encrypted the regular file at `path`.

@@ -252,3 +252,39 @@ fn an_undone_rename_adds_no_record_and_an_empty_database_can_get_a_name() {
         &["Volume app_new has the data of app_db.anonymous"],
     );
 }
+
+#[test]
+fn a_copied_project_is_recognised_although_its_domain_is_stored() {
+    const SITE: &str = "name: app
+services:
+  web:
+    image: shoal/hello
+    x-routes: ['http://${DOMAIN}:80']
+    deploy: {update_config: {monitor: 1ms}}
+";
+    let project = Project::new(SITE);
+    let host = &project.0;
+    shoal(
+        host,
+        "project -p app env set --plain DOMAIN=shop.example.com",
+    );
+    project.deploy("--safe --no-check");
+
+    std::fs::create_dir(host.path("copy")).unwrap();
+    std::fs::write(host.path("copy/compose.yaml"), SITE).unwrap();
+    let plan_with = |domain: &str| {
+        std::fs::write(host.path("copy/.env"), format!("DOMAIN={domain}")).unwrap();
+        let file = host.path("copy/compose.yaml");
+        try_shoal(host, &format!("deploy --safe --plan --no-check -f {file}"))
+    };
+
+    refused(&plan_with("blog.example.com"), "lost:app:shop.example.com");
+    for domain in [
+        "localhost",
+        "shop.test",
+        "127.0.0.1",
+        "dev.shop.example.com",
+    ] {
+        plan_with(domain).success(domain);
+    }
+}

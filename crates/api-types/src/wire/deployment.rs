@@ -39,6 +39,8 @@ object! {
         data: Vec<DataEntry> = "Data" omitempty;
         /// The last writers of the stack's volumes that no service mounts.
         writers: Vec<DataEntry> = "Writers" omitempty;
+        /// The volumes whose names fit this stack, by chance, each with the stack that has written it.
+        foreign_volumes: super::Map = "ForeignVolumes" omitempty;
         /// The images that have written the stack's data.
         images: std::collections::BTreeMap<String, shoal_types::behavior::ImageTraits> = "Images" omitempty;
         /// What the services did, and no longer did at the last check.

@@ -38,6 +38,8 @@ pub struct Storage {
     pub entries: Vec<DataEntry>,
     /// The removed services that last wrote to the volumes that remain.
     pub writers: Vec<DataEntry>,
+    /// The owner of each volume of another project whose name also fits this one.
+    pub foreign: BTreeMap<String, String>,
     /// The configurations of the images that are known, by reference.
     pub images: BTreeMap<String, ImageTraits>,
     /// The `VOLUME` paths of the images that were looked up, by the service's anonymous prefix.

@@ -191,6 +191,7 @@ impl History {
             losses: deployments.losses,
             storage: Storage {
                 writers: deployments.writers,
+                foreign: deployments.foreign_volumes,
                 images: deployments.images,
                 volumes: deployments.volumes,
                 entries: deployments.data,

@@ -288,3 +288,26 @@ services:
         plan_with(domain).success(domain);
     }
 }
+
+#[test]
+fn a_volume_of_another_project_is_not_taken_over_by_its_name() {
+    let compose = |volume: &str| {
+        format!(
+            "services: {{web: {{image: shoal/hello, volumes: ['{volume}:/{volume}'], \
+             deploy: {{update_config: {{monitor: 1ms}}}}}}}}\nvolumes: {{{volume}: }}"
+        )
+    };
+    let project = Project::new(&compose("data"));
+    let host = &project.0;
+    project.deploy("--safe -p app_old");
+    shoal(host, "project -p app_old rm --yes");
+
+    project.write("compose.yaml", &compose("old_data"));
+    refused(
+        &project.try_deploy("--safe"),
+        "--accept writers:app_old_data",
+    );
+
+    project.write("compose.yaml", &compose("data"));
+    project.deploy("--safe -p app_old");
+}

@@ -162,6 +162,13 @@ pub(super) fn removed_writers(state: &State, stack: &str) -> Vec<wire::DataEntry
     entries.collect()
 }
 
+pub(super) fn foreign_volumes(state: &State, caller: &Caller, stack: &str) -> wire::Map {
+    writers::ambiguous(state, stack)
+        .filter(|(_, owner)| caller.sees_stack(Some(owner)))
+        .map(|(volume, owner)| (volume.to_owned(), owner.to_owned()))
+        .collect()
+}
+
 /// A registry may have deleted these images by now.
 pub(super) fn images(state: &State, stack: &str) -> BTreeMap<String, ImageTraits> {
     let baselines = facts::of(state, stack)

@@ -93,6 +93,7 @@ pub(crate) async fn list(
             .map(|entry| convert_entry!(entry => wire::DataEntry))
             .collect(),
         writers,
+        foreign_volumes: super::checks::foreign_volumes(&state, &caller, stack),
         images: super::checks::images(&state, stack),
         losses: super::checks::losses(&state, stack),
         lease: show_lease(&state, stack),

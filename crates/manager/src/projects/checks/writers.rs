@@ -152,3 +152,21 @@ pub fn removed<'a>(
             own.map(|own| (volume.name.as_str(), own))
         })
 }
+
+/// Returns the volumes whose default name fits both `stack` and the other stack that has written
+/// them, each with that stack. `a_b_data` can be `data` of `a_b`, or `b_data` of `a`.
+pub fn ambiguous<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    state.volumes().filter_map(move |volume| {
+        let (name, writers) = (volume.name.as_str(), &volume.extensions.writers);
+        let fits = |stack: &str| {
+            name.strip_prefix(stack)
+                .is_some_and(|key| key.starts_with('_'))
+        };
+        if !fits(stack) || volume.body.home.is_none() {
+            return None;
+        }
+
+        let other = writers.iter().find(|own| fits(&own.stack))?;
+        (other.stack != stack).then_some((name, other.stack.as_str()))
+    })
+}

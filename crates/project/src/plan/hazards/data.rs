@@ -410,7 +410,8 @@ pub(crate) fn forgotten(view: &View<'_>, new: &ServiceSpec) -> Vec<Hazard> {
 }
 
 /// Finds a volume that two projects each declare as their own, because a copied file has a fixed
-/// `name`. A project that means to share one declares it as external, or mounts it elsewhere.
+/// `name`, or their default names are equal. A project that means to share one declares it as
+/// external, or mounts a named one elsewhere.
 pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
     let declared = spec::mounts(new).iter().filter(|mount| {
         let is_own = mount.volume_options.iter().any(|options| {
@@ -428,6 +429,15 @@ pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard
     });
 
     added.find_map(|mount| {
+        if let Some(owner) = view.storage.foreign.get(&mount.source) {
+            let text = format!(
+                "{} would read and write the files that project {owner} has in volume {}. Rename \
+                 the volume in the Compose file, or declare it as external to share it",
+                new.name, mount.source
+            );
+            return Some(Hazard::new(Kind::Writers, &mount.source, &new.name, &text));
+        }
+
         let owner = view.foreign().find(|other| {
             spec::mounts(other).iter().any(|own| {
                 !own.read_only && own.source == mount.source && own.target == mount.target

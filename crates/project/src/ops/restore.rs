@@ -21,7 +21,7 @@ use crate::{
         survey::Survey,
     },
     plan::{
-        hazards::{access, view::View},
+        hazards::{access, data, view::View},
         safety::Safety,
     },
     run::{checks, context::Context, hazards, ready, retry::retry, wait::Wait},
@@ -52,7 +52,11 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
         .map_err(explained)?;
     let change = equivalent_plan(&survey, &plan.specs);
     let view = View::of(&survey, &change);
-    let dropped = access::dropped(&view);
+    let mut own = access::dropped(&view);
+    // An older leader has no checks.
+    if let Ok(checks) = cx.check_stack(name, &Default::default()).await {
+        own.extend(data::displaced(&view, &checks.services));
+    }
     let mut hazards = hazards::of(cx, &survey.stack(), view).await?;
     // The data returns together with the mounts, images and secrets that belong to it.
     hazards.retain(|hazard| match hazard.kind {
@@ -60,7 +64,7 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
         Kind::Upgrade | Kind::Downgrade => !plan.point.is_complete,
         _ => false,
     });
-    hazards.extend(dropped);
+    hazards.extend(own);
 
     Ok(Restore {
         plan,

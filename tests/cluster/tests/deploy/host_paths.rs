@@ -124,6 +124,30 @@ fn a_backup_fails_while_the_task_writes_to_another_directory() {
 }
 
 #[test]
+fn a_restore_names_the_moved_directory_that_its_undo_would_lack() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    project.deploy("--safe");
+    project.write("data/rows", "first");
+    project.init_backups();
+    shoal(host, "backup run");
+
+    project.write("data/rows", "second");
+    fs::rename(&data, host.path("moved")).unwrap();
+    let restore = "project -p app restore --safe";
+    refused(
+        &try_shoal(host, restore),
+        &format!("--accept detach:{data}"),
+    );
+
+    fs::rename(host.path("moved"), &data).unwrap();
+    shoal(host, restore);
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "first");
+    shoal(host, &format!("{restore} --undo"));
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "second");
+}
+
+#[test]
 fn a_deployment_applies_an_edit_of_mounted_configuration_once() {
     let project = Project::new(&compose(
         "cp /etc/db.conf /loaded",

@@ -105,6 +105,7 @@ fn show(sighting: Sighting) -> wire::ServiceChecks {
         .into_iter()
         .map(|(target, usage)| wire::MountChecks {
             is_writable: usage.is_writable,
+            is_replaced: usage.content.as_ref().is_some_and(|own| own.is_replaced),
             open: usage
                 .directories
                 .iter()

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use shoal_api_types::{
     convert::options,
-    wire::{DataEntry, ServiceSpec},
+    wire::{DataEntry, ServiceChecks, ServiceSpec},
 };
-use shoal_types::{anonymous::prefix_in, project_files::IMAGE_LABEL};
+use shoal_types::{anonymous::prefix_in, behavior::is_disposable, project_files::IMAGE_LABEL};
 
 use super::{directory, view::View};
 use crate::{
@@ -451,4 +451,29 @@ pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard
         );
         Some(Hazard::new(Kind::Writers, &mount.source, &new.name, &text))
     })
+}
+
+/// Finds the host paths that were moved or replaced under a running task. A restore keeps the
+/// content of the path for its undo, which is then not the data of the service.
+pub(crate) fn displaced(view: &View<'_>, usage: &[ServiceChecks]) -> Vec<Hazard> {
+    let mut hazards = Vec::new();
+    for old in &view.before {
+        let seen = usage.iter().filter(|own| own.name == old.name);
+        let replaced = seen
+            .flat_map(|own| &own.mounts)
+            .filter(|own| own.is_replaced);
+        let targets: Vec<_> = replaced.map(|own| &own.target).collect();
+
+        let mut places = view.storage.written(old);
+        places.retain(|place| targets.contains(&&place.target) && !is_disposable(&place.target));
+        hazards.extend(places.iter().map(|Place { source, .. }| {
+            let text = format!(
+                "{} writes to a directory that is no longer at {source}, so an undo could not \
+                 return to its files. If you have moved that directory, move it back first",
+                old.name
+            );
+            Hazard::new(Kind::Detach, source, &old.name, &text)
+        }));
+    }
+    hazards
 }

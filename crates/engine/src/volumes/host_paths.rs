@@ -47,18 +47,16 @@ impl Volumes {
 }
 
 impl HostPaths {
-    /// Continues a sentence about `path`, if it has vanished since one of `services` has mounted it.
+    /// Continues a sentence about `path`, if its disk is missing, or if it has vanished since one
+    /// of `services` has mounted it.
     pub fn find_problem(&self, path: &Path, services: &[ServiceId]) -> Option<String> {
-        if !self
-            .read(path)
-            .services
-            .iter()
-            .any(|id| services.contains(id))
-        {
+        let users = self.read(path).services;
+        if users.is_empty() {
             return None;
         }
 
         self.find_missing_disk(path).or_else(|| {
+            users.iter().find(|id| services.contains(id))?;
             let is_cache =
                 path.parent()?.exists() && is_disposable(&path.file_name()?.to_string_lossy());
             let is_lost = !is_cache && !path.try_exists().ok()?;

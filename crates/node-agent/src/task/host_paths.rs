@@ -6,7 +6,7 @@ use shoal_engine::volumes::HostPaths;
 use shoal_types::{Desired, ServiceId, host_path, object::Task, wire::Assignments};
 
 /// Fails if a path has vanished since the task's service, or another one in `set`, has mounted it.
-/// Removing those services therefore allows a new start.
+/// Removing those services therefore allows a new start, unless a disk is missing.
 pub(crate) fn check(paths: &HostPaths, task: &Task, set: &Assignments) -> Result<(), String> {
     let services = current_services(task, set);
     for (path, _) in mounted_by(task) {

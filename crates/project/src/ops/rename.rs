@@ -28,6 +28,7 @@ use crate::{
         hazards::view::View,
         rename::{
             facts::Facts,
+            host_paths,
             stages::{self, Stage},
         },
         safety::Safety,
@@ -294,7 +295,10 @@ async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
         ..DeploymentCheck::default()
     };
 
-    let verdict = api.check_deployment(&request).await?;
+    let verdict = api
+        .check_deployment(&request)
+        .flag("hostPaths", true)
+        .await?;
     if !verdict.supports_changes {
         return Ok(vec![
             "a node runs an older release: upgrade all nodes".to_owned(),
@@ -325,6 +329,17 @@ async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
     }
 
     let tasks = api.tasks(&Stack(&old.name).filters()).await?;
+    let usage = api
+        .check_stack(&old.name, &Default::default())
+        .await?
+        .services;
+    found.extend(host_paths::obstacles(
+        old,
+        &tasks,
+        &usage,
+        &verdict.host_paths,
+    ));
+
     for node in api.nodes(&Filters::default()).await? {
         if node.status.state != NodeState::Ready
             && tasks

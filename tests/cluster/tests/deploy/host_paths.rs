@@ -57,8 +57,14 @@ fn a_moved_project_waits_for_a_deployment_from_its_new_directory() {
     project.write("data/rows", "order");
 
     fs::rename(host.path("app"), host.path("moved")).unwrap();
+    let rename = format!(
+        "project -f {} rename new --safe",
+        host.path("moved/compose.yaml")
+    );
+    refused(&try_shoal(host, &rename), "would start without its files");
     project.crash();
     project.await_output("status", "no longer exists");
+    refused(&try_shoal(host, &rename), "would start without its files");
     assert!(!fs::exists(host.path("app")).unwrap());
 
     let deploy = format!("deploy --safe -f {}", host.path("moved/compose.yaml"));
@@ -96,7 +102,12 @@ fn a_service_waits_for_its_unmounted_disk() {
     project.init_backups();
     refused(&try_shoal(host, "backup run"), "nothing is mounted at");
 
+    // New services, as those of a rename, do not start on the hidden files either.
+    shoal(host, "project -p app rm --yes");
+    refused(&project.try_deploy("--safe"), "nothing is mounted at");
+
     on_node(&mount);
+    project.deploy("--safe");
     project.await_output("exec app_db cat /data/rows", "order");
     on_node(&format!("umount {data}"));
 }

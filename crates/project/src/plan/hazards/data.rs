@@ -12,7 +12,7 @@ use super::{directory, view::View};
 use crate::{
     model::{
         hazard::{Hazard, Kind},
-        places::{Place, is_anonymous, target_of},
+        places::{Place, Storage, is_anonymous, target_of},
         program::{Image, command, has_same_image, image_of},
         spec::{self, mounts},
         stack::NAMESPACE,
@@ -453,27 +453,31 @@ pub(super) fn claimed_twice(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard
     })
 }
 
-/// Finds the host paths that were moved or replaced under a running task. A restore keeps the
-/// content of the path for its undo, which is then not the data of the service.
-pub(crate) fn displaced(view: &View<'_>, usage: &[ServiceChecks]) -> Vec<Hazard> {
-    let mut hazards = Vec::new();
-    for old in &view.before {
-        let seen = usage.iter().filter(|own| own.name == old.name);
-        let replaced = seen
-            .flat_map(|own| &own.mounts)
-            .filter(|own| own.is_replaced);
-        let targets: Vec<_> = replaced.map(|own| &own.target).collect();
+/// Returns the host paths that were moved or replaced while the task of `spec` had them mounted.
+pub(crate) fn displaced_paths(spec: &ServiceSpec, usage: &[ServiceChecks]) -> Vec<String> {
+    let seen = usage.iter().filter(|own| own.name == spec.name);
+    let replaced = seen
+        .flat_map(|own| &own.mounts)
+        .filter(|own| own.is_replaced);
+    let targets: Vec<_> = replaced.map(|own| &own.target).collect();
 
-        let mut places = view.storage.written(old);
-        places.retain(|place| targets.contains(&&place.target) && !is_disposable(&place.target));
-        hazards.extend(places.iter().map(|Place { source, .. }| {
+    let mut places = Storage::default().written(spec);
+    places.retain(|place| targets.contains(&&place.target) && !is_disposable(&place.target));
+    places.into_iter().map(|place| place.source).collect()
+}
+
+/// A restore keeps the content of each path for its undo. For a [displaced](displaced_paths) one,
+/// that is not the data of the service.
+pub(crate) fn displaced(view: &View<'_>, usage: &[ServiceChecks]) -> Vec<Hazard> {
+    let hazards = view.before.iter().flat_map(|old| {
+        displaced_paths(old, usage).into_iter().map(|path| {
             let text = format!(
-                "{} writes to a directory that is no longer at {source}, so an undo could not \
+                "{} writes to a directory that is no longer at {path}, so an undo could not \
                  return to its files. If you have moved that directory, move it back first",
                 old.name
             );
-            Hazard::new(Kind::Detach, source, &old.name, &text)
-        }));
-    }
-    hazards
+            Hazard::new(Kind::Detach, &path, &old.name, &text)
+        })
+    });
+    hazards.collect()
 }

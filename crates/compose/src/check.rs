@@ -165,19 +165,20 @@ fn foreign_extension(path: &str, value: &Node) -> Option<String> {
     })
 }
 
+/// The extensions that Shoal reads at the top level of a file.
+pub(super) const OWN_EXTENSIONS: [&str; 6] = [
+    "x-auto-rollback",
+    "x-error-pages",
+    "x-rehearse",
+    "x-restore-points",
+    "x-shoal-mounts",
+    "x-updates",
+];
+
 /// Returns the extension of Shoal that an unknown one resembles.
 fn misspelled_extension(path: &str, entry: &Entry) -> Option<&'static str> {
-    const TOP_LEVEL: [&str; 6] = [
-        "x-auto-rollback",
-        "x-error-pages",
-        "x-rehearse",
-        "x-restore-points",
-        "x-shoal-mounts",
-        "x-updates",
-    ];
-
     let known: &[&str] = match path.strip_suffix(&entry.key)? {
-        "" => &TOP_LEVEL,
+        "" => &OWN_EXTENSIONS,
         "services.*." if entry.key != "x-route" => &["x-routes"],
         _ => return None,
     };

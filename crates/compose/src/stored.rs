@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    check::Warnings,
+    check::{OWN_EXTENSIONS, Warnings},
     dotenv,
     environment::Environment,
     fault::Faults,
@@ -111,11 +111,14 @@ impl Environment {
         match find(&self.stored, &service.replace('.', "-"), name) {
             Some(found) if found.is_empty => Some(String::new()),
             Some(found) => Some(text_of(found)),
-            None => self.get_marked(name).or_else(|| {
-                self.assumes_variables
-                    .then(|| shoal_types::variable::placeholder(name))
-            }),
+            None => self.get_marked(name).or_else(|| self.assumed(name)),
         }
+    }
+
+    /// Returns the stand-in for a missing variable, if a stored one is assumed to supply it.
+    fn assumed(&self, name: &str) -> Option<String> {
+        self.assumes_variables
+            .then(|| shoal_types::variable::placeholder(name))
     }
 
     /// Returns the marked value of an entry that is written without one.
@@ -194,6 +197,12 @@ impl Expander<'_> {
                     .known(name)
                     .filter(|value| !value.is_empty())
                     .or_else(|| stored.map(text_of))
+                    .or_else(|| local(name))
+                    .or_else(|| {
+                        environment
+                            .assumed(name)
+                            .filter(|_| !OWN_EXTENSIONS.contains(&key))
+                    })
             } else {
                 fixed.borrow_mut().push(name.to_owned());
                 environment.known(name)

@@ -48,10 +48,19 @@ pub async fn find_missing(
         .iter()
         .filter(|own| own.value.is_none())
         .map(|own| own.spec.name.as_str());
+    let files = loaded
+        .project
+        .secrets
+        .values()
+        .chain(loaded.project.configs.values());
+    let contents = files
+        .map(|file| file.environment.as_str())
+        .filter(|name| !name.is_empty() && loaded.local_variable(name).is_none());
     let unset = loaded
         .report
         .unset_variables()
         .into_iter()
+        .chain(contents)
         .filter(|name| *name != "HOME" && !is_local(name) && find(&stored, "", name).is_none());
     report.missing_variables = unset
         .chain(hidden.filter(|name| is_read(name)))

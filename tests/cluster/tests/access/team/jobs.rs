@@ -356,6 +356,37 @@ fn a_new_project_does_not_replace_the_variables_of_kept_volumes() {
 }
 
 #[test]
+fn a_new_project_asks_for_hidden_values_wherever_they_can_stay_hidden() {
+    let (host, provider) = server();
+    shoal(&host, "team add admin@example.com --role admin");
+    let admin = Visitor::new(&host).signed_in(&provider, "admin@example.com");
+    let git = GitServer::start(host.network(), "127.0.0.1");
+    let file = format!(
+        "x-app: &app {{{FAST}, hostname: $NAME, environment: {{URL: 'db://app:${{KEY}}@db'}}}}
+services: {{web: {{<<: *app, secrets: [token]}}}}
+secrets: {{token: {{environment: TOKEN}}}}"
+    );
+    git.write("compose.yaml", &file);
+    git.push("Start");
+
+    let form = format!("action=create&target=shop&source={}", git.url());
+    git.authorize(between(&admin.post("action", &form), "<code>", '<'));
+    contains_all(
+        &admin.post("action", &form),
+        &["\"plain:NAME\"", "\"hidden:KEY\"", "\"hidden:TOKEN\""],
+    );
+
+    admin.perform(&format!(
+        "{form}&plain:NAME=web&hidden:KEY=hunter2&hidden:TOKEN=hunter3"
+    ));
+    assert!(!shoal(&host, "project -p shop env ls").contains("hunter"));
+    let pid = host.wait_running("shop_web", 1)[0];
+    let read = |path: &str| std::fs::read_to_string(format!("/proc/{pid}/{path}")).unwrap();
+    contains_all(&read("environ"), &["URL=db://app:hunter2@db"]);
+    assert_eq!(read("root/run/secrets/token"), "hunter3");
+}
+
+#[test]
 fn a_second_database_server_needs_consent() {
     let (mut host, provider) = server();
     shoal(&host, "team add admin@example.com --role admin");

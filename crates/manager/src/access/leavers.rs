@@ -45,7 +45,10 @@ pub fn describe(state: &State, name: &str) -> Result<Departure, ControlError> {
         tokens.extend(team::affected(state, &rest));
     }
     changes.extend(tokens.iter().map(|token| match token.extensions.person {
-        Some(_) => format!("end the logins and shells of {}", token.name),
+        Some(_) => format!(
+            "end the logins and shells of {}, and interrupt their running changes",
+            token.name
+        ),
         None => format!("revoke the token {}, and close its connections", token.name),
     }));
 

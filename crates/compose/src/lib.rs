@@ -122,6 +122,12 @@ impl Sources {
             .is_some_and(|chosen| chosen.is_preview())
     }
 
+    /// Returns the chosen environment, unless it is production or a preview.
+    pub fn lasting_environment(&self) -> Option<&str> {
+        let chosen = self.chosen.as_ref().filter(|chosen| !chosen.is_preview())?;
+        chosen.given.environment.as_deref()
+    }
+
     /// Returns the name that the files of a preview give their project.
     pub fn preview_of(&self) -> Option<&str> {
         let chosen = self.chosen.as_ref().filter(|chosen| chosen.is_preview())?;

@@ -100,7 +100,9 @@ pub(crate) fn apply(
             if is_env
                 || matches!(
                     args.command,
-                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
+                    super::ProjectCommand::Rename(_)
+                        | super::ProjectCommand::Rm(_)
+                        | super::ProjectCommand::Run(_)
                 )
             {
                 *args.sources = flags.sources();

@@ -311,3 +311,24 @@ fn a_volume_of_another_project_is_not_taken_over_by_its_name() {
     project.write("compose.yaml", &compose("data"));
     project.deploy("--safe -p app_old");
 }
+
+#[test]
+fn removing_an_environment_spares_another_project_with_its_name() {
+    const SITE: &str =
+        "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 1ms}}}}";
+    let project = Project::new(SITE);
+    let host = &project.0;
+    project.deploy("--safe -p app-staging");
+
+    project.write(
+        "compose.yaml",
+        &format!("x-environments: {{staging: {{stack: app-staging}}}}\n{SITE}"),
+    );
+    let file = host.path("app/compose.yaml");
+    let remove = format!("project -f {file} --env staging rm --volumes --yes");
+    refused(&try_shoal(host, &remove), "may be another project");
+
+    project.deploy("--safe --env staging");
+    shoal(host, &remove);
+    assert_eq!(shoal(host, "service ls -q"), "");
+}

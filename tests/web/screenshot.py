@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Takes the README's screenshot from a real swarm of three nodes. Needs root, chromium and busybox-static.
+"""Takes the README's screenshot from a real cluster of three nodes. Needs root, restic, chromium and busybox-static.
 
     tests/web/screenshot.py target/release/shoal docs/images/overview.png
 
@@ -20,26 +20,20 @@ from browser import Browser, wait_for
 
 SHOAL, OUTPUT = map(os.path.abspath, sys.argv[1:])
 NODES = ["node1", "node2", "node3"]
-STACK = """
+PROJECT = """
 services:
   web:
     image: shop/web:2.14
-    deploy: {replicas: 6, labels: {shoal.route: "shop.localhost:80"}}
-  api:
-    image: shop/api:2.14
-    deploy: {replicas: 3, labels: {shoal.route: "api.shop.localhost:80"}}
+    deploy: {replicas: 3}
+    x-routes: ["${COMPOSE_PROJECT_NAME}.localhost:80"]
   worker:
     image: shop/worker:2.14
-    command: [/busybox, dd, if=/dev/zero, of=/dev/null, bs=64M, count=1]
-    deploy: {resources: {limits: {memory: 16M}}, restart_policy: {delay: 4s}}
-  backup:
-    image: shop/worker:2.14
-    command: [/busybox, "true"]
-    deploy: {mode: replicated-job, labels: {shoal.schedule: "0 3 * * *"}}
-  monitor:
-    image: shop/worker:2.14
-    command: [/busybox, sh, -c, "while /busybox sleep 0.2; do /busybox wget -qO /dev/null web api; done"]
-    deploy: {mode: global}
+    command: [/busybox, sleep, 1d]
+    restart: always
+    stop_signal: SIGKILL
+    volumes: ["data:/data"]
+    deploy: {resources: {limits: {memory: 16M}}}
+volumes: {data: }
 """
 
 
@@ -75,7 +69,12 @@ def main(cleanup):
             run(f"{node} swarm join --token {token} 10.0.9.11:2377")
         run(f"{node} pull shoal/hello && {node} tag shoal/hello shop/web:2.14 && {node} tag shoal/hello shop/api:2.14")
         run(f"tar -C {busybox} -c busybox | {node} import - shop/worker:2.14")
-    run(f"{shoal} stack deploy --detach --resolve-image never -c - shop", input=STACK)
+
+    for name in ["wiki", "blog", "shop"]:
+        run(f"{shoal} deploy --yes --no-check -f - -p {name}", input=PROJECT, cwd=directory)
+    run(f"mkdir {directory}/backups && {shoal} backup init {directory}/backups --recovery-file {directory}/key && {shoal} backup run")
+    greedy = "/busybox dd if=/dev/zero of=/dev/null bs=64M count=1"
+    run(f"{shoal} service update --detach --update-failure-action continue --args '{greedy}' shop_worker")
 
     server = cleanup.enter_context(subprocess.Popen([*shoal.split(), "web"], stdout=subprocess.PIPE, text=True))
     cleanup.callback(server.kill)
@@ -83,8 +82,6 @@ def main(cleanup):
     browser.emulate(1280, 800, "light", scale=1.5)
     browser.open(re.search(r"http://\S+", server.stdout.readline())[0])
     browser.wait_text(".problem", "out of memory")
-    browser.wait("[...document.querySelectorAll('#services tr')].filter((row) => /Healthy.*iB/.test(row.textContent)).length === 3")
-    browser.wait("!document.querySelector('#services').textContent.includes('Starting')")
     browser.screenshot(OUTPUT)
 
 

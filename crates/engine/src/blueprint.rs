@@ -275,6 +275,15 @@ impl MountPoint {
         }
     }
 
+    /// Like [`Self::host_path`], with the subpath of a volume.
+    pub fn mounted_host_path(&self) -> Option<std::path::PathBuf> {
+        let path = self.host_path()?;
+        Some(match &self.source {
+            MountSource::Volume(volume) if !volume.subpath.is_empty() => path.join(&volume.subpath),
+            _ => path.to_owned(),
+        })
+    }
+
     pub fn volume_name(&self) -> Option<&str> {
         match &self.source {
             MountSource::Volume(volume) => Some(&volume.name),

@@ -31,9 +31,9 @@ impl Engine {
                     .written_mounts()
                     .filter(|own| is_used(own))
                 {
-                    if let Some(path) = mount.host_path()
+                    if let Some(path) = mount.mounted_host_path()
                         && let Some(mounted) = inspect(container.observed.pid, &mount.target)
-                        && is_replaced(path, &mounted)
+                        && is_replaced(&path, &mounted)
                     {
                         return Err(EngineError::Failed(format!(
                             "the host path {} was replaced or removed, and {} still writes \

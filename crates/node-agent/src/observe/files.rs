@@ -182,11 +182,11 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     let remembered = probe.files.get(&usage.source).into_iter().flatten();
     let is_removed =
         |file: &&String| matches!(program.open(&mount.target.join(file)), Err(Errno::ENOENT));
-    let written = mount.host_path().filter(|_| !mount.read_only);
+    let written = mount.mounted_host_path().filter(|_| !mount.read_only);
     let mounted = || program.open(&mount.target).ok()?.metadata().ok();
     usage.content = Some(Content {
         is_replaced: written
-            .is_some_and(|path| mounted().is_some_and(|own| is_replaced(path, &own))),
+            .is_some_and(|path| mounted().is_some_and(|own| is_replaced(&path, &own))),
         removed: remembered.filter(is_removed).cloned().collect(),
         has_database: entries
             .iter()

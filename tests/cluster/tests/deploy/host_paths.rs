@@ -219,3 +219,23 @@ fn a_point_of_all_data_does_not_omit_an_absolute_path() {
     project.deploy("--rollback --with-data --yes");
     assert_eq!(shoal(host, "exec app_db ls /data"), "log\n");
 }
+
+#[test]
+fn a_subpath_of_a_bound_volume_does_not_count_as_replaced() {
+    let project = Project::new("");
+    let (host, device) = (&project.0, project.0.path("device"));
+    fs::create_dir_all(format!("{device}/db")).unwrap();
+    let service = compose(
+        "true",
+        "{type: volume, source: data, target: /data, volume: {subpath: db}}",
+    );
+    project.write(
+        "compose.yaml",
+        &format!(
+            "{service}volumes: {{data: {{driver_opts: {{type: none, o: bind, device: {device}}}}}}}"
+        ),
+    );
+
+    project.deploy("--safe");
+    shoal(host, "project -p app check");
+}

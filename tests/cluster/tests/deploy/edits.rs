@@ -332,3 +332,18 @@ fn removing_an_environment_spares_another_project_with_its_name() {
     shoal(host, &remove);
     assert_eq!(shoal(host, "service ls -q"), "");
 }
+
+#[test]
+fn a_corrected_first_step_has_no_hazard_about_its_own_volume() {
+    let compose = |step: &str| {
+        database("db", "new:/data").replace(
+            "command:",
+            &format!("pre_start: [{{command: '{step}'}}], command:"),
+        )
+    };
+    let project = Project::new(&compose("false"));
+    refused(&project.try_deploy("--safe"), "The deployment failed");
+
+    project.write("compose.yaml", &compose("true"));
+    project.deploy("--safe");
+}

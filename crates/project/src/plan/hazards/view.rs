@@ -17,6 +17,7 @@ use crate::{
         pre_start,
         program::Image,
         spec::{self, routes},
+        stack::NAMESPACE,
         step::{Plan, Step},
         survey::Survey,
     },
@@ -69,7 +70,18 @@ impl<'a> View<'a> {
     /// Returns the services of other stacks.
     pub fn foreign(&self) -> impl Iterator<Item = &ServiceSpec> {
         let all = self.all_services.iter().map(|service| &service.spec);
-        all.filter(|spec| self.before.iter().all(|own| own.name != spec.name))
+        // The job of a failed `pre_start` step stays, but is not in `before`.
+        let is_own_step = |spec: &ServiceSpec| {
+            let stack = spec.labels.get(NAMESPACE);
+            pre_start::is_job(spec)
+                && self
+                    .after
+                    .iter()
+                    .any(|own| own.labels.get(NAMESPACE) == stack)
+        };
+        all.filter(move |spec| {
+            !is_own_step(spec) && self.before.iter().all(|own| own.name != spec.name)
+        })
     }
 
     pub fn new(services: &[Service], plan: &Plan, history: &'a History) -> Self {

@@ -132,16 +132,15 @@ impl Files {
     /// Returns the name that `host` would have without the stored variables, unless that is a name
     /// for development, as in a colleague's `.env`.
     fn local_host(&self, host: String) -> String {
-        let mut used = self
+        let mut domains = self
             .overridden
             .iter()
-            .filter(|(stored, _)| host.contains(stored));
-        let local = used
-            .next()
-            .map(|(stored, local)| host.replacen(stored, local, 1));
-        local
-            .filter(|local| is_other_site(local, &host))
-            .unwrap_or(host)
+            .filter(|(stored, local)| stored.contains('.') && is_other_site(local, stored));
+        let local = domains.find_map(|(stored, local)| {
+            let prefix = host.strip_suffix(stored)?;
+            (prefix.is_empty() || prefix.ends_with('.')).then(|| format!("{prefix}{local}"))
+        });
+        local.unwrap_or(host)
     }
 
     /// Recognises the preview of another project. Pull requests are numbered in each repository, so

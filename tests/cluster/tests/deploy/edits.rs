@@ -260,20 +260,21 @@ services:
   web:
     image: shoal/hello
     x-routes: ['http://${DOMAIN}:80']
+    hostname: ${NAME}
     deploy: {update_config: {monitor: 1ms}}
 ";
     let project = Project::new(SITE);
     let host = &project.0;
     shoal(
         host,
-        "project -p app env set --plain DOMAIN=shop.example.com",
+        "project -p app env set --plain DOMAIN=shop.example.com NAME=shop",
     );
     project.deploy("--safe --no-check");
 
     std::fs::create_dir(host.path("copy")).unwrap();
     std::fs::write(host.path("copy/compose.yaml"), SITE).unwrap();
     let plan_with = |domain: &str| {
-        std::fs::write(host.path("copy/.env"), format!("DOMAIN={domain}")).unwrap();
+        std::fs::write(host.path("copy/.env"), format!("DOMAIN={domain}\nNAME=dev")).unwrap();
         let file = host.path("copy/compose.yaml");
         try_shoal(host, &format!("deploy --safe --plan --no-check -f {file}"))
     };

@@ -77,8 +77,8 @@ pub async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Renam
         survey.check(Action::Rename)?;
     }
 
-    let lines = if request.is_undo {
-        stages::plan_undo(&facts)?
+    let (lines, vanished) = if request.is_undo {
+        (stages::plan_undo(&facts)?, Vec::new())
     } else {
         Box::pin(describe(cx, &request, &mut facts)).await?
     };
@@ -95,6 +95,7 @@ pub async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Renam
     view.all_services = &remaining;
     let mut hazards = hazards::of(cx, &started.stack(), view).await?;
     hazards.retain(|hazard| hazard.is_certain);
+    hazards.extend(vanished);
 
     Ok(Some(Rename {
         lines,
@@ -252,7 +253,11 @@ async fn read(cx: &Context, facts: &mut Facts) -> Result<[Survey; 2]> {
 }
 
 /// Returns the plan's lines. Fails if anything would be lost or refused.
-async fn describe(cx: &Context, request: &Request<'_>, facts: &mut Facts) -> Result<Vec<String>> {
+async fn describe(
+    cx: &Context,
+    request: &Request<'_>,
+    facts: &mut Facts,
+) -> Result<(Vec<String>, Vec<Hazard>)> {
     // Only the files tell a fixed name from one that has the project's prefix.
     let stored = facts.old.variables.clone();
     for side in [&mut facts.old, &mut facts.new] {
@@ -262,12 +267,12 @@ async fn describe(cx: &Context, request: &Request<'_>, facts: &mut Facts) -> Res
     }
 
     let names = facts.names();
-    let mut obstacles = facts.obstacles(&names);
+    let (mut obstacles, mut hazards) = (facts.obstacles(&names), Vec::new());
     if obstacles.is_empty() && !facts.is_copied() {
-        obstacles.extend(ask_cluster(cx, facts).await?);
+        obstacles.extend(ask_cluster(cx, facts, &mut hazards).await?);
     }
     if obstacles.is_empty() {
-        return Ok(facts.lines(&names));
+        return Ok((facts.lines(&names), hazards));
     }
     Err(CliError::message(format!(
         "cannot rename {}:\n  {}\nNothing was changed.",
@@ -277,7 +282,11 @@ async fn describe(cx: &Context, request: &Request<'_>, facts: &mut Facts) -> Res
 }
 
 /// Returns the obstacles that only the cluster knows.
-async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
+async fn ask_cluster(
+    api: &Client,
+    facts: &Facts,
+    hazards: &mut Vec<Hazard>,
+) -> Result<Vec<String>> {
     let (old, names) = (&facts.old, facts.names());
     let specs = old
         .lasting()
@@ -333,7 +342,7 @@ async fn ask_cluster(api: &Client, facts: &Facts) -> Result<Vec<String>> {
         .check_stack(&old.name, &Default::default())
         .await?
         .services;
-    found.extend(host_paths::obstacles(
+    hazards.extend(host_paths::hazards(
         old,
         &tasks,
         &usage,

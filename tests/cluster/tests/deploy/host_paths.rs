@@ -58,13 +58,13 @@ fn a_moved_project_waits_for_a_deployment_from_its_new_directory() {
 
     fs::rename(host.path("app"), host.path("moved")).unwrap();
     let rename = format!(
-        "project -f {} rename new --safe",
+        "project -f {} rename new --yes",
         host.path("moved/compose.yaml")
     );
-    refused(&try_shoal(host, &rename), "would start without its files");
+    refused(&try_shoal(host, &rename), "--accept detach:");
     project.crash();
     project.await_output("status", "no longer exists");
-    refused(&try_shoal(host, &rename), "would start without its files");
+    refused(&try_shoal(host, &rename), "--accept detach:");
     assert!(!fs::exists(host.path("app")).unwrap());
 
     let deploy = format!("deploy --safe -f {}", host.path("moved/compose.yaml"));

@@ -8,16 +8,20 @@ use shoal_types::behavior::is_disposable;
 
 use super::facts::Side;
 use crate::{
-    model::{held::Hold, places::Storage},
+    model::{
+        hazard::{Hazard, Kind},
+        held::Hold,
+        places::Storage,
+    },
     plan::hazards::data::displaced_paths,
 };
 
-pub(crate) fn obstacles(
+pub(crate) fn hazards(
     old: &Side,
     tasks: &[Task],
     usage: &[ServiceChecks],
     surveys: &[HostPathSurvey],
-) -> Vec<String> {
+) -> Vec<Hazard> {
     let lacks_files = |path: &String| {
         let mut own = surveys.iter().filter(|survey| survey.path == *path);
         own.any(|survey| {
@@ -31,9 +35,11 @@ pub(crate) fn obstacles(
     let mut found = Vec::new();
     // An interrupted rename has already checked the services that it holds.
     for service in old.lasting().filter(|own| Hold::of(&own.spec).is_none()) {
-        let is_running = tasks
-            .iter()
-            .any(|task| task.service_id == service.id && task.status.state == TaskState::Running);
+        let has_task = |state: TaskState| {
+            let mut own = tasks.iter().filter(|task| task.service_id == service.id);
+            own.any(|task| task.status.state == state)
+        };
+        let is_running = has_task(TaskState::Running);
         let paths = if is_running {
             displaced_paths(&service.spec, usage)
         } else {
@@ -42,12 +48,18 @@ pub(crate) fn obstacles(
             places.into_iter().map(|place| place.source).collect()
         };
 
+        // The directory of an idle service may always have been empty.
+        let is_certain = is_running || has_task(TaskState::Rejected);
+        let name = &service.spec.name;
         found.extend(paths.iter().map(|path| {
-            format!(
-                "{} would start without its files in {path}: move them back or mount their disk, \
-                 and start the service first",
-                service.spec.name
-            )
+            let text = format!(
+                "{name} would start without its files in {path}. If you have moved them, move \
+                 them back first. If they are on a disk, mount it"
+            );
+            Hazard {
+                is_certain,
+                ..Hazard::new(Kind::Detach, path, name, &text)
+            }
         }));
     }
     found

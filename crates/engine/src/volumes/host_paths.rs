@@ -57,9 +57,7 @@ impl HostPaths {
 
         self.find_missing_disk(path).or_else(|| {
             users.iter().find(|id| services.contains(id))?;
-            let is_cache =
-                path.parent()?.exists() && is_disposable(&path.file_name()?.to_string_lossy());
-            let is_lost = !is_cache && !path.try_exists().ok()?;
+            let is_lost = !is_expendable(path) && !path.try_exists().ok()?;
             is_lost.then(|| VANISHED.to_owned())
         })
     }
@@ -160,6 +158,19 @@ impl HostPaths {
     }
 }
 
+/// Returns whether `path` is a cache or a log directory that a user has cleaned up. A parent that is
+/// called `cache` does not count, because a fast disk often has that name.
+fn is_expendable(path: &Path) -> bool {
+    let is_named = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        is_disposable(&name) && path.parent().is_some_and(Path::exists)
+    };
+    let logs = path
+        .parent()
+        .filter(|above| above.ends_with("log") || above.ends_with("logs"));
+    is_named(path) || logs.is_some_and(is_named) || path.starts_with("/var/cache")
+}
+
 /// Returns the topmost directory of the file system that has `path`.
 fn mount_point(path: &Path) -> Option<PathBuf> {
     let device = |path: &Path| fs::metadata(path).ok().map(|own| own.dev());
@@ -179,4 +190,24 @@ fn mount_point(path: &Path) -> Option<PathBuf> {
 fn boot_of(path: &Path) -> Option<String> {
     let is_in_memory = statfs(path).is_ok_and(|own| own.filesystem_type() == TMPFS_MAGIC);
     (is_in_memory || path.starts_with("/tmp")).then(boot_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_caches_and_logs_may_vanish() {
+        let root = tempfile::tempdir().unwrap();
+        for (path, expected) in [
+            ("cache", true),
+            ("logs/nginx", true),
+            ("/var/cache/app", true),
+            ("data", false),
+            ("cache/appdata", false),
+            ("moved/logs/nginx", false),
+        ] {
+            assert_eq!(is_expendable(&root.path().join(path)), expected, "{path}");
+        }
+    }
 }

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use rand::rng;
-use shoal_raft_store::{Commit, Commits, Leadership, ObjectChange, ProposeError, RecvError, Store};
+use shoal_raft_store::{
+    Commit, Commits, Leadership, ObjectChange, ProposeError, RecvError, State, Store,
+};
 use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -70,7 +72,7 @@ async fn control(store: &Store, hub: &Arc<Hub>) {
 
 /// Runs one term. Returns when this manager is no longer the leader.
 async fn lead(store: &Store, hub: &Hub) {
-    let mut state = store.state();
+    let state = store.state();
     let mut feed = store.changes_after(state.version());
     let mut planner = Planner::new(&state);
     let mut resync_at = hub.clock.steady().after(RESYNC);
@@ -86,7 +88,9 @@ async fn lead(store: &Store, hub: &Hub) {
             continue;
         }
         let planning = hub.time.planning.lock().await;
-        state = store.state();
+        let Some(state) = observed_state(&mut feed, &mut planner, store).await else {
+            return;
+        };
         if resets.borrow_and_update().has_changed() {
             planner = Planner::new(&state);
         }
@@ -170,6 +174,28 @@ pub fn observe(planner: &mut Planner, commit: &Commit, hurry: &mut bool) {
         {
             *hurry |= before.status.state != after.status.state
                 && after.status.state >= TaskState::Running;
+        }
+    }
+}
+
+/// Returns the newest state, once `planner` has seen exactly its commits. Only a commit tells how
+/// long a task ran, so an update would overlook a failure that the state alone shows.
+/// Returns `None` if the store is closed.
+async fn observed_state(
+    feed: &mut Commits,
+    planner: &mut Planner,
+    store: &Store,
+) -> Option<Arc<State>> {
+    let mut state = store.state();
+    loop {
+        match feed.recv_until(state.version()).await {
+            Ok(Some(commit)) => observe(planner, &commit, &mut false),
+            Ok(None) => return Some(state),
+            Err(RecvError::Lagged { .. }) => {
+                state = store.state();
+                *planner = Planner::new(&state);
+            }
+            Err(RecvError::Closed) => return None,
         }
     }
 }

@@ -130,6 +130,16 @@ impl Commits {
         }
     }
 
+    /// Returns the next commit up to `version`, or `None` after the last of them. A state is
+    /// published before its commits, so this waits for them. This method is cancel safe.
+    pub async fn recv_until(&mut self, version: Version) -> Result<Option<Arc<Commit>>, RecvError> {
+        self.newest
+            .wait_for(|newest| *newest >= version)
+            .await
+            .map_err(|_closed| RecvError::Closed)?;
+        self.next_if(|commit| commit.version <= version)
+    }
+
     /// Continues with the oldest commit that the feed still has. Returns the version before that commit.
     pub fn rewind(&mut self) -> Version {
         if let Some(feed) = self.ring.upgrade() {
@@ -140,6 +150,13 @@ impl Commits {
 
     /// Returns the next commit if one is available.
     pub fn try_recv(&mut self) -> Result<Option<Arc<Commit>>, RecvError> {
+        self.next_if(|_| true)
+    }
+
+    fn next_if(
+        &mut self,
+        is_wanted: impl Fn(&Commit) -> bool,
+    ) -> Result<Option<Arc<Commit>>, RecvError> {
         let feed = self.ring.upgrade().ok_or(RecvError::Closed)?;
         let ring = feed.ring.lock();
         if self.after < ring.floor {
@@ -147,7 +164,7 @@ impl Commits {
             return Err(RecvError::Lagged { now: ring.newest });
         }
         let at = ring.commits.partition_point(|c| c.version <= self.after);
-        let next = ring.commits.get(at).cloned();
+        let next = ring.commits.get(at).filter(|c| is_wanted(c)).cloned();
         if let Some(commit) = &next {
             self.after = commit.version;
         }
@@ -187,6 +204,26 @@ mod tests {
         assert_eq!(receiver.recv().await.map(|c| c.version), Ok(Version(19)));
         drop(feed);
         assert_eq!(receiver.recv().await, Err(RecvError::Closed));
+    }
+
+    #[tokio::test]
+    async fn a_subscriber_can_catch_up_with_exactly_one_version() {
+        let feed = Feed::new(Version(10), LIMITS);
+        let mut receiver = feed.receiver(None);
+        let receive = async {
+            let mut versions = Vec::new();
+            while let Some(commit) = receiver.recv_until(Version(12)).await.unwrap() {
+                versions.push(commit.version.0);
+            }
+            versions
+        };
+        let publish = async {
+            tokio::task::yield_now().await;
+            feed.push([11, 13].map(commit), Version(13));
+        };
+
+        assert_eq!(tokio::join!(receive, publish).0, [11]);
+        assert_eq!(receiver.try_recv(), Ok(Some(Arc::new(commit(13)))));
     }
 
     #[test]

@@ -14,8 +14,13 @@ use crate::{
 };
 
 impl Engine {
-    /// Returns whether a task of `stack` still has a container.
+    /// Returns whether a task of `stack` still has a container or a log. The logs learn of new
+    /// assignments only when those are saved, which can be after the last container has gone.
     pub fn has_tasks_of(&self, stack: &str) -> bool {
+        if self.task_logs().has_assigned_tasks(stack) {
+            return true;
+        }
+
         let rows = self.inner.containers().all();
         rows.iter().any(|(_, row)| match row {
             Row::Managed(owner) if owner.stage() != Stage::Removed => owner

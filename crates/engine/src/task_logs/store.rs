@@ -182,13 +182,15 @@ impl TaskLogs {
         live.map(|live| live.path).into_iter().chain(kept).collect()
     }
 
+    pub(crate) fn has_assigned_tasks(&self, stack: &str) -> bool {
+        let live = self.live.lock();
+        live.values().any(|entry| entry.is_assigned_in(Some(stack)))
+    }
+
     /// Deletes the kept logs of a stack, or all of them. This call blocks.
     pub(super) fn remove(&self, stack: Option<&str>) -> io::Result<()> {
         let mut live = self.live.lock();
-        if live
-            .values()
-            .any(|entry| entry.is_assigned && entry.is_in(stack))
-        {
+        if live.values().any(|entry| entry.is_assigned_in(stack)) {
             let reason = "the node still has tasks that write to these logs";
             return Err(io::Error::new(ErrorKind::ResourceBusy, reason));
         }
@@ -209,6 +211,10 @@ impl TaskLogs {
 }
 
 impl Live {
+    fn is_assigned_in(&self, stack: Option<&str>) -> bool {
+        self.is_assigned && self.is_in(stack)
+    }
+
     fn is_in(&self, stack: Option<&str>) -> bool {
         stack.is_none() || stack_of(&self.task.service_labels) == stack
     }

@@ -247,6 +247,21 @@ fn removing_a_stack_deletes_only_its_logs() {
     assert_eq!(counts(), [0, 1, 1]);
 }
 
+#[tokio::test]
+async fn a_stack_has_tasks_until_its_logs_can_be_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = crate::for_tests::fake_engine(dir.path()).await;
+    let path_of = |id: &TaskId| dir.path().join(id.as_str());
+
+    engine.task_logs().assign(&[task(1, "a", "web")], &path_of);
+    engine.remove_stack_logs("a").await.unwrap_err();
+    assert!(engine.has_tasks_of("a") && !engine.has_tasks_of("b"));
+
+    engine.task_logs().assign(&[], &path_of);
+    assert!(!engine.has_tasks_of("a"));
+    engine.remove_stack_logs("a").await.unwrap();
+}
+
 #[test]
 fn limits_apply_only_after_the_task_has_left() {
     let tasks = [task(1, "s", "web")];

@@ -53,10 +53,7 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
     let change = equivalent_plan(&survey, &plan.specs);
     let view = View::of(&survey, &change);
     let mut own = access::dropped(&view);
-    // An older leader has no checks.
-    if let Ok(checks) = cx.check_stack(name, &Default::default()).await {
-        own.extend(data::displaced(&view, &checks.services));
-    }
+    own.extend(data::displaced(&view, &hazards::usage(cx, name).await?));
     let mut hazards = hazards::of(cx, &survey.stack(), view).await?;
     // The data returns together with the mounts, images and secrets that belong to it.
     hazards.retain(|hazard| match hazard.kind {

@@ -2,9 +2,15 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use shoal_api_types::client::{Client, Filters};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::ServiceChecks,
+};
 
-use super::{context::Context, retry::concurrently};
+use super::{
+    context::Context,
+    retry::{concurrently, retry},
+};
 use crate::{
     error::Result,
     model::{hazard::Hazard, history::History, stack::Stack},
@@ -79,20 +85,26 @@ pub async fn answer(
                     .collect::<Result<_>>()?,
             );
         }
-        Lookup::Usage => {
-            findings.usage = Some(
-                api.check_stack(stack.0, &Default::default())
-                    .await
-                    .unwrap_or_default()
-                    .services,
-            );
-        }
+        Lookup::Usage => findings.usage = Some(usage(api, stack.0).await?),
         Lookup::RecentVolumes => {
             tokio::time::sleep(REPORT_DELAY).await;
             findings.recent = Some(History::read(api, stack).await?.storage);
         }
     }
     Ok(())
+}
+
+/// Returns what the stack's services are seen to use. A failed request is an error, because it
+/// could hide a hazard.
+pub async fn usage(api: &Context, stack: &str) -> Result<Vec<ServiceChecks>> {
+    retry(api, async |_| {
+        match api.check_stack(stack, &Default::default()).await {
+            // An older leader has no checks, and denies a token the routes that it does not know.
+            Err(error) if matches!(error.status(), Some(403 | 404 | 501)) => Ok(Vec::new()),
+            checks => Ok(checks?.services),
+        }
+    })
+    .await
 }
 
 /// Asks the node of the service's newest container, because the manager may lack the image.

@@ -45,6 +45,9 @@ pub(crate) struct ProjectArgs {
     sources: Box<Sources>,
     #[arg(skip)]
     is_named_after_directory: bool,
+    /// The environment from which the name was derived.
+    #[arg(skip)]
+    environment: Option<String>,
     #[command(subcommand)]
     command: ProjectCommand,
 }
@@ -107,9 +110,24 @@ enum ProjectCommand {
     Maintenance(maintenance::MaintenanceArgs),
 }
 
+impl ProjectCommand {
+    fn is_read_only(&self) -> bool {
+        matches!(
+            self,
+            Self::Ls(_) | Self::Outdated(_) | Self::Ps(_) | Self::History(_) | Self::Logs(_)
+        )
+    }
+}
+
 pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let name = args.name;
     let scoped = &session.for_stack(&name);
+    if let Some(environment) = &args.environment
+        && !args.command.is_read_only()
+    {
+        Box::pin(selection::check_environment(scoped, &name, environment)).await?;
+    }
+
     let project = &Project {
         session: scoped,
         name,

@@ -20,15 +20,6 @@ pub(super) struct RemoveArgs {
 
 pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     let (session, name) = (project.session, &project.name);
-    if let Some(environment) = project.sources.lasting_environment() {
-        Box::pin(remove::check_environment(
-            &session.engine(),
-            name,
-            environment,
-        ))
-        .await?;
-    }
-
     let Removal {
         lines,
         deletes_data,

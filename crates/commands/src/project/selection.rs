@@ -1,7 +1,10 @@
 //! The flags that select a project. They may stand before or after the subcommand.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use shoal_project::model::stack::check_new_name;
+use shoal_project::model::{
+    history::History,
+    stack::{Stack, check_new_name},
+};
 
 use super::cluster::{self, Choice, Facts};
 use crate::{
@@ -11,6 +14,7 @@ use crate::{
     error::{CliError, Result},
     output,
     remote::{Selection, Target},
+    session::Session,
     stack::compose::{Outline, Sources},
 };
 
@@ -100,12 +104,13 @@ pub(crate) fn apply(
             if is_env
                 || matches!(
                     args.command,
-                    super::ProjectCommand::Rename(_)
-                        | super::ProjectCommand::Rm(_)
-                        | super::ProjectCommand::Run(_)
+                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
                 )
             {
                 *args.sources = flags.sources();
+            }
+            if flags.environment.is_some() && flags.name.is_none() {
+                args.environment = flags.sources().lasting_environment().map(str::to_owned);
             }
             if is_env && let Ok(outline) = flags.outline() {
                 args.is_named_after_directory = outline.is_named_after_directory
@@ -120,6 +125,20 @@ pub(crate) fn apply(
         }
         _ => Ok(None),
     }
+}
+
+/// Fails if `name` was deployed without an environment. The name of one project's `environment`,
+/// such as `shop-staging`, can also be the name of another project.
+pub(super) async fn check_environment(session: &Session, name: &str, environment: &str) -> Result {
+    let live = History::read(&session.api, &Stack(name)).await?.sources();
+    if live.is_none_or(|live| live.selection.environment.is_some()) {
+        return Ok(());
+    }
+
+    Err(CliError::message(format!(
+        "{name} was not deployed as the environment {environment}, so it may be another project. \
+         If it is the right one, replace --env {environment} with --project-name {name}"
+    )))
 }
 
 fn for_deploy(

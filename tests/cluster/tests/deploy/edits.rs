@@ -314,7 +314,7 @@ fn a_volume_of_another_project_is_not_taken_over_by_its_name() {
 }
 
 #[test]
-fn removing_an_environment_spares_another_project_with_its_name() {
+fn the_commands_for_an_environment_spare_another_project_with_its_name() {
     const SITE: &str =
         "services: {web: {image: shoal/hello, deploy: {update_config: {monitor: 1ms}}}}";
     let project = Project::new(SITE);
@@ -328,6 +328,14 @@ fn removing_an_environment_spares_another_project_with_its_name() {
     let file = host.path("app/compose.yaml");
     let remove = format!("project -f {file} --env staging rm --volumes --yes");
     refused(&try_shoal(host, &remove), "may be another project");
+    for command in ["env set A=b", "stop", "scale web=0", "restart"] {
+        let line = format!("project -f {file} --env staging {command}");
+        refused(&try_shoal(host, &line), "--project-name app-staging");
+    }
+    shoal(
+        host,
+        &format!("project -f {file} --project-name app-staging restart"),
+    );
 
     project.deploy("--safe --env staging");
     shoal(host, &remove);

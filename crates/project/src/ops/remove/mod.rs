@@ -7,7 +7,7 @@ use shoal_api_types::wire::FollowPhase;
 
 use crate::{
     error::{CliError, Result},
-    model::{history::History, stack::Stack},
+    model::stack::Stack,
     run::{context::Context, expiry, survey::followed_source},
 };
 
@@ -16,20 +16,6 @@ pub struct Removal {
     pub lines: Vec<String>,
     /// Selects [`purge::run`] instead of [`objects::run`].
     pub deletes_data: bool,
-}
-
-/// Fails if `name` was deployed without an environment. The name of one project's `environment`,
-/// such as `shop-staging`, can also be the name of another project.
-pub async fn check_environment(cx: &Context, name: &str, environment: &str) -> Result {
-    let live = History::read(cx, &Stack(name)).await?.sources();
-    if live.is_none_or(|live| live.selection.environment.is_some()) {
-        return Ok(());
-    }
-
-    Err(CliError::message(format!(
-        "{name} was not deployed as the environment {environment}, so it may be another project. \
-         To remove it all the same, use: shoal stack rm {name}"
-    )))
 }
 
 pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Removal> {

@@ -131,6 +131,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-commands",
             "shoal-daemon",
             "shoal-engine",
+            "shoal-oidc",
             "shoal-router",
             "shoal-runtime",
             "shoal-types",

@@ -1,22 +1,12 @@
 //! Derives an identity from verified claims.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 use shoal_types::object::team::is_address;
 
-use crate::OidcError;
+use crate::{Account, OidcError};
 
 /// The limit of OpenID Connect Core, section 2.
 const MAX_SUBJECT: usize = 255;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Account {
-    /// Verified by the provider, and in lowercase.
-    pub address: String,
-    pub subject: String,
-    pub groups: BTreeSet<String>,
-}
 
 /// Returns whether the UserInfo endpoint may know more than the ID token.
 pub(crate) fn is_incomplete(token: &Value, groups_claim: &str) -> bool {

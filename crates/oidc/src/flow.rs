@@ -16,8 +16,7 @@ use serde_json::{Map, Value, json};
 use shoal_types::object::team::{CALLBACK, Provider};
 
 use crate::{
-    OidcError,
-    claims::{self, Account},
+    Account, Attempt, OidcError, claims,
     transport::{Transport, cause, failed},
 };
 
@@ -40,15 +39,6 @@ type Token = IdToken<
 struct OtherClaims(Map<String, Value>);
 
 impl AdditionalClaims for OtherClaims {}
-
-/// The random values of one sign-in, which the browser keeps between the steps.
-#[derive(Clone, Copy)]
-pub struct Attempt<'a> {
-    pub state: &'a str,
-    pub nonce: &'a str,
-    /// It must have 43 to 128 characters.
-    pub verifier: &'a str,
-}
 
 pub struct Flow<'a> {
     provider: &'a Provider,

@@ -24,7 +24,7 @@ macro_rules! clusters_hold_their_promises {
         $(
             #[test]
             fn $name() {
-                part($number);
+                crate::part($number);
             }
         )*
     };
@@ -33,12 +33,17 @@ macro_rules! clusters_hold_their_promises {
 clusters_hold_their_promises! {
     clusters_hold_their_promises_1_of_8: 0,
     clusters_hold_their_promises_2_of_8: 1,
-    clusters_hold_their_promises_3_of_8: 2,
-    clusters_hold_their_promises_4_of_8: 3,
-    clusters_hold_their_promises_5_of_8: 4,
-    clusters_hold_their_promises_6_of_8: 5,
-    clusters_hold_their_promises_7_of_8: 6,
-    clusters_hold_their_promises_8_of_8: 7,
+}
+
+mod seeds_slow {
+    clusters_hold_their_promises! {
+        clusters_hold_their_promises_3_of_8: 2,
+        clusters_hold_their_promises_4_of_8: 3,
+        clusters_hold_their_promises_5_of_8: 4,
+        clusters_hold_their_promises_6_of_8: 5,
+        clusters_hold_their_promises_7_of_8: 6,
+        clusters_hold_their_promises_8_of_8: 7,
+    }
 }
 
 /// The sample for an unoptimised build. Its seeds follow those of the parts.

@@ -34,7 +34,7 @@ const SETTLED: Duration = Duration::from_secs(12);
 
 #[test]
 fn the_sample_projects_behave_the_same_as_under_docker_compose() {
-    compare_all(|index, project| index % 2 == 0 || project.has("sample"));
+    compare_all(|index, project| index % 6 == 0 || project.has("sample"));
 }
 
 mod all_slow {

@@ -66,6 +66,72 @@ impl User<'_> {
             &format!("{line} -p other"),
             "of another project has in volume",
         );
+
+        self.deploy_copy_with_stored_domain();
+        self.use_site_as_environment();
+        self.share_volume_by_its_default_name();
+    }
+
+    /// The stored variable overrides the `.env` file, which is all that the copy has changed.
+    fn deploy_copy_with_stored_domain(&mut self) {
+        let route = ("shop.test:80\"", "shop.test:80\", \"http://${DOMAIN}:80\"");
+        self.insist("project env set --safe --plain DOMAIN=shop.example.com");
+        self.write_edited("copy/compose.yaml", &[route, ("build: .", "build: ..")]);
+        self.write_edited("compose.yaml", &[route]);
+        self.deploy();
+
+        let variables = self.site.checkout(self.node).join("copy/.env");
+        fs::write(&variables, "DOMAIN=blog.example.com").unwrap();
+        self.assert_refused(
+            &format!("{DEPLOY} -f copy/compose.yaml"),
+            &format!("lost:{}:shop.example.com", self.project),
+        );
+
+        fs::remove_file(variables).unwrap();
+        self.site.write_compose_file(self.node, &self.project);
+        self.insist(DEPLOY);
+    }
+
+    /// The environment of another project has the site's name.
+    fn use_site_as_environment(&mut self) {
+        let own = format!("name: {}", self.project);
+        let other = format!(
+            "name: other\nx-environments: {{staging: {{stack: {}}}}}",
+            self.project
+        );
+        self.write_edited("copy/compose.yaml", &[(&own, &other)]);
+
+        for command in ["stop", "restore --yes", "rm --volumes --yes"] {
+            self.assert_refused(
+                &format!("project -f copy/compose.yaml --env staging {command}"),
+                "may be another project",
+            );
+        }
+    }
+
+    /// The volume `old_data` of `shop` and the volume `data` of `shop_old` get the same name.
+    fn share_volume_by_its_default_name(&mut self) {
+        let other = format!("{}_old", self.project);
+        let text = "services: {web: {image: shoal/hello, volumes: ['data:/data'], \
+                    deploy: {update_config: {monitor: 1ms}}}}\nvolumes: {data: }";
+        fs::write(
+            self.site.checkout(self.node).join("copy/compose.yaml"),
+            text,
+        )
+        .unwrap();
+        self.insist(&format!("{DEPLOY} -f copy/compose.yaml -p {other}"));
+
+        self.write_edited(
+            "compose.yaml",
+            &[
+                ("\nvolumes:", "\nvolumes:\n  old_data: {}"),
+                (":/uploads\"", ":/uploads\", \"old_data:/old\""),
+            ],
+        );
+        self.assert_refused(DEPLOY, &format!("writers:{other}_data"));
+
+        self.site.write_compose_file(self.node, &self.project);
+        self.delete(&other);
     }
 
     pub(super) fn delete_page(&mut self) {

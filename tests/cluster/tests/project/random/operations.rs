@@ -239,7 +239,7 @@ impl User<'_> {
     }
 
     /// Removes a project with its data.
-    fn delete(&mut self, project: &str) {
+    pub(super) fn delete(&mut self, project: &str) {
         self.insist_unless(
             &format!("project -p {project} rm --volumes --yes"),
             |site| {

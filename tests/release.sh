@@ -22,13 +22,18 @@ TARGET=${CARGO_TARGET_DIR:-$PWD/target}
 release=$TARGET/test-release
 dist=$TARGET/test-dist
 
+# .ci/run compiles with clippy's driver, which disables optimisations. Users do not.
+use_plain_compiler() { unset RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS; }
+
 step_dist() (
+    use_plain_compiler
     OUT=$dist tests/restic.sh "$(command -v restic)" deploy/release.sh --only linux-x86_64
     cd "$dist"
     sha256sum --check --quiet SHA256SUMS
 )
 
 step_build() (
+    use_plain_compiler
     . tests/release/toolchain.sh
     # Compressing the unoptimised programs with xz takes minutes.
     OUT=$release DPKG_DEB_COMPRESSOR_TYPE=none tests/restic.sh "$(command -v restic)" \
@@ -40,6 +45,7 @@ step_build() (
 step_x86_64() { tests/release/vm.sh "$dist"/shoal-*-linux-x86_64; }
 
 step_aarch64() (
+    use_plain_compiler
     . tests/release/toolchain.sh
     built=$(static_cargo aarch64 test --no-run --profile quick --package shoal-runtime --message-format json-render-diagnostics)
     mapfile -t tests < <(sed -n 's|.*"executable":"\([^"]*/deps/[^"]*\)".*|\1|p' <<<"$built")
@@ -54,9 +60,10 @@ step_upgrade() {
     SHOAL_TEST_BINARY=$(echo "$dist"/shoal-*-linux-x86_64) cargo xtask test --full with_releases::upgrading_a_cluster
 }
 
-step_install() {
+step_install() (
+    use_plain_compiler
     cargo install --quiet --locked --force --profile quick --git "file://$PWD" --root "$TARGET/installed" --target-dir "$TARGET" shoal
-}
+)
 
 step_cargo() { SHOAL_TEST_CLIENT=$TARGET/installed/bin/shoal cargo xtask test following_the_tutorial; }
 

@@ -74,8 +74,8 @@ impl User<'_> {
 
     /// The stored variable overrides the `.env` file, which is all that the copy has changed.
     fn deploy_copy_with_stored_domain(&mut self) {
-        let route = ("shop.test:80\"", "shop.test:80\", \"http://${DOMAIN}:80\"");
-        self.insist("project env set --safe --plain DOMAIN=shop.example.com");
+        let route = ("shop.test", "${DOMAIN}");
+        self.insist("project env set --safe --plain DOMAIN=shop.test");
         self.write_edited("copy/compose.yaml", &[route, ("build: .", "build: ..")]);
         self.write_edited("compose.yaml", &[route]);
         self.deploy();
@@ -84,7 +84,7 @@ impl User<'_> {
         fs::write(&variables, "DOMAIN=blog.example.com").unwrap();
         self.assert_refused(
             &format!("{DEPLOY} -f copy/compose.yaml"),
-            &format!("lost:{}:shop.example.com", self.project),
+            &format!("lost:{}:shop.test", self.project),
         );
 
         fs::remove_file(variables).unwrap();

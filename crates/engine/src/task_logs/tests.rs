@@ -248,6 +248,7 @@ fn removing_a_stack_deletes_only_its_logs() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_stack_has_tasks_until_its_logs_can_be_removed() {
     let dir = tempfile::tempdir().unwrap();
     let engine = crate::for_tests::fake_engine(dir.path()).await;

@@ -9,7 +9,7 @@
 #   install     builds the last commit with "cargo install --git"
 #   x86_64      runs the optimised program in a virtual machine without glibc
 #   aarch64     the same in an emulated ARM machine, with the runtime's seccomp and isolation tests
-#   tutorial    follows the tutorial on a laptop that installs its client from the optimised release
+#   tutorial    follows the tutorial with the optimised program, and installs its client on the laptop
 #   upgrade     upgrades clusters of earlier releases to the optimised program, under load
 #   cargo       runs a service with the program of the step "install"
 set -euo pipefail
@@ -53,11 +53,17 @@ step_aarch64() (
     tests/release/vm.sh "$release"/shoal-*-linux-aarch64 "${tests[@]}"
 )
 
-step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh cargo xtask test --full manual::tutorial::; }
+# Runs tests with the optimised program. They find leaked processes by the name that it has once installed.
+test_dist() {
+    install -D "$dist"/shoal-*-linux-x86_64 "$TARGET/test-dist-bin/shoal"
+    SHOAL_TEST_BINARY=$(realpath "$TARGET/test-dist-bin/shoal") cargo xtask test --full "$@"
+}
+
+step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh test_dist manual::tutorial::; }
 
 step_upgrade() {
     [ -n "${SHOAL_RELEASES:-}" ] || die "the step upgrade needs the earlier releases: run tests/releases.sh, and set SHOAL_RELEASES"
-    SHOAL_TEST_BINARY=$(echo "$dist"/shoal-*-linux-x86_64) cargo xtask test --full with_releases::upgrading_a_cluster
+    test_dist with_releases::upgrading_a_cluster
 }
 
 step_install() (

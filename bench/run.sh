@@ -3,7 +3,7 @@
 #   bench/run.sh [--quick] [--only start|swarm|containers|paired|images|network|usage] [--json FILE] [--shoal PATH] [--baseline PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
 # --cluster     runs the multi-node cases: failover, writes, services, traffic and the router. Takes about 60 minutes.
-# --shoal PATH  measures that binary instead of the one built here.
+# --shoal PATH  measures that binary, and builds only the benchmark.
 # --baseline PATH  compares with that shoal binary instead of the other engines. The paired cases compare with both.
 # Other arguments are passed to shoal-bench. A single-node run takes about thirteen minutes (six with --quick) plus the build.
 # Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards. They come from
@@ -95,15 +95,15 @@ compose=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python/bin/docker-compose
 
 echo "bench/run.sh: building" >&2
 cd "$here/.."
-# Build the whole workspace every time, so that Cargo selects the same features and compiles nothing twice.
-build=(--workspace)
-cargo build --quiet --locked --release "${build[@]}"
+# Select the same packages every time, so that Cargo selects the same features and compiles nothing twice.
+build=(--workspace) is_built_here=yes
+[ -z "$shoal" ] || build=(--package shoal-bench --package cluster-tests) is_built_here=
+cargo build --quiet --locked --release "${build[@]}" --bins
 target=$(cargo metadata --no-deps --format-version 1 --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 [ -n "$shoal" ] || shoal=$target/release/shoal
 cc -O2 -static -o "$work/stamp" "$here/stamp.c"
 cc -O2 -o "$work/cstart" "$here/cstart.c"
 
-# Two measurements are programs in other crates.
 # Appends a program's output to the report as a code block.
 append() {
     local title=$1 file=$work/appendix-$2
@@ -118,12 +118,13 @@ append() {
 }
 seconds=3
 [ -z "$quick" ] || seconds=1
-if wants writes; then
+# These two measure crates of this checkout, so they say nothing about another binary.
+if [ -n "$is_built_here" ] && wants writes; then
     cargo build --quiet --locked --release "${build[@]}" --example proposals
     append 'The replicated log alone: all members in one process on one disk, 256 bytes per proposal' proposals \
         "$target/release/examples/proposals" "$work" "$seconds"
 fi
-if wants traffic; then
+if [ -n "$is_built_here" ] && wants traffic; then
     overlay=(cargo test --quiet --locked --release "${build[@]}" --test overlay)
     "${overlay[@]}" --no-run
     append "The overlay compared with plain VXLAN between two namespaces, one stream" overlay \
@@ -133,7 +134,7 @@ if wants migrate; then
     tests/run.sh --prepare docker >&2
     migrate=(cargo test --quiet --locked --release "${build[@]}" --test cluster)
     "${migrate[@]}" --no-run
-    pause() { SHOAL_TEST_CLIENT=$shoal "${migrate[@]}" -- --nocapture a_database_of_one_gibibyte_migrates 2>&1 | tee /dev/stderr | grep MiB:; }
+    pause() { SHOAL_TEST_BINARY=$shoal "${migrate[@]}" -- --nocapture a_database_of_one_gibibyte_migrates 2>&1 | tee /dev/stderr | grep MiB:; }
     append 'shoal migrate: PostgreSQL under write load, from dockerd on another server' migrate pause
 fi
 

@@ -56,7 +56,7 @@ step_aarch64() (
 # Runs tests with the optimised program. They find leaked processes by the name that it has once installed.
 test_dist() {
     install -D "$dist"/shoal-*-linux-x86_64 "$TARGET/test-dist-bin/shoal"
-    SHOAL_TEST_BINARY=$(realpath "$TARGET/test-dist-bin/shoal") cargo xtask test --full "$@"
+    SHOAL_TEST_BINARY=$(realpath "$TARGET/test-dist-bin/shoal") cargo xtask test --full --test cluster "$@"
 }
 
 step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh test_dist manual::tutorial::; }

@@ -91,7 +91,7 @@ pub(super) const PHASES: &[Phase] = &[
         ..alone("release-build", "tests/release.sh build")
     },
     Phase {
-        after: &["build", "dist-build"],
+        after: &["dist-build"],
         prerequisites: "default_dependencies; ci_dependencies; slow_dependencies; earlier_releases",
         ..alone("release-x86_64", "tests/release.sh x86_64 tutorial upgrade")
     },

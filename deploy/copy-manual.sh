@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 paths=(
     README.md ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md SECURITY.md LICENSE
-    docs examples bench/README.md fuzz/README.md
+    docs examples bench/README.md fuzz/README.md tests/README.md
     deploy/{cloud-init,firewall.md,monitoring,shoal-rootless.service}
     tests/cluster/{differential,differential/projects,dockerfiles}/README.md
     tests/cluster/testdata/example-bases/Dockerfile

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use crate::{command::run, host::binary};
 
 /// The manual is every Markdown file in and below these paths.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
@@ -23,6 +23,7 @@ const SOURCES: [&str; 9] = [
     "deploy/firewall.md",
     "docs",
     "examples",
+    "tests/README.md",
 ];
 
 /// The generated page that lists all commands and flags.

@@ -2,7 +2,7 @@
 //!
 //! `SHOAL_YEAR_DAYS` sets the length, and `SHOAL_YEAR_OUTPUT` the directory for the samples, the plot
 //! and the daemons' logs. A violation is printed at once, but fails the test only at the end.
-//! `docs/figures.md` describes the method.
+//! `tests/README.md` describes the method.
 #![expect(clippy::print_stderr, reason = "the test reports its progress")]
 
 mod calendar;

@@ -31,7 +31,12 @@ until_ok() {
     local what=$1 said end=$((SECONDS + 120))
     shift
     while ! said=$("$@" 2>&1); do
-        if [ $SECONDS -ge $end ]; then fail "$what: $* says: $said"; return; fi
+        if [ $SECONDS -ge $end ]; then
+            fail "$what: $* says: $said"
+            # The reason is often in the log of a unit, which would be lost with the machine's disk.
+            journalctl --no-pager --lines 30
+            return
+        fi
         sleep 1
     done
     pass "$what"

@@ -312,10 +312,14 @@ upgrade() {
 delegated() {
     local at="--data-root /tmp/nested/data --exec-root /tmp/nested/run" host="--host unix:///tmp/nested/sock"
     mkdir -p /tmp/nested
+    # Other processes of the group start and exit while the daemon moves them out of it.
+    local neighbours='for _ in 1 2 3 4; do while [ ! -e /tmp/nested/started ]; do /bin/true; done & done'
     systemd-run --quiet --unit nested -p Delegate=yes -p KillMode=process -- unshare --cgroup --mount -- sh -c \
-        "umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec $PWD/debug/shoal daemon --local $at $host --pidfile /tmp/nested/pid"
+        "umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup || exit; $neighbours
+        exec $PWD/debug/shoal daemon --local $at $host --pidfile /tmp/nested/pid"
     nested() { debug/shoal $host "$@"; }
     until_ok "a daemon in a delegated group" nested info
+    touch /tmp/nested/started
     nested service create --detach --quiet --name small --limit-memory 64M shoal/hello >/dev/null
     until_ok "runs tasks" eval '[ "$(debug/shoal '"$host"' service ls --format "{{.Replicas}}")" = 1/1 ]'
     local pid

@@ -5,12 +5,17 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::error::{CgroupError, failed};
 use super::group::{Cgroup, INNER, make_dir, move_processes, open_dir, pids};
 use super::{background, device, write};
 use crate::plan::{DeviceRule, Limits};
 use crate::sys::bpf;
+
+/// How long a v2 group may take to become empty before enabling its controllers fails.
+const VACATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The v1 controllers that every container requires. Other hierarchies are skipped if they are read-only.
 const REQUIRED: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
@@ -125,9 +130,7 @@ impl CgroupHost {
                 // cgroup v2 cannot delegate controllers from a group that has processes. Inside a container, the visible root
                 // is such a group.
                 Err(error) if error.raw_os_error() == Some(libc::EBUSY) && is_ours => {
-                    move_processes_to_leaf(group)?;
-                    fs::write(&file, wanted.join(" "))
-                        .map_err(failed("enable controllers in", &file))?;
+                    vacate_and_enable(group, &wanted.join(" "))?;
                 }
                 Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
                     let text = "the cgroup contains processes; choose an empty cgroup";
@@ -403,6 +406,26 @@ impl CgroupHost {
 /// Creates a group and its ancestors.
 fn make_dirs(path: &Path) -> Result<(), CgroupError> {
     fs::create_dir_all(path).map_err(failed("create", path))
+}
+
+/// Moves the processes out of a group, and enables `controllers` for its children.
+///
+/// One attempt is not enough: the kernel does not move a thread that is exiting, and a process can fork after the list was read.
+fn vacate_and_enable(group: &Path, controllers: &str) -> Result<(), CgroupError> {
+    let file = group.join("cgroup.subtree_control");
+    let deadline = Instant::now() + VACATE_TIMEOUT;
+
+    loop {
+        move_processes_to_leaf(group)?;
+        match fs::write(&file, controllers) {
+            Err(error)
+                if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline =>
+            {
+                thread::sleep(Duration::from_millis(10));
+            }
+            result => return result.map_err(failed("enable controllers in", &file)),
+        }
+    }
 }
 
 /// Moves a group's processes into a child group, because a group that has processes cannot delegate controllers. An init system

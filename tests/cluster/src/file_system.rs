@@ -78,12 +78,17 @@ impl Host {
 
         if self.dir().join(VOLATILE_IMAGE).exists() {
             ok(Command::new("umount").args(["--lazy", &self.path("disk")]))?;
+
+            // Another mount namespace may still hold the old file system. It writes its stale metadata when it is finally
+            // unmounted, so the new one needs its own image.
+            let (image, copy) = (self.path(VOLATILE_IMAGE), self.path("volatile.new"));
+            ok(Command::new("cp").args([&image, &copy]))?;
+            fs::rename(&copy, &image)?;
             self.mount_volatile_disk()?;
         }
         Ok(())
     }
 
-    /// Uses a new loop device, because another mount namespace may still hold the previous one.
     fn mount_volatile_disk(&self) -> Result<()> {
         let image = self.path(VOLATILE_IMAGE);
         let device = run(tool("losetup")?.args(["--find", "--show", &image])).success("losetup");

@@ -2,12 +2,13 @@
 
 use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::{errno::Errno, fcntl::posix_fallocate, sys::signal::Signal};
 
 use crate::{
     Host,
-    command::ok,
+    command::{ok, run},
+    host::binary,
     process::{is_alive, processes, send},
     wait_for,
 };
@@ -207,6 +208,13 @@ impl Host {
 
     /// Loads a library from `programs/` into the daemon with `LD_PRELOAD`.
     fn preload(&mut self, program: &str) -> Result<()> {
+        ensure!(
+            run(Command::new("ldd").arg(binary()))
+                .stdout
+                .contains("libc.so"),
+            "this test needs LD_PRELOAD, which a static program ignores: set SHOAL_TEST_BINARY to a dynamically linked build"
+        );
+
         let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs");
         let library = self.path(&format!("{program}.so"));
         ok(Command::new("cc")

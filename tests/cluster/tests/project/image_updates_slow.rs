@@ -35,6 +35,8 @@ fn a_hazard_blocks_only_its_service_and_a_rollback_stays() {
     file["services"]["db"]["volumes"] = json!(["db:/data"]);
     (file["volumes"], file["x-restore-points"]) = (json!({"db": {}}), json!("all"));
     shoal(host, &write(host, &file));
+    // The log of the migrations must survive the rollback.
+    shoal(host, &format!("backup exclude {}", host.path("files")));
     let pids = || [host.task_pids("shop_db"), host.task_pids("shop_web")];
     let before = pids();
     file["x-updates"] = often();

@@ -32,11 +32,10 @@ use self::{
 use super::{adapt, migrated};
 use crate::model::{desired::Desired, stack::Stack};
 
-#[cfg(target_os = "linux")]
-pub use self::sources::relative;
 pub use self::{
     content::fingerprint,
     decide::{data_volume, is_data_file},
+    sources::relative,
 };
 
 const MAX_BYTES: u64 = 2_000_000_000;

@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use cluster_tests::{Host, Output, TaskLine, busybox_tar, docker_archive, fetch, wait_for};
+use cluster_tests::{Host, Output, TaskLine, binary, busybox_tar, docker_archive, fetch, wait_for};
 use serde_json::Value;
 
 fn testdata() -> PathBuf {
@@ -17,14 +17,9 @@ fn testdata() -> PathBuf {
 /// Runs `docker` or `shoal` with the words of `line`, in the directory of the files.
 fn run(host: &Host, program: &str, line: &str) -> Output {
     let program_path = if program == "shoal" {
-        let mut path = std::env::current_exe().unwrap();
-        path.pop();
-        if path.ends_with("deps") {
-            path.pop();
-        }
-        path.join("shoal").to_string_lossy().into_owned()
+        binary()
     } else {
-        program.to_owned()
+        program.into()
     };
     let mut command: Command = host.in_network(program_path);
     let output = command

@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use cluster_tests::{Host, busybox_tar, wait_for};
+use cluster_tests::{Host, binary, busybox_tar, wait_for};
 
 /// A host whose service `talk` has logged `line 1` to `line 6`. [`Talk::say`] makes it log another
 /// line.
@@ -60,12 +60,9 @@ impl Talk {
 
     fn command(&self, program: &str, args: &[&str]) -> Command {
         let path = if program == "shoal" {
-            let mut path = std::env::current_exe().unwrap();
-            path.pop();
-            path.pop();
-            path.join("shoal").to_string_lossy().into_owned()
+            binary()
         } else {
-            program.to_owned()
+            program.into()
         };
         let mut command = self.host.in_network(path);
         command.args(["--host", &self.host.socket()]).args(args);

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use cluster_tests::{Host, Network, is_alive, send, wait_for};
+use cluster_tests::{Host, Network, binary, is_alive, send, wait_for};
 use nix::{
     sched::{CloneFlags, setns},
     sys::signal::Signal,
@@ -165,8 +165,7 @@ fn a_hanging_dns_lookup_does_not_delay_daemon_shutdown() {
     let name_server = silent_name_server(host.network());
     // The daemon sees a resolv.conf of its own.
     let (resolver, wrapper) = (host.path("resolv.conf"), host.path("wrapper"));
-    let deps = std::env::current_exe().unwrap();
-    let shoal = deps.parent().and_then(Path::parent).unwrap().join("shoal");
+    let shoal = binary();
     fs::write(&resolver, "nameserver 127.0.0.1\noptions timeout:30\n").unwrap();
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {resolver} /etc/resolv.conf && exec \"$@\"' sh {} \"$@\"\n",

@@ -48,6 +48,8 @@ pub(super) struct Machine {
     pub cgroup_version: u8,
     /// A cgroup name for `--cgroup-parent`. The cgroup is removed on drop.
     pub cgroup: String,
+    /// Some kernels accept a memory reservation on cgroup v1, but discard it.
+    pub keeps_memory_reservation: bool,
     cli_version: Vec<u32>,
 }
 
@@ -64,9 +66,11 @@ impl Machine {
         let version = Command::new("docker").arg("--version").output().unwrap();
         let version = String::from_utf8(version.stdout).unwrap();
         let is_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+        let cgroup = format!("differential-{}", process::id());
         Self {
             cgroup_version: if is_v2 { 2 } else { 1 },
-            cgroup: format!("differential-{}", process::id()),
+            keeps_memory_reservation: is_v2 || keeps_soft_limit(&cgroup),
+            cgroup,
             cli_version: numbers(version.split(' ').nth(2).unwrap()),
         }
     }
@@ -92,6 +96,19 @@ impl Drop for Machine {
             remove_cgroup(&hierarchy.join(&self.cgroup));
         }
     }
+}
+
+/// Sets the soft memory limit of a temporary v1 cgroup, and reads it back.
+fn keeps_soft_limit(cgroup: &str) -> bool {
+    const LIMIT: &str = "33554432";
+    let group = Path::new("/sys/fs/cgroup/memory").join(cgroup);
+    let file = group.join("memory.soft_limit_in_bytes");
+
+    fs::create_dir_all(&group).unwrap();
+    let stored = fs::write(&file, LIMIT).and_then(|()| fs::read_to_string(&file));
+    remove_cgroup(&group);
+
+    stored.is_ok_and(|text| text.trim() == LIMIT)
 }
 
 fn numbers(version: &str) -> Vec<u32> {

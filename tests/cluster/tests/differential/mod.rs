@@ -93,8 +93,9 @@ fn compare(machine: &Machine, host: Host, mut further: Option<Intended>) {
     let results = Runner::new(machine, &host).run_all(&cases);
 
     let recording = Recording::read();
-    let comparable = |key: &str| {
-        recording.cgroup_version == machine.cgroup_version || !facts::is_per_cgroup(key)
+    let comparable = |key: &str| match key {
+        "probe.cgroup.reservation" => machine.keeps_memory_reservation,
+        _ => recording.cgroup_version == machine.cgroup_version || !facts::is_per_cgroup(key),
     };
     let mut intended = Intended::read("intended.txt");
     let mut unlisted: BTreeMap<String, Vec<&str>> = BTreeMap::new();

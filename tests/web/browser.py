@@ -129,6 +129,8 @@ class Browser:
 
     def click(self, selector):
         """Clicks with the mouse, so the element must be visible and not covered."""
+        # A page that has reloaded itself may still lack its style sheet, which moves the element.
+        self.wait("document.readyState === 'complete'")
         x, y = self.wait(f"""(() => {{
             const element = document.querySelector({json.dumps(selector)});
             element?.scrollIntoView({{ block: "center", inline: "nearest" }});

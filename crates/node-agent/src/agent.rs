@@ -259,6 +259,7 @@ impl Agent {
                     .clone()
                     .track_host_paths(config.dir.join("host-paths")),
             ),
+            tokio::spawn(inner.clone().report_replaced_paths()),
             devices::track(inner.clone(), config.dir.join("devices")),
             tokio::spawn(inner.clone().fetch_copies()),
             private_images::track(inner.clone(), config.dir.join("private-images")),

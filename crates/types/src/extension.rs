@@ -195,6 +195,8 @@ extensions! {
         245 => joins_behind_nat: bool, level BASE;
         /// The forks whose containers the node has killed, because its disk is nearly full.
         265 => evicted_forks: std::collections::BTreeSet<String>, level BASE;
+        /// The running tasks that write to a host directory which was moved, removed or replaced.
+        270 => tasks_with_replaced_paths: std::collections::BTreeSet<crate::TaskId>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

@@ -67,7 +67,7 @@ pub use self::{
     plugin_client::PluginError,
     protected::{Capture, Staging, unmount_images},
     record::ANONYMOUS_LABEL,
-    replaced::is_replaced,
+    replaced::{find_replaced, is_replaced},
     scratch::Scratch,
     trial::Trial,
 };

@@ -5,13 +5,15 @@ use std::{
     fs::{self, File, Metadata},
     io,
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use shoal_types::host_path;
 
-use crate::{Selection, engine::Engine, error::EngineError, spawn::blocking};
+use crate::{
+    Selection, Snapshot, blueprint::MountPoint, engine::Engine, error::EngineError, spawn::blocking,
+};
 
 impl Engine {
     /// Fails if a container writes to another directory than the one that the volume `name` stands for.
@@ -25,30 +27,34 @@ impl Engine {
         blocking(move || {
             let is_used = volumes.mount_test(&name);
             for container in &containers {
-                for mount in container
-                    .desired
-                    .blueprint
-                    .written_mounts()
-                    .filter(|own| is_used(own))
-                {
-                    if let Some(path) = mount.mounted_host_path()
-                        && let Some(mounted) = inspect(container.observed.pid, &mount.target)
-                        && is_replaced(&path, &mounted)
-                    {
-                        return Err(EngineError::Failed(format!(
-                            "the host path {} was replaced or removed, and {} still writes \
-                             to the original directory; move that back, \
-                             or restart the service to use the new one",
-                            path.display(),
-                            container.name()
-                        )));
-                    }
+                if let Some(path) = find_replaced(container, &is_used) {
+                    return Err(EngineError::Failed(format!(
+                        "the host path {} was replaced or removed, and {} still writes \
+                         to the original directory; move that back, \
+                         or restart the service to use the new one",
+                        path.display(),
+                        container.name()
+                    )));
                 }
             }
             Ok(())
         })
         .await
     }
+}
+
+/// Returns a host path that no longer leads to the directory that the container writes to. Only the
+/// mounts that `filter` accepts are examined. Blocks.
+pub fn find_replaced(
+    container: &Snapshot,
+    filter: impl Fn(&MountPoint) -> bool,
+) -> Option<PathBuf> {
+    let mounts = container.desired.blueprint.written_mounts();
+    mounts.filter(|mount| filter(mount)).find_map(|mount| {
+        let path = mount.mounted_host_path()?;
+        let mounted = inspect(container.observed.pid, &mount.target)?;
+        is_replaced(&path, &mounted).then_some(path)
+    })
 }
 
 /// Returns the metadata of `target` in the container whose first process is `pid`.

@@ -1,5 +1,8 @@
 //! Reports the host paths in which Compose tasks have left files on this node. The managers need
 //! them after a restore, and to notice files that a service has left behind.
+//!
+//! It also reports the running tasks whose directory is no longer at its path, which makes the
+//! leader check their projects.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +12,9 @@ use std::{
     time::Duration,
 };
 
+use shoal_engine::volumes::find_replaced;
 use shoal_types::{
+    Desired, TaskId,
     object::{Task, TaskSlot},
     spec::{MountKind, VolumePolicy, stack_of},
     wire::Assignments,
@@ -18,6 +23,7 @@ use tokio::{task::spawn_blocking, time};
 use tracing::warn;
 
 use super::{Inner, report_file};
+use crate::task::host_paths::mounted_by;
 
 /// The most paths that a node remembers.
 const LIMIT: usize = 1000;
@@ -54,6 +60,45 @@ impl Inner {
             }
         }
     }
+
+    pub(super) async fn report_replaced_paths(self: Arc<Self>) {
+        let mut assignments = self.assignments.subscribe();
+        loop {
+            let mut containers = Vec::new();
+            let tasks = writers(assignments.borrow().as_deref());
+            for task in &tasks {
+                if let Ok(container) = self.engine.inspect(task.container().as_str()).await {
+                    containers.push((*task, container));
+                }
+            }
+
+            let scan = spawn_blocking(move || {
+                containers.retain(|(_, container)| find_replaced(container, |_| true).is_some());
+                containers.into_iter().map(|(task, _)| task).collect()
+            });
+            self.describe(
+                |node| &mut node.extensions.tasks_with_replaced_paths,
+                scan.await.unwrap_or_default(),
+            );
+
+            if tasks.is_empty() {
+                // The sender lives as long as `self`.
+                let has_writers = |set: &Option<Arc<_>>| !writers(set.as_deref()).is_empty();
+                _ = assignments.wait_for(has_writers).await;
+            }
+            time::sleep(RESCAN).await;
+        }
+    }
+}
+
+/// Returns the tasks of projects that should run and can write to a host path.
+fn writers(set: Option<&Assignments>) -> Vec<TaskId> {
+    set.iter()
+        .flat_map(|set| &set.tasks)
+        .filter(|task| task.desired == Desired::Running)
+        .filter(|task| mounted_by(task).any(|(_, read_only)| !read_only))
+        .map(|task| task.id)
+        .collect()
 }
 
 /// Returns the paths that the task can write to, unless it expects other files on each node.

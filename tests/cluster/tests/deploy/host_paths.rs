@@ -3,6 +3,7 @@
 use std::{fs, process::Command};
 
 use cluster_tests::{
+    Host,
     line::{contains_all, refused, shoal, try_shoal},
     wait_for,
 };
@@ -132,6 +133,30 @@ fn a_backup_fails_while_the_task_writes_to_another_directory() {
         &try_shoal(host, "backup run"),
         "still writes to the original directory",
     );
+}
+
+#[test]
+fn status_reports_a_directory_that_is_replaced_long_after_the_deployment() {
+    let host = Host::new().unwrap().with_clock().unwrap().into_local();
+    let mut project = Project::on(host, &compose("true", "./data:/data"));
+    let (data, original) = (project.0.path("app/data"), project.0.path("original"));
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    // A new leader does not check a project whose tasks have run for a while.
+    project.0.kill_daemon();
+    project.0.set_clock(600);
+    project.0.start();
+    project.await_output("status", "No problems");
+
+    fs::rename(&data, &original).unwrap();
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "older");
+    project.await_output("status", "a restart would leave those files behind");
+
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&original, &data).unwrap();
+    project.await_output("status", "No problems");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use shoal_transport::{clock, session};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
     behavior::{LossKind, Probe},
-    object::{UpdateState, kind},
+    object::{Task, UpdateState, kind},
     spec::stack_of,
     wire::Open,
 };
@@ -198,8 +198,8 @@ impl Schedule {
     }
 }
 
-/// Returns a value that changes with the specs, the running tasks and the losses of a project, and
-/// when its newest task has started.
+/// Returns a value that changes with the specs, the running tasks, their host directories and the
+/// losses of a project, and when its newest task has started.
 fn signature(state: &State, stack: &str) -> (u64, Timestamp) {
     let (mut hasher, mut newest) = (DefaultHasher::new(), Timestamp::EPOCH);
     for service in state
@@ -211,7 +211,7 @@ fn signature(state: &State, stack: &str) -> (u64, Timestamp) {
             .tasks_of(service.id)
             .filter(|task| is_running(state, task))
         {
-            (task.id, task.status.at.0).hash(&mut hasher);
+            (task.id, task.status.at.0, has_replaced_path(state, task)).hash(&mut hasher);
             newest = newest.max(task.meta.updated_at);
         }
     }
@@ -223,6 +223,15 @@ fn signature(state: &State, stack: &str) -> (u64, Timestamp) {
     )
         .hash(&mut hasher);
     (hasher.finish(), newest)
+}
+
+fn has_replaced_path(state: &State, task: &Task) -> bool {
+    task.node
+        .and_then(|id| state.node(&id))
+        .is_some_and(|node| {
+            let reported = &node.description.extensions.tasks_with_replaced_paths;
+            reported.contains(&task.id)
+        })
 }
 
 /// Nothing is learned from a change that may still be undone.
@@ -258,7 +267,11 @@ fn refresh(schedules: &mut BTreeMap<String, Schedule>, state: &State) {
             None => Schedule::new(
                 signature,
                 facts::of(state, stack).is_none_or(|facts| !facts.losses.is_empty())
-                    || clock::now().since(started_at) < SETTLING,
+                    || clock::now().since(started_at) < SETTLING
+                    || state
+                        .services_in_stack(stack)
+                        .flat_map(|service| state.tasks_of(service.id))
+                        .any(|task| has_replaced_path(state, task)),
             ),
         };
         schedules.insert(stack.to_owned(), schedule);

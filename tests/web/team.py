@@ -83,8 +83,17 @@ class Keyboard(Browser):
         drive.check(self, f"team-{name}")
         assert "hunter" not in self.evaluate("document.documentElement.outerHTML"), f"{name} has a hidden value"
         self.evaluate(f"if (!window.axe) {{ {AXE} }}; 0")
-        found = self.evaluate("""axe.run({ preload: false }).then(({ violations }) => violations.filter((own) => ["serious", "critical"].includes(own.impact))
-            .flatMap((own) => own.nodes.map((node) => [own.id, node.html, node.failureSummary])))""")
+        # The page is dimmed while it reconnects, so an audit counts only if the connection lasts.
+        [found] = self.wait("""(async () => {
+            const root = document.documentElement;
+            let isDimmed = "connection" in root.dataset;
+            const observer = new MutationObserver(() => (isDimmed = true));
+            observer.observe(root, { attributeFilter: ["data-connection"] });
+            const { violations } = await axe.run({ preload: false });
+            observer.disconnect();
+            return !isDimmed && [violations.filter((own) => ["serious", "critical"].includes(own.impact))
+                .flatMap((own) => own.nodes.map((node) => [own.id, node.html, node.failureSummary]))];
+        })()""")
         assert not found, f"{name}: {found}"
 
     def section(self, view):

@@ -44,6 +44,8 @@ object! {
         is_writable: bool = "Writable";
         /// The host path no longer leads to the directory that the task writes to.
         is_replaced: bool = "Replaced" omitempty;
+        /// That directory was deleted, rather than moved.
+        is_deleted: bool = "Deleted" omitempty;
         /// The data directories that the task has open.
         open: Vec<String> = "Open";
         /// The task has none open, and no file is named like a database.

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
-    os::fd::AsRawFd as _,
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
 
@@ -182,17 +182,23 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     let remembered = probe.files.get(&usage.source).into_iter().flatten();
     let is_removed =
         |file: &&String| matches!(program.open(&mount.target.join(file)), Err(Errno::ENOENT));
-    let written = mount.mounted_host_path().filter(|_| !mount.read_only);
-    let mounted = || program.open(&mount.target).ok()?.metadata().ok();
+    let replaced = find_original(mount, program);
     usage.content = Some(Content {
-        is_replaced: written
-            .is_some_and(|path| mounted().is_some_and(|own| is_replaced(&path, &own))),
+        is_replaced: replaced.is_some(),
+        is_deleted: replaced.is_some_and(|own| own.nlink() == 0),
         removed: remembered.filter(is_removed).cloned().collect(),
         has_database: entries
             .iter()
             .any(|(name, _)| matches!(name.rsplit('.').next(), Some("db" | "sqlite" | "sqlite3"))),
         subdirectories: is_listed.then_some(subdirectories),
     });
+}
+
+/// Returns the metadata of what the task writes to, if that is no longer at the mount's host path.
+fn find_original(mount: &MountPoint, program: &Program) -> Option<fs::Metadata> {
+    let path = mount.mounted_host_path().filter(|_| !mount.read_only)?;
+    let mounted = program.open(&mount.target).ok()?.metadata().ok()?;
+    is_replaced(&path, &mounted).then_some(mounted)
 }
 
 /// Returns the names in a directory of the container, each with whether it is a directory.

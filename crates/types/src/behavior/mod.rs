@@ -76,6 +76,9 @@ pub struct MountUse {
     pub files: BTreeSet<String>,
     /// The task that has begun to fill the empty volume, and has not finished.
     pub initializer: Option<TaskId>,
+    /// A user has accepted that the host path was replaced. That ends when the task uses the path again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_replacement_accepted: bool,
     /// Never stored, because it changes while the service runs.
     pub content: Option<Content>,
 }
@@ -89,6 +92,8 @@ pub struct Content {
     pub has_database: bool,
     /// The host path now leads to another directory than the one that the task writes to.
     pub is_replaced: bool,
+    /// That directory was deleted, so it has no files that a restart could leave behind.
+    pub is_deleted: bool,
     /// The directories at the top of a volume. `None` if there are too many to list.
     pub subdirectories: Option<BTreeSet<String>>,
 }

@@ -160,6 +160,25 @@ fn status_reports_a_directory_that_is_replaced_long_after_the_deployment() {
 }
 
 #[test]
+fn a_deleted_directory_is_reported_as_deleted_until_that_is_accepted() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    let check = "project -p app check";
+    project.deploy("--safe");
+
+    for _ in 0..2 {
+        fs::remove_dir_all(&data).unwrap();
+        refused(&try_shoal(host, check), &format!("{data} was deleted"));
+        shoal(host, &format!("{check} --accept lost:app_db:/data"));
+        shoal(host, check);
+
+        // A restart leaves nothing behind, and ends the acceptance.
+        fs::create_dir(&data).unwrap();
+        shoal(host, "project -p app restart --safe");
+    }
+}
+
+#[test]
 fn a_restore_names_the_moved_directory_that_its_undo_would_lack() {
     let project = Project::new(&compose("true", "./data:/data"));
     let (host, data) = (&project.0, project.0.path("app/data"));

@@ -106,6 +106,7 @@ fn show(sighting: Sighting) -> wire::ServiceChecks {
         .map(|(target, usage)| wire::MountChecks {
             is_writable: usage.is_writable,
             is_replaced: usage.content.as_ref().is_some_and(|own| own.is_replaced),
+            is_deleted: usage.content.as_ref().is_some_and(|own| own.is_deleted),
             open: usage
                 .directories
                 .iter()

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::behavior::{Behavior, LossKind, MountUse, Status, is_disposable};
+use shoal_types::behavior::{Behavior, Content, LossKind, MountUse, Status, is_disposable};
 
 /// What the project's specs show to be intended.
 #[derive(Debug, Default)]
@@ -255,12 +255,33 @@ impl Comparison {
                 format!("can no longer write to {target} in {place}"),
             );
         }
-        if content.is_some_and(|own| own.is_replaced) && !is_disposable(target) {
-            self.lose(intent, LossKind::Write, target, format!("writes to a directory that is no longer at {place}, so a restart would leave those files behind. Copy them from {target} in its container first"));
+        if let Some(content) = content.filter(|own| own.is_replaced && !is_disposable(target)) {
+            self.replaced(target, old, content, intent);
         }
         if is_kept {
             self.next.mounts.insert(target.to_owned(), old.clone());
             self.next.other_files.clone_from(&before.other_files);
+        }
+    }
+
+    fn replaced(&mut self, target: &str, old: &MountUse, content: &Content, intent: &Intent) {
+        let path = &old.source;
+        let message = if content.is_deleted {
+            format!(
+                "has lost its files in {target}, because {path} was deleted. Restore them, or \
+                 create that directory again and restart the service"
+            )
+        } else {
+            format!(
+                "writes to files that are no longer at {path}, so a restart would leave those \
+                 files behind. Move them back, or save {target} with \"shoal cp --archive\" first"
+            )
+        };
+
+        let is_lost =
+            !old.is_replacement_accepted && self.lose(intent, LossKind::Write, target, message);
+        if let Some(next) = self.next.mounts.get_mut(target) {
+            next.is_replacement_accepted = !is_lost;
         }
     }
 }

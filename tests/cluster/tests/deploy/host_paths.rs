@@ -179,6 +179,27 @@ fn a_deleted_directory_is_reported_as_deleted_until_that_is_accepted() {
 }
 
 #[test]
+fn a_new_task_does_not_leave_the_writes_to_a_replaced_directory_behind() {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    fs::rename(&data, host.path("original")).unwrap();
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "older");
+    project.write("compose.yaml", &compose("echo changed", "./data:/data"));
+    let accept = format!("--accept detach:{data}");
+    refused(&project.try_deploy("--safe"), &accept);
+    refused(&try_shoal(host, "project -p app restart --safe"), &accept);
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "order");
+
+    project.deploy(&format!("--safe {accept}"));
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "older");
+    project.await_output("status", "No problems");
+}
+
+#[test]
 fn a_restore_names_the_moved_directory_that_its_undo_would_lack() {
     let project = Project::new(&compose("true", "./data:/data"));
     let (host, data) = (&project.0, project.0.path("app/data"));

@@ -465,6 +465,38 @@ pub(crate) fn displaced_paths(spec: &ServiceSpec, usage: &[ServiceChecks]) -> Ve
     places.into_iter().map(|place| place.source).collect()
 }
 
+/// Returns the host paths that `old` writes to, if the plan changes it and keeps those paths.
+pub(super) fn remounted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Vec<Place> {
+    if new == old {
+        return Vec::new();
+    }
+
+    let mut places = view.storage.written(old);
+    places.retain(|place| {
+        place.is_host_path() && !is_disposable(&place.target) && sees(view, old, new, place)
+    });
+    places
+}
+
+/// A new task mounts what is at the path now, even if the running one writes to files elsewhere.
+pub(super) fn left_behind(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard> {
+    let mut places = remounted(view, old, new);
+    places.retain(|place| {
+        view.usage_of(old, place)
+            .is_some_and(|own| own.is_replaced && !own.is_deleted)
+    });
+
+    let hazards = places.iter().map(|Place { source, .. }| {
+        let text = format!(
+            "{} writes to files that are no longer at {source}, and a new task would leave them \
+             behind. To keep them, move them back first",
+            old.name
+        );
+        Hazard::new(Kind::Detach, source, &new.name, &text)
+    });
+    hazards.collect()
+}
+
 /// A restore keeps the content of each path for its undo. For a [displaced](displaced_paths) one,
 /// that is not the data of the service.
 pub(crate) fn displaced(view: &View<'_>, usage: &[ServiceChecks]) -> Vec<Hazard> {

@@ -24,7 +24,7 @@ use crate::model::{
     places::Storage,
 };
 
-/// A fact that only a doubtful plan, or a new image of a service with data, needs.
+/// A fact that only a doubtful plan, or a change of a service with data, needs.
 #[derive(Debug)]
 pub enum Lookup {
     /// The volumes that the images of these services declare. The keys are the prefixes of their
@@ -62,6 +62,14 @@ pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Haza
         ) {
             view.storage.declared.insert(prefix, traits.volumes.clone());
         }
+    }
+
+    // Only the nodes know whether a task still has the files that are at its host paths.
+    let is_remounted = |&(old, new): &(&ServiceSpec, Option<&ServiceSpec>)| {
+        new.is_some_and(|new| !data::remounted(&view, old, new).is_empty())
+    };
+    if view.lineage().iter().any(is_remounted) {
+        view.usage = findings.usage.clone().ok_or(Lookup::Usage)?;
     }
 
     let at_worst = |view: &View<'_>| {
@@ -114,6 +122,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(data::detached(view, old, new));
         hazards.extend(data::writers(view, old));
         if let Some(new) = new.filter(|new| *new != old) {
+            hazards.extend(data::left_behind(view, old, new));
             hazards.extend(secrets::reverted(view, old, new));
             hazards.extend(access::service_opened(old, new));
             hazards.extend(access::labels_activated(old, new));

@@ -36,7 +36,7 @@ pub struct View<'a> {
     pub applications: BTreeSet<String>,
     pub records: &'a [Record],
     pub storage: Storage,
-    /// What the services are seen to do. It is empty unless the plan is doubtful.
+    /// What the services are seen to do. It is empty unless a hazard depends on it.
     pub usage: Vec<ServiceChecks>,
     pub losses: &'a [LostFact],
     pub variables: &'a [Variable],

@@ -200,6 +200,30 @@ fn a_new_task_does_not_leave_the_writes_to_a_replaced_directory_behind() {
 }
 
 #[test]
+fn a_replaced_directory_is_reported_while_any_replica_writes_to_it() {
+    let file = compose("true", "./data:/data").replace("deploy: {", "deploy: {replicas: 2, ");
+    let project = Project::new(&file);
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    project.deploy("--yes");
+    project.write("data/rows", "order");
+
+    fs::rename(&data, host.path("original")).unwrap();
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "older");
+    shoal(host, "kill app_db.1");
+    project.await_output("exec app_db.1 cat /data/rows", "older");
+    wait_for(
+        "a failed check",
+        || try_shoal(host, "project -p app check"),
+        |output| format!("{output:?}").contains("a restart would leave those files behind"),
+    );
+
+    shoal(host, "kill app_db.2");
+    project.await_output("exec app_db.2 cat /data/rows", "older");
+    project.await_output("status", "No problems");
+}
+
+#[test]
 fn a_restore_names_the_moved_directory_that_its_undo_would_lack() {
     let project = Project::new(&compose("true", "./data:/data"));
     let (host, data) = (&project.0, project.0.path("app/data"));

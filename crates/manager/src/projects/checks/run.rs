@@ -16,14 +16,14 @@ use shoal_transport::{clock, session};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
     behavior::{LossKind, Probe},
-    object::{Task, UpdateState, kind},
+    object::{UpdateState, kind},
     spec::stack_of,
     wire::Open,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    subject::{self, Request},
+    subject::{self, Request, has_replaced_path},
     verdict::{Answers, Verdict, can_observe, judge},
     writers,
 };
@@ -223,15 +223,6 @@ fn signature(state: &State, stack: &str) -> (u64, Timestamp) {
     )
         .hash(&mut hasher);
     (hasher.finish(), newest)
-}
-
-fn has_replaced_path(state: &State, task: &Task) -> bool {
-    task.node
-        .and_then(|id| state.node(&id))
-        .is_some_and(|node| {
-            let reported = &node.description.extensions.tasks_with_replaced_paths;
-            reported.contains(&task.id)
-        })
 }
 
 /// Nothing is learned from a change that may still be undone.

@@ -161,7 +161,17 @@ impl Subject<'_> {
     }
 }
 
-/// Replicas may use different directories, so the first slot stands for all.
+pub(super) fn has_replaced_path(state: &State, task: &Task) -> bool {
+    task.node
+        .and_then(|id| state.node(&id))
+        .is_some_and(|node| {
+            let reported = &node.description.extensions.tasks_with_replaced_paths;
+            reported.contains(&task.id)
+        })
+}
+
+/// Replicas may use different directories, so the first slot stands for all, unless a node reports
+/// that the host path of another one was replaced.
 fn task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
     let started = state
         .tasks_of(service.id)
@@ -169,6 +179,7 @@ fn task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
     let best = started.max_by_key(|task| {
         (
             is_running(state, task),
+            is_running(state, task) && has_replaced_path(state, task),
             std::cmp::Reverse(&task.slot),
             task.meta.created_at,
         )

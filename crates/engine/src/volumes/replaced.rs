@@ -68,11 +68,17 @@ fn inspect(pid: u32, target: &Path) -> Option<Metadata> {
         .ok()
 }
 
-/// Returns whether `path` no longer leads to the directory that a container has `mounted` from it.
+/// Returns whether `path` no longer leads to the directory or file that a container has `mounted`
+/// from it. Editors replace the files that they save, so a file counts only if the container has
+/// written to the original since then.
 pub fn is_replaced(path: &Path, mounted: &Metadata) -> bool {
-    mounted.is_dir()
-        && match fs::metadata(path) {
-            Ok(current) => (mounted.dev(), mounted.ino()) != (current.dev(), current.ino()),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
+    let current = match fs::metadata(path) {
+        Ok(current) => current,
+        Err(error) => return mounted.is_dir() && error.kind() == io::ErrorKind::NotFound,
+    };
+
+    let is_written = mounted.is_file()
+        && (mounted.mtime(), mounted.mtime_nsec()) > (current.ctime(), current.ctime_nsec());
+    (mounted.dev(), mounted.ino()) != (current.dev(), current.ino())
+        && (mounted.is_dir() || is_written)
 }

@@ -164,7 +164,13 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
         && (!usage.files.is_empty()
             || metadata.is_some_and(|own| own.is_dir() && program.may_write(&own)));
 
+    let replaced = find_original(mount, program);
     let Some(mut entries) = list(program, &mount.target) else {
+        // A mounted file keeps its content even if it was deleted.
+        usage.content = replaced.map(|_| Content {
+            is_replaced: true,
+            ..Content::default()
+        });
         return;
     };
     let subdirectories: BTreeSet<String> = entries
@@ -182,7 +188,6 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     let remembered = probe.files.get(&usage.source).into_iter().flatten();
     let is_removed =
         |file: &&String| matches!(program.open(&mount.target.join(file)), Err(Errno::ENOENT));
-    let replaced = find_original(mount, program);
     usage.content = Some(Content {
         is_replaced: replaced.is_some(),
         is_deleted: replaced.is_some_and(|own| own.nlink() == 0),

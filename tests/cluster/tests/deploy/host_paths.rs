@@ -224,6 +224,25 @@ fn a_replaced_directory_is_reported_while_any_replica_writes_to_it() {
 }
 
 #[test]
+fn a_replaced_file_is_reported_once_the_task_writes_to_the_original() {
+    let project = Project::new(&compose("true", "./app.db:/app.db"));
+    let host = &project.0;
+    project.write("app.db", "order");
+    project.deploy("--safe");
+
+    project.write("copy", "order");
+    fs::rename(host.path("app/copy"), host.path("app/app.db")).unwrap();
+    shoal(host, "project -p app check");
+
+    shoal(host, "exec app_db touch /app.db");
+    project.await_output("status", "a restart would leave those files behind");
+    refused(
+        &try_shoal(host, "project -p app restart --safe"),
+        &format!("--accept detach:{}", host.path("app/app.db")),
+    );
+}
+
+#[test]
 fn a_restore_names_the_moved_directory_that_its_undo_would_lack() {
     let project = Project::new(&compose("true", "./data:/data"));
     let (host, data) = (&project.0, project.0.path("app/data"));

@@ -274,7 +274,8 @@ impl Comparison {
         } else {
             format!(
                 "writes to files that are no longer at {path}, so a restart would leave those \
-                 files behind. Move them back, or save {target} with \"shoal cp --archive\" first"
+                 files behind. Move them back, or first save them with \
+                 \"shoal cp CONTAINER:{target} - >saved.tar\""
             )
         };
 

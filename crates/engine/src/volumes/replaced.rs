@@ -77,8 +77,20 @@ pub fn is_replaced(path: &Path, mounted: &Metadata) -> bool {
         Err(error) => return mounted.is_dir() && error.kind() == io::ErrorKind::NotFound,
     };
 
-    let is_written = mounted.is_file()
-        && (mounted.mtime(), mounted.mtime_nsec()) > (current.ctime(), current.ctime_nsec());
     (mounted.dev(), mounted.ino()) != (current.dev(), current.ino())
-        && (mounted.is_dir() || is_written)
+        && (mounted.is_dir() || (mounted.is_file() && was_written_since(mounted, &current)))
+}
+
+/// Returns whether `original` was written to after `substitute` had taken its place.
+fn was_written_since(original: &Metadata, substitute: &Metadata) -> bool {
+    let written_at = (original.mtime(), original.mtime_nsec());
+    let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());
+
+    // The substitute may have changed again. Renaming or unlinking the original has advanced only
+    // its change time, which a later write makes equal to its modification time again.
+    let is_newer = matches!(
+        (original.modified(), substitute.created()),
+        (Ok(written), Ok(created)) if written > created
+    );
+    written_at > changed_at(substitute) || (written_at == changed_at(original) && is_newer)
 }

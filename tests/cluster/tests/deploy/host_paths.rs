@@ -236,6 +236,7 @@ fn a_replaced_file_is_reported_once_the_task_writes_to_the_original() {
 
     shoal(host, "exec app_db touch /app.db");
     project.await_output("status", "a restart would leave those files behind");
+    project.write("app.db", "changed on the host");
     refused(
         &try_shoal(host, "project -p app restart --safe"),
         &format!("--accept detach:{}", host.path("app/app.db")),

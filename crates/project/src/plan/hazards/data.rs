@@ -6,7 +6,11 @@ use shoal_api_types::{
     convert::options,
     wire::{DataEntry, ServiceChecks, ServiceSpec},
 };
-use shoal_types::{anonymous::prefix_in, behavior::is_disposable, project_files::IMAGE_LABEL};
+use shoal_types::{
+    anonymous::prefix_in,
+    behavior::{LossKind, is_disposable},
+    project_files::IMAGE_LABEL,
+};
 
 use super::{directory, view::View};
 use crate::{
@@ -480,10 +484,20 @@ pub(super) fn remounted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -
 
 /// A new task mounts what is at the path now, even if the running one writes to files elsewhere.
 pub(super) fn left_behind(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard> {
+    // If the node does not answer, the last check still applies.
+    let was_replaced = |place: &Place| {
+        let id = format!("lost:{}:{}", old.name, place.target);
+        let (mut seen, mut losses) = (view.usage.iter(), view.losses.iter());
+        seen.any(|own| own.name == old.name && own.is_unreachable)
+            && losses.any(|own| own.kind == LossKind::Write && own.id == id)
+    };
+
     let mut places = remounted(view, old, new);
     places.retain(|place| {
-        view.usage_of(old, place)
-            .is_some_and(|own| own.is_replaced && !own.is_deleted)
+        view.usage_of(old, place).map_or_else(
+            || was_replaced(place),
+            |own| own.is_replaced && !own.is_deleted,
+        )
     });
 
     let hazards = places.iter().map(|Place { source, .. }| {

@@ -1,5 +1,10 @@
 use std::fs;
 
+use serde_json::{from_value, json};
+use shoal_api_types::wire::{LostFact, ServiceChecks, ServiceSpec};
+use shoal_types::behavior::LossKind;
+
+use super::view::View;
 use crate::{model::options::Options, plan::safety, simulation::cluster::Cluster};
 
 /// Deploys each version of `services` in turn. Returns the last one's hazards, or its error.
@@ -292,5 +297,41 @@ fn a_variable_must_keep_naming_the_same_files() {
     ] {
         let [old, new] = [(from, "/uploads"), (to, target)].map(web);
         assert_eq!(hazards(&[&old, &new], false), expected, "{from} -> {to}");
+    }
+}
+
+#[test]
+fn a_replaced_path_stays_a_hazard_while_its_node_does_not_answer() {
+    let spec = |restarts: u64| -> ServiceSpec {
+        let mount = json!({"Type": "bind", "Source": "/srv/data", "Target": "/data"});
+        let container = json!({"Image": "app", "Mounts": [mount]});
+        let task = json!({"ContainerSpec": container, "ForceUpdate": restarts});
+        from_value(json!({"Name": "s_db", "TaskTemplate": task})).unwrap()
+    };
+    let losses = [LostFact {
+        id: "lost:s_db:/data".to_owned(),
+        kind: LossKind::Write,
+        service: "s_db".to_owned(),
+        ..LostFact::default()
+    }];
+
+    for (is_unreachable, losses, expected) in [
+        (true, &losses[..], "detach:/srv/data"),
+        (true, &[], ""),
+        (false, &losses, ""),
+    ] {
+        let view = View {
+            before: vec![spec(0)],
+            after: vec![spec(1)],
+            usage: vec![ServiceChecks {
+                name: "s_db".to_owned(),
+                is_unreachable,
+                ..ServiceChecks::default()
+            }],
+            losses,
+            ..View::default()
+        };
+        let found: Vec<_> = super::find(&view).into_iter().map(|own| own.id).collect();
+        assert_eq!(found.join(" "), expected);
     }
 }

@@ -8,16 +8,28 @@ use nix::sys::signal::Signal;
 
 const PUBLISHED: &str = "127.0.0.1:8080";
 
+/// Without a health check, a new task gets connections as soon as its process runs. On a busy
+/// machine, that can be before it listens.
+const DOCKERFILE: &str = r#"FROM shoal/hello
+HEALTHCHECK --interval=1h --start-period=1m --start-interval=100ms \
+    CMD ["/hello", "--check", "20", "small=127.0.0.1:80"]
+"#;
+
 /// `web`, published and with a VIP in the network `net`, and `client` in the same network.
 fn host_with_services() -> Host {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
+    let context = host.path("web");
+    std::fs::create_dir(&context).unwrap();
+    std::fs::write(format!("{context}/Dockerfile"), DOCKERFILE).unwrap();
+    host.shoal(&["build", "--quiet", "--tag", "web", &context]);
+
     host.shoal(&["network", "create", "--driver", "overlay", "net"]);
     let web = ["--name", "web", "--replicas", "4", "--publish", "8080:80"];
     let update = ["--update-monitor", "200ms", "--restart-delay", "0s"];
     let head = ["service", "create", "--detach", "--network", "net"];
-    host.shoal(&[&head[..], &web, &update, &["shoal/hello"]].concat());
+    host.shoal(&[&head[..], &web, &update, &["web"]].concat());
     host.shoal(
         &[
             &head[..],

@@ -13,7 +13,7 @@ use shoal_engine::{
     volumes::{Volumes, is_replaced},
 };
 use shoal_types::{
-    behavior::{Behavior, Content, MountUse, Probe, is_disposable},
+    behavior::{Behavior, Content, FileId, MountUse, Probe, is_disposable},
     host_path,
     object::Task,
     project_files::PATH_LABEL,
@@ -61,6 +61,7 @@ pub(super) fn describe(
             });
             (usage.directories, usage.files) = topmost(&directories, &files);
             inspect(&mut usage, mount, program, probe);
+            usage.mounted = identify(task, mount, program);
         }
 
         let target: PathBuf = mount.target.components().collect();
@@ -204,6 +205,17 @@ fn find_original(mount: &MountPoint, program: &Program) -> Option<fs::Metadata> 
     let path = mount.mounted_host_path().filter(|_| !mount.read_only)?;
     let mounted = program.open(&mount.target).ok()?.metadata().ok()?;
     is_replaced(&path, &mounted).then_some(mounted)
+}
+
+/// Identifies what the task has mounted from a host path.
+fn identify(task: &Task, mount: &MountPoint, program: &Program) -> Option<FileId> {
+    mount.mounted_host_path()?;
+    let mounted = program.open(&mount.target).ok()?.metadata().ok()?;
+    Some(FileId {
+        node: task.node?,
+        inode: mounted.ino(),
+        created_at: mounted.created().ok(),
+    })
 }
 
 /// Returns the names in a directory of the container, each with whether it is a directory.

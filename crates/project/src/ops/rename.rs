@@ -168,7 +168,7 @@ async fn verify(cx: &Context, request: &Request<'_>, consent: &Safety) -> Result
         )
     });
 
-    let checked = checks::after_change(cx, live, consent, way_back, false).await;
+    let checked = checks::after_change(cx, live, consent, &[], way_back, false).await;
     checked.map_err(|error| error.wrap(format!("The project is now called {live}, but "), ""))
 }
 

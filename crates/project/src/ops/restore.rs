@@ -129,8 +129,10 @@ pub async fn apply(
         ))?;
     }
 
+    let hazards = &restore.hazards;
+    let working = until_working(cx, name, &plan.services, consent, hazards, timeout, quiet);
     tokio::select! {
-        result = Box::pin(until_working(cx, name, &plan.services, consent, timeout, quiet)) => result,
+        result = Box::pin(working) => result,
         error = interruption => Err(error),
     }
 }
@@ -140,6 +142,7 @@ async fn until_working(
     name: &str,
     services: &[String],
     consent: &Safety,
+    hazards: &[Hazard],
     timeout: Duration,
     quiet: bool,
 ) -> Result {
@@ -169,6 +172,7 @@ async fn until_working(
         cx,
         name,
         consent,
+        hazards,
         Some(way_back),
         quiet,
     ))

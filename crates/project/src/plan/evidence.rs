@@ -100,6 +100,12 @@ pub(crate) fn request(
         )))
     });
 
+    // Several services may share a replaced host path, so the leader finds their losses itself.
+    let paths = hazards
+        .iter()
+        .filter(|own| own.id.starts_with(&Kind::Detach.id("/")) && consent.accepts(own))
+        .map(|own| own.id.clone());
+
     let services = recipe.into_iter().flat_map(|recipe| &recipe.services);
     let depends_on = services.filter_map(|(name, own)| {
         Some((
@@ -108,7 +114,7 @@ pub(crate) fn request(
         ))
     });
     ChecksRequest {
-        accept: accepted.chain(detached).collect(),
+        accept: accepted.chain(detached).chain(paths).collect(),
         depends_on: depends_on.collect(),
         ..ChecksRequest::default()
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
 use crate::{
     error::{CliError, Result, ServiceFailure},
-    model::{event::Channel, history::History, stack::Stack},
+    model::{event::Channel, hazard::Hazard, history::History, stack::Stack},
     plan::{
         evidence::{self, Evidence, OnLoss},
         safety::Safety,
@@ -284,11 +284,12 @@ pub(crate) async fn after_change(
     cx: &Context,
     stack: &str,
     consent: &Safety,
+    hazards: &[Hazard],
     way_back: Option<String>,
     quiet: bool,
 ) -> Result {
     let history = retry(cx, async |_| History::read(cx, &Stack(stack)).await).await?;
-    let request = evidence::request(consent, &[], None);
+    let request = evidence::request(consent, hazards, None);
     let checker = Checker {
         way_back,
         ..Checker::new(cx, stack, &history, request, quiet)

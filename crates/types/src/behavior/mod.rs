@@ -8,7 +8,7 @@ mod page;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub use self::{
     image::ImageTraits,
     page::{Endpoint, Reply, Status, Visit},
 };
-use crate::TaskId;
+use crate::{NodeId, TaskId};
 
 /// With `false`, the service is not observed.
 pub const LABEL: &str = "shoal.checks";
@@ -79,8 +79,25 @@ pub struct MountUse {
     /// A user has accepted that the host path was replaced. That ends when the task uses the path again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_replacement_accepted: bool,
+    /// What the service wrote to before its host path was replaced. The leader remembers it until a
+    /// task has it at that path again, or a user accepts the loss.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original: Option<FileId>,
+    /// What the task has mounted from a host path. Never stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mounted: Option<FileId>,
     /// Never stored, because it changes while the service runs.
     pub content: Option<Content>,
+}
+
+/// Identifies a directory or file, even after it was renamed. It has no device number, because that
+/// can change in a reboot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileId {
+    pub node: NodeId,
+    pub inode: u64,
+    /// Distinguishes files with the same inode number. Some file systems do not record it.
+    pub created_at: Option<SystemTime>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -188,6 +188,7 @@ fn a_new_task_does_not_leave_the_writes_to_a_replaced_directory_behind() {
     fs::rename(&data, host.path("original")).unwrap();
     fs::create_dir(&data).unwrap();
     project.write("data/rows", "older");
+    project.await_output("status", "a restart would leave those files behind");
     project.write("compose.yaml", &compose("echo changed", "./data:/data"));
     let accept = format!("--accept detach:{data}");
     refused(&project.try_deploy("--safe"), &accept);
@@ -220,6 +221,42 @@ fn a_replaced_directory_is_reported_while_any_replica_writes_to_it() {
 
     shoal(host, "kill app_db.2");
     project.await_output("exec app_db.2 cat /data/rows", "older");
+    project.await_output("status", "has restarted without the files");
+    shoal(host, "project -p app check --accept lost:app_db:/data");
+    project.await_output("status", "No problems");
+}
+
+#[test]
+fn a_replaced_directory_is_reported_after_its_task_has_ended_until_it_is_back() {
+    let mut project = Project::new(&compose("true", "./data:/data"));
+    let (data, original) = (project.0.path("app/data"), project.0.path("original"));
+    let (check, problem) = ("project -p app check", "has restarted without the files");
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    fs::rename(&data, &original).unwrap();
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "older");
+    project.await_output("status", "a restart would leave those files behind");
+
+    project.crash();
+    project.await_output("exec app_db cat /data/rows", "older");
+    project.await_output("status", problem);
+
+    project.0.kill_daemon();
+    project.0.start();
+    let host = &project.0;
+    shoal(host, "project -p app stop");
+    shoal(host, "project -p app start");
+    refused(&try_shoal(host, check), problem);
+    project.await_output("status", problem);
+
+    shoal(host, "project -p app stop");
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&original, &data).unwrap();
+    shoal(host, "project -p app start --safe");
+    assert_eq!(shoal(host, "exec app_db cat /data/rows"), "order");
+    shoal(host, check);
     project.await_output("status", "No problems");
 }
 

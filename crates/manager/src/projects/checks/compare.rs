@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::behavior::{Behavior, Content, LossKind, MountUse, Status, is_disposable};
+use shoal_types::behavior::{Behavior, LossKind, MountUse, Status, is_disposable};
 
 /// What the project's specs show to be intended.
 #[derive(Debug, Default)]
@@ -28,6 +28,8 @@ pub(super) struct Intent {
     pub(super) shared: BTreeSet<String>,
     /// The subjects whose loss a user has accepted.
     pub(super) accepted: BTreeSet<String>,
+    /// The replaced host paths whose original files a user has agreed to leave behind.
+    pub(super) detached_paths: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +48,7 @@ pub(super) fn compare(before: &Behavior, now: &Behavior, intent: &Intent) -> Com
         ..Comparison::default()
     };
     for usage in result.next.mounts.values_mut() {
-        usage.content = None;
+        (usage.content, usage.mounted) = (None, None);
     }
 
     result.pages(before, now, intent);
@@ -172,7 +174,8 @@ impl Comparison {
             .mounts
             .iter()
             .filter(|(target, own)| identity(target, own) == root);
-        let same = mounts.map(|(_, own)| own).max_by_key(|own| own.is_writable);
+        let successor = mounts.max_by_key(|(_, own)| own.is_writable);
+        let same = successor.map(|(_, own)| own);
         let place = if old.source.is_empty() {
             "an anonymous volume"
         } else {
@@ -255,34 +258,52 @@ impl Comparison {
                 format!("can no longer write to {target} in {place}"),
             );
         }
-        if let Some(content) = content.filter(|own| own.is_replaced && !is_disposable(target)) {
-            self.replaced(target, old, content, intent);
-        }
         if is_kept {
             self.next.mounts.insert(target.to_owned(), old.clone());
             self.next.other_files.clone_from(&before.other_files);
         }
+        if let Some((target, own)) = successor.filter(|_| !is_disposable(target)) {
+            self.replaced(target, old, own, intent);
+        }
     }
 
-    fn replaced(&mut self, target: &str, old: &MountUse, content: &Content, intent: &Intent) {
+    /// Reports a host path that was replaced under a task. The loss outlasts that task, because the
+    /// next one starts without the original files and shows no sign of it.
+    fn replaced(&mut self, target: &str, old: &MountUse, now: &MountUse, intent: &Intent) {
         let path = &old.source;
-        let message = if content.is_deleted {
-            format!(
-                "has lost its files in {target}, because {path} was deleted. Restore them, or \
-                 create that directory again and restart the service"
-            )
-        } else {
-            format!(
-                "writes to files that are no longer at {path}, so a restart would leave those \
-                 files behind. Move them back, or first save them with \
-                 \"shoal cp CONTAINER:{target} - >saved.tar\""
-            )
+        let replaced = now.content.as_ref().filter(|own| own.is_replaced);
+        let (original, message) = match replaced {
+            _ if old.original.is_some() && old.original != now.mounted => (
+                old.original,
+                Some(format!(
+                    "has restarted without the files that it wrote to before {path} was \
+                     replaced. To return to them, stop the service, move them back and start it"
+                )),
+            ),
+            Some(content) if content.is_deleted => (
+                None,
+                Some(format!(
+                    "has lost its files in {target}, because {path} was deleted. Restore them, or \
+                     create that directory again and restart the service"
+                )),
+            ),
+            Some(_) => (
+                now.mounted,
+                Some(format!(
+                    "writes to files that are no longer at {path}, so a restart would leave those \
+                     files behind. Move them back, or first save them with \
+                     \"shoal cp CONTAINER:{target} - >saved.tar\""
+                )),
+            ),
+            None => (None, None),
         };
 
-        let is_lost =
-            !old.is_replacement_accepted && self.lose(intent, LossKind::Write, target, message);
+        let is_accepted = old.is_replacement_accepted || intent.detached_paths.contains(path);
+        let is_lost = !is_accepted
+            && message.is_some_and(|message| self.lose(intent, LossKind::Write, target, message));
         if let Some(next) = self.next.mounts.get_mut(target) {
-            next.is_replacement_accepted = !is_lost;
+            next.is_replacement_accepted = replaced.is_some() && !is_lost;
+            next.original = original.filter(|_| is_lost);
         }
     }
 }

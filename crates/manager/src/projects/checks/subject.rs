@@ -32,7 +32,7 @@ pub struct Request {
     pub learn: bool,
     /// Also store what is lost, which makes it a problem.
     pub confirm: bool,
-    /// The IDs of the losses that are intended.
+    /// The IDs of the losses that are intended, and of the accepted hazards about host paths.
     pub accept: Vec<String>,
     /// Replaces the recorded dependencies of these services.
     pub depends_on: BTreeMap<String, Vec<String>>,
@@ -110,10 +110,11 @@ pub(super) fn all<'a>(state: &'a State, stack: &str, request: &Request) -> Vec<S
 
         let endpoints = endpoints(state, service);
         let baseline = baseline(state, source, &name, service, &endpoints);
+        let task = task(state, service, baseline.as_ref());
         subjects.push(Subject {
             service,
             name,
-            task: task(state, service).filter(|_| !service.extensions.asleep),
+            task: task.filter(|_| !service.extensions.asleep),
             baseline,
             endpoints,
             servers,
@@ -171,14 +172,19 @@ pub(super) fn has_replaced_path(state: &State, task: &Task) -> bool {
 }
 
 /// Replicas may use different directories, so the first slot stands for all, unless a node reports
-/// that the host path of another one was replaced.
-fn task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
+/// that the host path of another one was replaced. Only a task on that node can later show that the
+/// original is back.
+fn task<'a>(state: &'a State, service: &Service, baseline: Option<&Baseline>) -> Option<&'a Task> {
+    let mut mounts = baseline.iter().flat_map(|own| own.behavior.mounts.values());
+    let node_of_original = mounts.find_map(|usage| Some(usage.original?.node));
+
     let started = state
         .tasks_of(service.id)
         .filter(|task| task.node.is_some() && task.status.state >= TaskState::Starting);
     let best = started.max_by_key(|task| {
         (
             is_running(state, task),
+            is_running(state, task) && task.node == node_of_original,
             is_running(state, task) && has_replaced_path(state, task),
             std::cmp::Reverse(&task.slot),
             task.meta.created_at,

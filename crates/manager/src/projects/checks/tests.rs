@@ -1,6 +1,9 @@
 //! Which differences between two observations are losses.
 
-use shoal_types::behavior::{Behavior, Content, LossKind, MountUse, Status};
+use shoal_types::{
+    NodeId,
+    behavior::{Behavior, Content, FileId, LossKind, MountUse, Status},
+};
 
 use super::compare::{Intent, compare};
 
@@ -176,6 +179,71 @@ fn only_the_last_writer_of_a_volume_must_keep_its_access() {
         }),
         []
     );
+}
+
+/// A server whose task has mounted the directory `inode` from a host path.
+fn on_host_path(inode: u64, is_replaced: bool) -> Behavior {
+    let mut behavior = server("", None);
+    let usage = data(&mut behavior);
+    "/srv/data".clone_into(&mut usage.source);
+    usage.mounted = Some(FileId {
+        node: NodeId::from_random([0; 17]),
+        inode,
+        created_at: None,
+    });
+    usage.content = Some(Content {
+        is_replaced,
+        ..Content::default()
+    });
+    behavior
+}
+
+#[test]
+fn a_replaced_host_path_is_a_loss_until_the_original_is_back() {
+    let (original, substitute, intent) = (1, 2, Intent::default());
+    let mut baseline = compare(
+        &Behavior::default(),
+        &on_host_path(original, false),
+        &intent,
+    )
+    .next;
+
+    for (inode, is_replaced, expected) in [
+        (original, true, Some("writes to files that are no longer")),
+        (substitute, false, Some("has restarted without")),
+        // The original is back, but the task still has the substitute.
+        (substitute, true, Some("has restarted without")),
+        (original, false, None),
+        // A directory that was exchanged between two tasks has missed no write.
+        (substitute, false, None),
+    ] {
+        let now = on_host_path(inode, is_replaced);
+        let kinds = losses(&baseline, |own, _| own.clone_from(&now));
+        assert_eq!(kinds, Vec::from_iter(expected.map(|_| LossKind::Write)));
+
+        let found = compare(&baseline, &now, &intent);
+        for ((.., message), expected) in found.losses.iter().zip(expected) {
+            assert!(message.starts_with(expected), "{message}");
+        }
+        baseline = found.next;
+    }
+}
+
+#[test]
+fn accepting_the_hazard_of_a_replaced_host_path_ends_only_its_own_loss() {
+    let (before, replaced) = (on_host_path(1, false), on_host_path(1, true));
+    let baseline = compare(&before, &replaced, &Intent::default()).next;
+
+    for (path, count) in [("/srv/data", 0), ("/srv/other", 1)] {
+        let intent = Intent {
+            detached_paths: [path.to_owned()].into(),
+            ..Intent::default()
+        };
+        let restarted = on_host_path(2, false);
+        let next = compare(&baseline, &restarted, &intent).next;
+        let later = compare(&next, &restarted, &Intent::default());
+        assert_eq!(later.losses.len(), count, "{path}");
+    }
 }
 
 #[test]

@@ -301,7 +301,11 @@ impl Project<'_> {
             .into_iter()
             .filter(|entry| entry.service == subject.name);
 
-        let prefix = format!("lost:{}:", subject.name);
+        let accepted = |prefix: &str| {
+            let ids = self.request.accept.iter();
+            ids.filter_map(|id| Some(id.strip_prefix(prefix)?.to_owned()))
+                .collect()
+        };
         Intent {
             endpoints: subject.endpoints.keys().cloned().collect(),
             // A restarted server may have read an edited configuration file.
@@ -324,12 +328,8 @@ impl Project<'_> {
                 .filter(|own| own.is_writable && !own.source.is_empty())
                 .map(|own| own.source.clone())
                 .collect(),
-            accepted: self
-                .request
-                .accept
-                .iter()
-                .filter_map(|id| Some(id.strip_prefix(&prefix)?.to_owned()))
-                .collect(),
+            accepted: accepted(&format!("lost:{}:", subject.name)),
+            detached_paths: accepted("detach:"),
         }
     }
 
@@ -522,6 +522,7 @@ fn adapt_to_copy(production: &mut Behavior, intent: &mut Intent, copy: &Behavior
         };
         usage.is_writable &= !usage.source.starts_with('/');
         usage.source.clone_from(&own.source);
+        usage.original = None;
         true
     });
 }

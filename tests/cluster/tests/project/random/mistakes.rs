@@ -134,6 +134,33 @@ impl User<'_> {
         self.delete(&other);
     }
 
+    /// The user exchanges the directory of another project without stopping that project.
+    pub(super) fn replace_host_path(&mut self) {
+        self.deploy();
+        let (other, root) = (
+            format!("{}_files", self.project),
+            self.site.checkout(2).join(self.site.serial().to_string()),
+        );
+        let (file, data) = (root.join("compose.yaml"), root.join("data"));
+        let text = format!(
+            "services: {{web: {{image: shoal/hello, volumes: ['{}:/data'], user: '0', \
+             deploy: {{update_config: {{monitor: 1ms}}}}}}}}",
+            data.display()
+        );
+        fs::create_dir(&root).unwrap();
+        fs::write(&file, text).unwrap();
+        self.insist(&format!("{DEPLOY} -f {} -p {other}", file.display()));
+
+        fs::rename(&data, root.join("original")).unwrap();
+        fs::create_dir(&data).unwrap();
+        let check = format!("project -p {other} check");
+        self.assert_refused(&check, "a restart would leave those files behind");
+        self.insist(&format!("project -p {other} restart"));
+        self.assert_refused(&check, "has restarted without the files");
+
+        self.delete(&other);
+    }
+
     pub(super) fn delete_page(&mut self) {
         self.deploy();
         self.insist("project scale web=1");

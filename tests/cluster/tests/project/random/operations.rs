@@ -162,6 +162,7 @@ impl User<'_> {
             Operation::RevertLogins => self.revert_logins(),
             Operation::DeletePage => self.delete_page(),
             Operation::DeployCopy => self.deploy_copy(),
+            Operation::ReplaceHostPath => self.replace_host_path(),
             Operation::RestoreWithoutRoute => self.restore_without_route(),
             Operation::Backup => self.change("backup run"),
         }

@@ -37,6 +37,7 @@ pub(super) enum Operation {
     RevertLogins,
     DeletePage,
     DeployCopy,
+    ReplaceHostPath,
 }
 
 /// The operations that every test run performs once.
@@ -47,6 +48,7 @@ pub(super) const REGRESSIONS: &[Operation] = &[
     Operation::RevertLogins,
     Operation::DeletePage,
     Operation::DeployCopy,
+    Operation::ReplaceHostPath,
     Operation::RestoreWithoutRoute,
     Operation::DrainDuringMigration,
 ];

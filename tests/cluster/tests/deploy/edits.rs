@@ -64,6 +64,30 @@ fn detached_data_is_reported_until_it_is_used_again_or_accepted() {
 }
 
 #[test]
+fn a_second_replica_is_a_hazard_once_an_anonymous_volume_has_data() {
+    let file = database("db", "/data");
+    let project = Project::new(&file);
+    let (host, scale) = (&project.0, "project -p app scale --safe");
+    project.deploy("--safe");
+    shoal(host, &format!("{scale} db=2"));
+    shoal(host, &format!("{scale} db=1"));
+
+    shoal(host, "exec app_db.1 touch /data/orders");
+    project.write(
+        "compose.yaml",
+        &file.replace("deploy: {", "deploy: {replicas: 2, "),
+    );
+    let accept = "--accept detach:app_db.anonymous-";
+    refused(&project.try_deploy("--safe"), accept);
+    refused(&try_shoal(host, &format!("{scale} db=2")), accept);
+
+    // Replicas may be meant to have their own data.
+    let hazard = "would not see its data in an anonymous volume at /data";
+    contains_all(&project.deploy("--yes"), &[hazard]);
+    shoal(host, &format!("{scale} db=3"));
+}
+
+#[test]
 fn a_token_keeps_the_data_through_renames_and_a_removal_of_the_project() {
     let host = manager();
     load_busybox(&host);

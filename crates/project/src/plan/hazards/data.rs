@@ -328,6 +328,32 @@ pub(crate) fn writers(view: &View<'_>, old: &ServiceSpec) -> Option<Hazard> {
     Some(Hazard::new(Kind::Writers, &place.source, &old.name, &text))
 }
 
+/// Finds the data of a single replica that further replicas would lack, because each one gets its
+/// own anonymous volumes.
+pub(super) fn split(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Option<Hazard> {
+    let gains_replicas =
+        old.mode.replicas() == Some(1) && new.mode.replicas().is_some_and(|count| count > 1);
+    if !gains_replicas {
+        return None;
+    }
+
+    let place = view.storage.written(old).into_iter().find(|place| {
+        place.is_anonymous
+            && !is_disposable(&place.target)
+            && view.has_data(old, place)
+            && sees(view, old, new, place)
+    })?;
+    let at = match place.target.as_str() {
+        "" => String::new(),
+        target => format!(" at {target}"),
+    };
+    let text = format!(
+        "the new replicas of {} would not see its data in {place}{at}, because each replica has its own",
+        new.name
+    );
+    Some(Hazard::new(Kind::Detach, &place.source, &new.name, &text))
+}
+
 /// Finds the database of another stack that `new` would open too, as after a change of the project's name.
 pub(crate) fn intruder(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
     let writes = |spec: &ServiceSpec, place: &Place| {

@@ -123,6 +123,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(data::writers(view, old));
         if let Some(new) = new.filter(|new| *new != old) {
             hazards.extend(data::left_behind(view, old, new));
+            hazards.extend(data::split(view, old, new));
             hazards.extend(secrets::reverted(view, old, new));
             hazards.extend(access::service_opened(old, new));
             hazards.extend(access::labels_activated(old, new));

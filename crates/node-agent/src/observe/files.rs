@@ -200,14 +200,14 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     });
 }
 
-/// Returns the metadata of what the task writes to, if that is no longer at the mount's host path.
+/// Returns the metadata of the mounted directory or file, if it is no longer at its host path.
 fn find_original(mount: &MountPoint, program: &Program) -> Option<fs::Metadata> {
     let path = mount.mounted_host_path().filter(|_| !mount.read_only)?;
     let mounted = program.open(&mount.target).ok()?.metadata().ok()?;
     is_replaced(&path, &mounted).then_some(mounted)
 }
 
-/// Identifies what the task has mounted from a host path.
+/// Identifies the directory or file that the task has mounted from a host path.
 fn identify(task: &Task, mount: &MountPoint, program: &Program) -> Option<FileId> {
     mount.mounted_host_path()?;
     let mounted = program.open(&mount.target).ok()?.metadata().ok()?;

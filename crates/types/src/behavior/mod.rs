@@ -79,11 +79,11 @@ pub struct MountUse {
     /// A user has accepted that the host path was replaced. That ends when the task uses the path again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_replacement_accepted: bool,
-    /// What the service wrote to before its host path was replaced. The leader remembers it until a
-    /// task has it at that path again, or a user accepts the loss.
+    /// The directory or file that the service wrote to before its host path was replaced. The leader
+    /// remembers it until a task has it at that path again, or a user accepts the loss.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub original: Option<FileId>,
-    /// What the task has mounted from a host path. Never stored.
+    /// The directory or file that the task has mounted from a host path. Never stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mounted: Option<FileId>,
     /// Never stored, because it changes while the service runs.

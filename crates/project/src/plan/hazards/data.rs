@@ -508,7 +508,7 @@ pub(super) fn remounted(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -
     places
 }
 
-/// A new task mounts what is at the path now, even if the running one writes to files elsewhere.
+/// A new task mounts the files that are at the path now, even if the running one writes to others.
 pub(super) fn left_behind(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard> {
     // If the node does not answer, the last check still applies.
     let was_replaced = |place: &Place| {

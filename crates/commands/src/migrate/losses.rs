@@ -9,11 +9,13 @@ use std::{
 use serde_json::Value;
 use shoal_api_types::wire::ServiceSpec;
 use shoal_project::{
-    model::hazard::Kind, plan::differences::has_template, translate::isolation::facts::UNAPPLIED,
+    model::{hazard::Kind, scratch::is_regenerated},
+    plan::differences::has_template,
+    translate::isolation::facts::UNAPPLIED,
 };
 
 use super::{
-    protocol::{below, is_running, is_transient, items},
+    protocol::{is_running, items},
     storage::Storage,
 };
 use crate::json::text;
@@ -130,7 +132,7 @@ pub(super) fn of_files(storage: &mut Storage<'_>, name: &str, container: &Value,
         .filter(|change| change["HasContent"] == true);
     let data = written
         .map(|change| text(change, "/Path"))
-        .filter(|path| files.contains(path) && !is_disposable(path));
+        .filter(|path| files.contains(path) && !is_regenerated(path));
 
     let mut places = BTreeMap::<&str, Vec<&str>>::new();
     for path in data {
@@ -163,22 +165,4 @@ pub(super) fn of_files(storage: &mut Storage<'_>, name: &str, container: &Value,
         named.chain(more).collect::<Vec<_>>().join(", ")
     );
     storage.hazard(Kind::Detach, name, &why);
-}
-
-/// Returns whether programs usually write this file again, or never read it.
-fn is_disposable(path: &str) -> bool {
-    const TREES: &str = "/etc /opt/bitnami /usr/bin /usr/lib /usr/local/bin /usr/local/etc \
-        /usr/local/lib /usr/sbin /usr/share/doc /usr/share/man /var/lib/apt /var/lib/dpkg";
-    const NAMES: &str = "__pycache__ .cache .lesshst .mongodb .npm .viminfo .wget-hsts cache \
-        celerybeat-schedule configstore framework/views log logs node_modules site-packages \
-        staticfiles temp tmp";
-    let directory = format!("{path}/");
-    is_transient(path)
-        || TREES.split(' ').any(|tree| below(path, tree).is_some())
-        || NAMES
-            .split(' ')
-            .any(|name| directory.contains(&format!("/{name}/")))
-        || [".log", ".pyc", "_history"]
-            .iter()
-            .any(|ending| path.ends_with(ending))
 }

@@ -292,16 +292,6 @@ pub(super) fn is_system(path: &str) -> bool {
         || PATHS.split(' ').any(|other| below(path, other) == Some(""))
 }
 
-/// Returns whether a file that a container has created loses its meaning when the container stops.
-pub(super) fn is_transient(path: &str) -> bool {
-    ["/run/", "/tmp/", "/var/run/"]
-        .iter()
-        .any(|tree| path.starts_with(tree))
-        || [".lock", ".pid"]
-            .iter()
-            .any(|ending| path.ends_with(ending))
-}
-
 /// Returns `path` relative to `directory`, if it is that directory or inside it.
 pub(super) fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(directory.trim_end_matches('/'))?;

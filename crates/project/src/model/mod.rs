@@ -22,6 +22,7 @@ pub mod pre_start;
 pub mod program;
 pub mod reference;
 pub mod route;
+pub mod scratch;
 pub(crate) mod service_list;
 pub mod settings;
 pub(crate) mod sources;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use shoal_api_types::wire::{Platform, ServiceSpec};
-use shoal_project::model::hazard::Kind;
+use shoal_project::model::{hazard::Kind, scratch::is_transient};
 
 use crate::{
     error::Result,
@@ -10,7 +10,7 @@ use crate::{
     migrate::{
         decode,
         plan::Project,
-        protocol::{Survey, is_active, is_running, is_transient, items, name_of},
+        protocol::{Survey, is_active, is_running, items, name_of},
         storage::Storage,
     },
 };

@@ -8,12 +8,12 @@ use std::{
 
 use futures_util::StreamExt as _;
 use shoal_api_types::client::Client;
+use shoal_project::model::scratch::is_transient;
 
 use super::list;
 use crate::{
     error::{CliError, Result},
     json::text,
-    migrate::protocol::is_transient,
 };
 
 /// The `Kind` of a change whose path the image does not have.

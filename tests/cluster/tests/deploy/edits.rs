@@ -81,10 +81,26 @@ fn a_second_replica_is_a_hazard_once_an_anonymous_volume_has_data() {
     refused(&project.try_deploy("--safe"), accept);
     refused(&try_shoal(host, &format!("{scale} db=2")), accept);
 
+    shoal(host, &format!("{scale} db=0"));
+    refused(&try_shoal(host, &format!("{scale} db=2")), accept);
+
     // Replicas may be meant to have their own data.
     let hazard = "would not see its data in an anonymous volume at /data";
     contains_all(&project.deploy("--yes"), &[hazard]);
-    shoal(host, &format!("{scale} db=3"));
+    for count in [3, 0, 2] {
+        shoal(host, &format!("{scale} db={count}"));
+    }
+}
+
+#[test]
+fn a_second_replica_is_no_hazard_for_files_that_each_one_creates_itself() {
+    let project = Project::new(&database("web", "/app/node_modules', '/run/app"));
+    project.deploy("--safe");
+    shoal(
+        &project.0,
+        "exec app_web.1 touch /app/node_modules/index.js /run/app/pid",
+    );
+    shoal(&project.0, "project -p app scale --safe web=2");
 }
 
 #[test]

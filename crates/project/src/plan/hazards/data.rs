@@ -1,6 +1,6 @@
 //! Finds the data that a service would no longer see, or that would get a second server.
 
-use std::path::Path;
+use std::{iter, path::Path};
 
 use shoal_api_types::{
     convert::options,
@@ -18,6 +18,7 @@ use crate::{
         hazard::{Hazard, Kind},
         places::{Place, Storage, is_anonymous, target_of},
         program::{Image, command, has_same_image, image_of},
+        scratch::is_regenerated,
         spec::{self, mounts},
         stack::NAMESPACE,
     },
@@ -331,15 +332,24 @@ pub(crate) fn writers(view: &View<'_>, old: &ServiceSpec) -> Option<Hazard> {
 /// Finds the data of a single replica that further replicas would lack, because each one gets its
 /// own anonymous volumes.
 pub(super) fn split(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Option<Hazard> {
-    let gains_replicas =
-        old.mode.replicas() == Some(1) && new.mode.replicas().is_some_and(|count| count > 1);
-    if !gains_replicas {
+    // A service that was scaled to zero has the data of the replicas that it had before.
+    let recorded = view
+        .records
+        .iter()
+        .rev()
+        .flat_map(|record| &record.services);
+    let mut counts = iter::once(old)
+        .chain(recorded.filter(|own| own.name == old.name))
+        .map_while(|own| own.mode.replicas());
+    let was_single = counts.find(|count| *count > 0) == Some(1);
+    if !was_single || new.mode.replicas() <= Some(1) {
         return None;
     }
 
-    let place = view.storage.written(old).into_iter().find(|place| {
+    // The place for the unknown volumes of an image comes first, and has no target to name.
+    let place = view.storage.written(old).into_iter().rfind(|place| {
         place.is_anonymous
-            && !is_disposable(&place.target)
+            && !is_regenerated(&format!("{}/", place.target))
             && view.has_data(old, place)
             && sees(view, old, new, place)
     })?;

@@ -150,14 +150,19 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
     .await?;
 
     tokio::select! {
-        result = Box::pin(verify(cx, &request, consent)) => result,
+        result = Box::pin(verify(cx, &request, consent, &hazards)) => result,
         error = cx.caller.cancellation() => Err(error),
     }
 }
 
 /// Compares the running copy with the stored facts. An undo would discard the writes since its
 /// start, so that is left to the user.
-async fn verify(cx: &Context, request: &Request<'_>, consent: &Safety) -> Result {
+async fn verify(
+    cx: &Context,
+    request: &Request<'_>,
+    consent: &Safety,
+    hazards: &[Hazard],
+) -> Result {
     let Request {
         old, new, is_undo, ..
     } = *request;
@@ -168,7 +173,7 @@ async fn verify(cx: &Context, request: &Request<'_>, consent: &Safety) -> Result
         )
     });
 
-    let checked = checks::after_change(cx, live, consent, &[], way_back, false).await;
+    let checked = checks::after_change(cx, live, consent, hazards, way_back, false).await;
     checked.map_err(|error| error.wrap(format!("The project is now called {live}, but "), ""))
 }
 

@@ -221,7 +221,7 @@ fn a_replaced_directory_is_reported_while_any_replica_writes_to_it() {
 
     shoal(host, "kill app_db.2");
     project.await_output("exec app_db.2 cat /data/rows", "older");
-    project.await_output("status", "has restarted without the files");
+    project.await_output("status", "has left behind the files");
     shoal(host, "project -p app check --accept lost:app_db:/data");
     project.await_output("status", "No problems");
 }
@@ -230,7 +230,7 @@ fn a_replaced_directory_is_reported_while_any_replica_writes_to_it() {
 fn a_replaced_directory_is_reported_after_its_task_has_ended_until_it_is_back() {
     let mut project = Project::new(&compose("true", "./data:/data"));
     let (data, original) = (project.0.path("app/data"), project.0.path("original"));
-    let (check, problem) = ("project -p app check", "has restarted without the files");
+    let (check, problem) = ("project -p app check", "has left behind the files");
     project.deploy("--safe");
     project.write("data/rows", "order");
 
@@ -257,6 +257,59 @@ fn a_replaced_directory_is_reported_after_its_task_has_ended_until_it_is_back() 
     shoal(host, "project -p app start --safe");
     assert_eq!(shoal(host, "exec app_db cat /data/rows"), "order");
     shoal(host, check);
+    project.await_output("status", "No problems");
+}
+
+/// Returns a project whose task has crashed after its directory was replaced.
+fn with_files_left_behind() -> Project {
+    let project = Project::new(&compose("true", "./data:/data"));
+    let (host, data) = (&project.0, project.0.path("app/data"));
+    project.deploy("--safe");
+    project.write("data/rows", "order");
+
+    fs::rename(&data, host.path("original")).unwrap();
+    fs::create_dir(&data).unwrap();
+    project.write("data/rows", "older");
+    refused(&try_shoal(host, "project -p app check"), "no longer at");
+    project.crash();
+    project.await_output("status", "has left behind the files");
+    project
+}
+
+#[test]
+fn files_that_were_left_behind_are_reported_after_a_restore_and_a_rename() {
+    let project = with_files_left_behind();
+    let (host, problem) = (&project.0, "has left behind the files");
+    project.init_backups();
+    shoal(host, "backup run");
+
+    refused(&try_shoal(host, "project -p app restore --safe"), problem);
+    let rename = format!(
+        "project -f {} rename new --yes",
+        host.path("app/compose.yaml")
+    );
+    shoal(host, &rename);
+    refused(&try_shoal(host, "project -p new check"), problem);
+
+    shoal(host, "project -p new check --accept lost:new_db:/data");
+    wait_for(
+        "the end of the problem",
+        || try_shoal(host, "status").stdout,
+        |text| !text.contains(problem),
+    );
+}
+
+#[test]
+fn files_that_were_left_behind_are_reported_and_accepted_without_a_task() {
+    let project = with_files_left_behind();
+    let (host, problem) = (&project.0, "has left behind the files");
+
+    shoal(host, "project -p app scale db=0");
+    refused(&try_shoal(host, "project -p app check"), problem);
+    project.await_output("status", problem);
+
+    shoal(host, "project -p app check --accept lost:app_db:/data");
+    shoal(host, "project -p app scale --safe db=1");
     project.await_output("status", "No problems");
 }
 

@@ -273,13 +273,9 @@ impl Comparison {
         let path = &old.source;
         let replaced = now.content.as_ref().filter(|own| own.is_replaced);
         let (original, message) = match replaced {
-            _ if old.original.is_some() && old.original != now.mounted => (
-                old.original,
-                Some(format!(
-                    "has restarted without the files that it wrote to before {path} was \
-                     replaced. To return to them, stop the service, move them back and start it"
-                )),
-            ),
+            _ if old.original.is_some() && old.original != now.mounted => {
+                (old.original, Some(left_behind(path)))
+            }
             Some(content) if content.is_deleted => (
                 None,
                 Some(format!(
@@ -306,6 +302,14 @@ impl Comparison {
             next.original = original.filter(|_| is_lost);
         }
     }
+}
+
+/// Describes the loss of the original files of a replaced host path.
+pub(super) fn left_behind(path: &str) -> String {
+    format!(
+        "has left behind the files that it wrote to before {path} was replaced. To return to \
+         them, stop the service, move them back and start it"
+    )
 }
 
 /// Returns the path of a route, or `None` for a published port.

@@ -251,7 +251,7 @@ fn baseline(
             own.behavior
                 .pages
                 .retain(|name, _| endpoints.contains_key(name));
-            own.behavior.mounts.clear();
+            facts::forget_mounts(&mut own.behavior);
             own
         })
         .find(|own| !own.behavior.pages.is_empty())
@@ -281,7 +281,7 @@ fn before_rename(state: &State, stack: &str, name: &str) -> Option<Baseline> {
     })?;
 
     // The copies of its volumes have other names.
-    baseline.behavior.mounts.clear();
+    facts::forget_mounts(&mut baseline.behavior);
     Some(baseline)
 }
 

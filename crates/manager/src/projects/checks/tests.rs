@@ -210,9 +210,9 @@ fn a_replaced_host_path_is_a_loss_until_the_original_is_back() {
 
     for (inode, is_replaced, expected) in [
         (original, true, Some("writes to files that are no longer")),
-        (substitute, false, Some("has restarted without")),
+        (substitute, false, Some("has left behind")),
         // The original is back, but the task still has the substitute.
-        (substitute, true, Some("has restarted without")),
+        (substitute, true, Some("has left behind")),
         (original, false, None),
         // A directory that was exchanged between two tasks has missed no write.
         (substitute, false, None),

@@ -8,11 +8,11 @@ use shoal_types::{
     behavior::{Baseline, Behavior, Facts, LABEL, Loss, LossKind},
     database::Database,
     format::FeatureLevel,
-    object::{Node, Task},
+    object::{Node, Task, project::RenameMark},
 };
 
 use super::{
-    compare::{Intent, compare},
+    compare::{Intent, compare, left_behind},
     subject::{self, Request, Subject, fingerprint},
 };
 use crate::{
@@ -91,6 +91,8 @@ pub(super) fn judge(
             .is_some_and(|own| subject::is_enabled(own))
     });
 
+    project.recall_originals(&mut verdict);
+
     for subject in &subjects {
         let mut sighting = Sighting {
             name: subject.name.clone(),
@@ -144,6 +146,39 @@ struct Project<'a> {
 }
 
 impl Project<'_> {
+    /// Reports the replaced host paths of stopped services, and forgets the accepted ones of all
+    /// services. Neither needs a task.
+    fn recall_originals(&self, verdict: &mut Verdict) {
+        for (name, baseline) in &mut verdict.facts.services {
+            // A renamed service passes the problem on to its successor.
+            let is_stopped = self.subjects.iter().all(|own| own.name != *name)
+                && self
+                    .state
+                    .service_named(name)
+                    .is_some_and(|own| RenameMark::of(&own.spec.labels).is_none());
+
+            let mounts = baseline.behavior.mounts.iter_mut();
+            for (target, usage) in mounts.filter(|(_, own)| own.original.is_some()) {
+                let loss = Loss {
+                    service: name.clone(),
+                    kind: LossKind::Write,
+                    subject: target.clone(),
+                    message: left_behind(&usage.source),
+                };
+                let ids = [loss.id(), format!("detach:{}", usage.source)];
+                if ids.iter().any(|id| self.request.accept.contains(id)) {
+                    usage.original = None;
+                } else if is_stopped {
+                    verdict.findings.push(Finding {
+                        loss,
+                        task: None,
+                        is_pending: false,
+                    });
+                }
+            }
+        }
+    }
+
     /// Returns whether a running task was compared with the baseline.
     fn examine(
         &self,

@@ -2,7 +2,7 @@
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    behavior::{Facts, LossKind},
+    behavior::{Behavior, Facts, LossKind, MountUse},
     object::{Deployment, kind},
 };
 
@@ -59,8 +59,21 @@ pub(super) fn after_restore(state: &State, stack: &str) -> Option<Box<Facts>> {
     let mut facts = after_deployment(state, stack)?;
     facts.losses.clear();
     for baseline in facts.services.values_mut() {
-        baseline.behavior.mounts.clear();
+        forget_mounts(&mut baseline.behavior);
         baseline.behavior.ports.clear();
     }
     Some(facts)
+}
+
+/// Forgets how a service uses its mounts. The files that it has left behind at a replaced host path
+/// are still missing afterwards, so that record stays.
+pub(crate) fn forget_mounts(behavior: &mut Behavior) {
+    behavior.mounts.retain(|_, usage| {
+        *usage = MountUse {
+            source: std::mem::take(&mut usage.source),
+            original: usage.original,
+            ..MountUse::default()
+        };
+        usage.original.is_some()
+    });
 }

@@ -156,7 +156,7 @@ impl User<'_> {
         let check = format!("project -p {other} check");
         self.assert_refused(&check, "a restart would leave those files behind");
         self.insist(&format!("project -p {other} restart"));
-        self.assert_refused(&check, "has restarted without the files");
+        self.assert_refused(&check, "has left behind the files");
 
         self.delete(&other);
     }

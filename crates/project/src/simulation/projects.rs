@@ -141,6 +141,15 @@ fn each_project_has_the_recorded_specs_and_its_routine_release_has_no_hazard() {
         }
     }
 
-    // The second release of this project replaces its volume on purpose.
-    assert_eq!(hazardous, ["detach:volume-replaced_data1"]);
+    // These releases replace a volume on purpose, or add a replica. Here, every service has data in
+    // an anonymous volume.
+    let subjects = hazardous.iter().filter_map(|id| id.split('.').next());
+    assert_eq!(
+        subjects.collect::<Vec<_>>(),
+        [
+            "detach:volume-scaled-up_web",
+            "detach:volume-replaced_data1",
+            "detach:anonymous-volume-scaled-up_web"
+        ]
+    );
 }

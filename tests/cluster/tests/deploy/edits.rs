@@ -73,16 +73,20 @@ fn a_second_replica_is_a_hazard_once_an_anonymous_volume_has_data() {
     shoal(host, &format!("{scale} db=1"));
 
     shoal(host, "exec app_db.1 touch /data/orders");
-    project.write(
-        "compose.yaml",
-        &file.replace("deploy: {", "deploy: {replicas: 2, "),
-    );
+    let doubled = file.replace("deploy: {", "deploy: {replicas: 2, ");
+    project.write("compose.yaml", &doubled);
     let accept = "--accept detach:app_db.anonymous-";
     refused(&project.try_deploy("--safe"), accept);
     refused(&try_shoal(host, &format!("{scale} db=2")), accept);
 
     shoal(host, &format!("{scale} db=0"));
     refused(&try_shoal(host, &format!("{scale} db=2")), accept);
+
+    let other = database("other", "old:/other");
+    project.write("compose.yaml", &other);
+    project.deploy("--yes --prune");
+    project.write("compose.yaml", &doubled);
+    refused(&project.try_deploy("--safe"), accept);
 
     // Replicas may be meant to have their own data.
     let hazard = "would not see its data in an anonymous volume at /data";

@@ -1,6 +1,6 @@
 //! Finds the data that a service would no longer see, or that would get a second server.
 
-use std::{iter, path::Path};
+use std::path::Path;
 
 use shoal_api_types::{
     convert::options,
@@ -331,27 +331,27 @@ pub(crate) fn writers(view: &View<'_>, old: &ServiceSpec) -> Option<Hazard> {
 
 /// Finds the data of a single replica that further replicas would lack, because each one gets its
 /// own anonymous volumes.
-pub(super) fn split(view: &View<'_>, old: &ServiceSpec, new: &ServiceSpec) -> Option<Hazard> {
-    // A service that was scaled to zero has the data of the replicas that it had before.
-    let recorded = view
-        .records
-        .iter()
-        .rev()
-        .flat_map(|record| &record.services);
-    let mut counts = iter::once(old)
-        .chain(recorded.filter(|own| own.name == old.name))
-        .map_while(|own| own.mode.replicas());
-    let was_single = counts.find(|count| *count > 0) == Some(1);
-    if !was_single || new.mode.replicas() <= Some(1) {
+pub(super) fn split(
+    view: &View<'_>,
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+) -> Option<Hazard> {
+    // A service that was pruned or scaled to zero has the data of the replicas that it had before.
+    let name = &old.unwrap_or(new).name;
+    let recorded = view.records.iter().rev().flat_map(|own| &own.services);
+    let earlier = old
+        .into_iter()
+        .chain(recorded.filter(|own| own.name == *name));
+    let mut counts = earlier.map_while(|own| own.mode.replicas());
+    if counts.find(|count| *count > 0) != Some(1) || new.mode.replicas() <= Some(1) {
         return None;
     }
 
     // The place for the unknown volumes of an image comes first, and has no target to name.
-    let place = view.storage.written(old).into_iter().rfind(|place| {
+    let place = view.storage.written(new).into_iter().rfind(|place| {
         place.is_anonymous
             && !is_regenerated(&format!("{}/", place.target))
-            && view.has_data(old, place)
-            && sees(view, old, new, place)
+            && view.has_data(new, place)
     })?;
     let at = match place.target.as_str() {
         "" => String::new(),

@@ -123,7 +123,6 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(data::writers(view, old));
         if let Some(new) = new.filter(|new| *new != old) {
             hazards.extend(data::left_behind(view, old, new));
-            hazards.extend(data::split(view, old, new));
             hazards.extend(secrets::reverted(view, old, new));
             hazards.extend(access::service_opened(old, new));
             hazards.extend(access::labels_activated(old, new));
@@ -135,6 +134,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
             .iter()
             .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
         hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
+        hazards.extend(data::split(view, old.map(|(old, _)| *old), new));
         hazards.extend(data::intruder(view, new));
         hazards.extend(data::claimed_twice(view, new));
         hazards.extend(data::forgotten(view, new));

@@ -71,7 +71,7 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
         .await?;
     }
 
-    if checks.services.is_empty() {
+    if checks.services.is_empty() && checks.losses.is_empty() {
         return output::line(format!(
             "Nothing to check: {name} has no running service from shoal deploy"
         ));

@@ -93,7 +93,9 @@ const PHRASES: [(FailureKind, &[&str]); 8] = [
 
 /// Returns the class of an error output, and the line that shows it.
 pub(super) fn classify(output: &str) -> (FailureKind, &str) {
-    let find = |test: &dyn Fn(&str) -> bool| output.lines().find(|l| test(&l.to_lowercase()));
+    // ssh frames its warnings with lines of at signs.
+    let lines = output.lines().filter(|line| !line.contains("@@@@"));
+    let find = |test: &dyn Fn(&str) -> bool| lines.clone().find(|l| test(&l.to_lowercase()));
     for (kind, phrases) in PHRASES {
         if let Some(line) = find(&|line| phrases.iter().any(|phrase| line.contains(phrase))) {
             return (kind, line);
@@ -119,9 +121,13 @@ pub(super) fn classify(output: &str) -> (FailureKind, &str) {
 pub(super) fn explain(repository: &Repository, output: &str) -> Failure {
     let (kind, line) = classify(output);
     let (target, path) = (&repository.target, &repository.path);
+    // restic relays the output of ssh as "subprocess /ssh: LINE", and can exit after any line. So
+    // only the errors of ssh's own connection attempt, which start with "ssh: ", are conclusive.
+    let is_inconclusive =
+        output.contains("unable to start the sftp session") && !line.contains("/ssh: ssh: ");
+
     let summary = match kind {
-        // restic can exit before it has relayed the reason that ssh gave.
-        FailureKind::Unreachable if line.contains("unable to start the sftp session") => format!(
+        FailureKind::Unreachable if is_inconclusive => format!(
             "cannot reach the backup target {target}, or it refuses the login, or it does not have the pinned SSH host key"
         ),
         FailureKind::Unreachable => format!("cannot reach the backup target {target}"),
@@ -281,6 +287,38 @@ mod tests {
                 "{output}"
             );
         }
+    }
+
+    #[test]
+    fn a_changed_host_key_is_named_wherever_restic_cuts_off_the_output_of_ssh() {
+        let repository = Repository {
+            target: Target::default(),
+            path: "probe".to_owned(),
+            password: Sensitive::default(),
+        };
+        let message = |relayed: &[&str]| {
+            let relayed = relayed.iter().map(|l| format!("subprocess /ssh: {l}"));
+            let last = "Fatal: unable to start the sftp session, error: EOF".to_owned();
+            let lines: Vec<String> = relayed.chain([last]).collect();
+            explain(&repository, &lines.join("\n")).message
+        };
+
+        let warning = [
+            "@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@",
+            "@    WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!     @",
+            "@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@@",
+            "Offending ED25519 key in /ssh-hosts:1",
+            "Host key verification failed.",
+        ];
+        for count in 0..=warning.len() {
+            let message = message(&warning[..count]);
+            assert!(message.contains("the pinned SSH host key"), "{message}");
+            assert!(!message.contains("@@"), "{message}");
+        }
+
+        let refused = message(&["ssh: connect to host nas port 22: Connection refused"]);
+        assert!(refused.ends_with("Connection refused"), "{refused}");
+        assert!(!refused.contains("host key"), "{refused}");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ $# -gt 0 ] || set -- 0.1.0-7941051 0.2.0-6bbf8ac 0.3.0-6f166df 0.4.0-9b55309 0.5.0-7fae877
+[ $# -gt 0 ] || set -- 0.1.0-7941051 0.2.0-6bbf8ac 0.3.0-6f166df 0.4.0-9b55309 0.5.0-7fae877 0.6.0-696c384
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/releases
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -77,8 +77,10 @@ impl FeatureLevel {
     pub const CHANGES: Self = Self(10);
     /// Nodes send snapshots to each other.
     pub const LIFECYCLE: Self = Self(11);
+    /// Nodes enforce the guards that protect data and credentials by default.
+    pub const GUARDS: Self = Self(12);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::LIFECYCLE;
+    pub const CURRENT: Self = Self::GUARDS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -182,7 +182,7 @@ async fn compare_builds(plan: &Plan, programs: [&Path; 2], report: &mut Report) 
 
         let socket = machines.engine(0).socket().display().to_string();
         let script = format!(
-            "{CHANGE}; '{}' -H 'unix://{socket}' deploy --safe --quiet",
+            "{CHANGE}; '{}' -H 'unix://{socket}' deploy --yes --quiet",
             program.display()
         );
         ssh::run(&mut machines, &project, &script)?;

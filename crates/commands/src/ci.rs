@@ -142,7 +142,7 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
             )),
         }
         output::note(format!(
-            "Created the token {name}, which deploys {stack} with shoal deploy --safe. Store these as secrets of the CI job; the token cannot be shown again:"
+            "Created the token {name}, which deploys {stack} with shoal deploy --yes. Store these as secrets of the CI job; the token cannot be shown again:"
         ));
     }
 

@@ -35,7 +35,7 @@ pub fn caller_name(stack: &str) -> String {
     format!("follow:{stack}")
 }
 
-/// One run of `shoal deploy --safe`.
+/// One run of `shoal deploy --yes`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     pub stack: String,

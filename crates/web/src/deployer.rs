@@ -216,14 +216,7 @@ async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
             "Nothing was rolled back. Accept each hazard first.",
         ));
     }
-    let safety = Safety {
-        accept: proposal
-            .hazards
-            .iter()
-            .map(|hazard| hazard.id.clone())
-            .collect(),
-        safe: true,
-    };
+    let safety = Safety::accepting(&proposal.hazards);
 
     viewer.plan.set(plan);
     proposal.origin = Origin::caused_by("web page");

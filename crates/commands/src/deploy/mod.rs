@@ -157,8 +157,7 @@ impl DeployArgs {
                 Some(Request::False) => Rehearsal::Never,
                 Some(Request::Only) => Rehearsal::Only,
             },
-            skips_review: !self.consent.confirmation.is_interactive() && !self.consent.preview.plan,
-            can_ask: self.consent.confirmation.is_interactive(),
+            on_loss: self.consent.confirmation.on_loss(),
             is_verbose: self.verbose,
             quiet: self.quiet,
             resolves_hosts: !self.no_check,
@@ -223,9 +222,6 @@ async fn deploy_files(cx: &Context, args: &DeployArgs) -> Result {
     let (mut options, mut consent) = (args.options(), args.safety.consent());
 
     let confirm_copy: &dyn Fn() -> Result = &|| {
-        if args.safety.safe {
-            return Ok(());
-        }
         args.consent
             .confirmation
             .ask("Make this copy?", "Nothing was deployed")
@@ -320,30 +316,21 @@ async fn offer(
 ) -> Result<Option<DataEntry>> {
     let place = format!("{} on {}", proposal.survey.name, cx.endpoint());
     let has_lines = show(proposal, &place, consent)?;
-    if consent.safe {
-        consent.check(&proposal.hazards)?;
-    }
+    let confirmation = args.consent.confirmation;
     if args.consent.preview.plan {
-        return Ok(None);
+        return hazards::preview(confirmation, consent, &proposal.hazards).map(|()| None);
     }
 
-    let confirmation = args.consent.confirmation;
-    if !confirmation.yes
-        && !consent.safe
-        && has_lines
-        && proposal.options.rehearsal != Rehearsal::Only
-    {
-        if let Some(alias) = hazards::ask(consent, &proposal.hazards)? {
-            return Ok(Some(alias));
-        }
+    if proposal.options.rehearsal == Rehearsal::Only {
+        // The hazards can harm only the copy.
+        hazards::preview(confirmation, consent, &proposal.hazards)?;
+        let all = Safety::accepting(&proposal.hazards);
+        consent.accept.extend(all.accept);
+    } else if let Some(alias) = hazards::settle(confirmation, consent, &proposal.hazards)? {
+        return Ok(Some(alias));
+    } else if has_lines {
         confirmation.ask("Apply this plan?", "Nothing was deployed")?;
     }
-
-    // For this command, consent to a plan covers all hazards that the plan lists.
-    let certain = proposal.hazards.iter().filter(|hazard| hazard.is_certain);
-    consent
-        .accept
-        .extend(certain.map(|hazard| hazard.id.clone()));
 
     let cx = &cx.for_stack(&proposal.survey.name);
     let report = urls::Report {

@@ -397,8 +397,7 @@ fn refuse<'a>(problems: impl Iterator<Item = &'a String>) -> Result {
     }
 }
 
-/// Fails unless the user accepts each hazard. Unlike in a deployment, `--yes` accepts none: a
-/// migration is meant to change nothing about the application.
+/// Fails unless the user accepts each hazard.
 fn accept(args: &MigrateArgs, hazards: &[Hazard]) -> Result {
     if args.consent.preview.plan {
         return Ok(());
@@ -406,10 +405,8 @@ fn accept(args: &MigrateArgs, hazards: &[Hazard]) -> Result {
 
     let mut safety = Safety {
         accept: args.accept.clone(),
-        safe: !args.consent.confirmation.is_interactive(),
     };
-    safety.check(hazards)?;
-    crate::opts::hazards::ask(&mut safety, hazards).map(drop)
+    crate::opts::hazards::settle(args.consent.confirmation, &mut safety, hazards).map(drop)
 }
 
 /// Returns whether to apply the plan. Fails if the user declines.

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::{Arg, Args};
+use shoal_project::model::options::OnLoss;
 
 use crate::{
     error::{CliError, Result},
@@ -18,8 +19,8 @@ pub(crate) struct Preview {
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Confirmation {
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
+    /// Ask nothing. This accepts no hazard
+    #[arg(short, long, visible_alias = "safe")]
     pub(crate) yes: bool,
 }
 
@@ -59,6 +60,14 @@ impl Confirmation {
     /// Returns whether to ask a question that scripts need not answer.
     pub(crate) fn is_interactive(self) -> bool {
         !self.yes && io::stdin().is_terminal()
+    }
+
+    pub(crate) fn on_loss(self) -> OnLoss {
+        if self.is_interactive() {
+            OnLoss::Ask
+        } else {
+            OnLoss::Undo
+        }
     }
 }
 

@@ -1,7 +1,5 @@
 //! The flags and questions that accept hazards.
 
-use std::io::{self, IsTerminal as _};
-
 use clap::Args;
 use shoal_api_types::wire::DataEntry;
 use shoal_compose::syntax::BadValue;
@@ -10,7 +8,7 @@ use shoal_project::{
     plan::safety::{self, Safety},
 };
 
-use super::Consent;
+use super::{Confirmation, Consent};
 use crate::{
     error::{CliError, Result},
     output,
@@ -21,16 +19,12 @@ pub(crate) struct SafetyArgs {
     /// Accept this hazard, as the plan names it
     #[arg(long, value_name = "list", value_parser = hazard_id)]
     pub(crate) accept: Vec<String>,
-    /// Ask nothing, and refuse a plan that has a hazard
-    #[arg(long)]
-    pub(crate) safe: bool,
 }
 
 impl SafetyArgs {
     pub(crate) fn consent(&self) -> Safety {
         Safety {
             accept: self.accept.clone(),
-            safe: self.safe,
         }
     }
 }
@@ -46,11 +40,15 @@ pub(crate) fn hazard_id(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// On a terminal, asks about each hazard. Returns the alias of a volume as soon as the user
-/// chooses to carry its data over, because that needs a new plan.
-pub(crate) fn ask(consent: &mut Safety, hazards: &[Hazard]) -> Result<Option<DataEntry>> {
-    if consent.safe || !io::stdin().is_terminal() {
-        return Ok(None);
+/// Fails unless `consent` or an answer on the terminal accepts each hazard. Returns the alias of a
+/// volume as soon as the user chooses to carry its data over, because that needs a new plan.
+pub(crate) fn settle(
+    confirmation: Confirmation,
+    consent: &mut Safety,
+    hazards: &[Hazard],
+) -> Result<Option<DataEntry>> {
+    if !confirmation.is_interactive() {
+        return consent.check(hazards).map(|()| None);
     }
 
     for hazard in hazards {
@@ -93,17 +91,19 @@ pub(crate) fn confirm(
     outcome: &str,
 ) -> Result<Option<Safety>> {
     let mut consent = safety.consent();
-    if consent.safe {
-        consent.check(hazards)?;
-    }
     if flags.preview.plan {
-        return Ok(None);
+        return preview(flags.confirmation, &consent, hazards).map(|()| None);
     }
 
-    if !flags.confirmation.yes && !consent.safe {
-        ask(&mut consent, hazards)?;
-        consent.check(hazards)?;
-        flags.confirmation.ask("Apply this plan?", outcome)?;
-    }
+    settle(flags.confirmation, &mut consent, hazards)?;
+    flags.confirmation.ask("Apply this plan?", outcome)?;
     Ok(Some(consent))
+}
+
+/// Ends a command that changes nothing. With `--yes`, it fails if the real command would.
+pub(crate) fn preview(confirmation: Confirmation, consent: &Safety, hazards: &[Hazard]) -> Result {
+    if confirmation.yes {
+        consent.check(hazards)?;
+    }
+    Ok(())
 }

@@ -12,7 +12,7 @@ use super::Project;
 use crate::{
     error::{CliError, Result},
     opts::{
-        BadValue,
+        BadValue, Confirmation,
         hazards::{self, SafetyArgs},
     },
     output,
@@ -51,6 +51,8 @@ pub(super) struct Flags {
     wait: WaitFlags,
     #[command(flatten)]
     safety: SafetyArgs,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 fn parse(text: &str) -> Result<(String, u64), BadValue> {
@@ -112,6 +114,7 @@ async fn run(
     let (cx, mut consent) = (&project.session.engine(), flags.safety.consent());
     let options = Options {
         quiet: flags.wait.quiet,
+        on_loss: flags.confirmation.on_loss(),
         ..Options::default()
     };
 
@@ -132,9 +135,9 @@ async fn run(
         }
 
         hazards::show(&proposal.hazards)?;
-        // These commands ask only instead of a refusal. Ctrl-C cannot end a later question.
-        if attempt == 0 && consent.check(&proposal.hazards).is_err() {
-            hazards::ask(&mut consent, &proposal.hazards)?;
+        // Ctrl-C cannot end a later question.
+        if attempt == 0 {
+            hazards::settle(flags.confirmation, &mut consent, &proposal.hazards)?;
         }
         consent.check(&proposal.hazards)?;
         proposal.remarks.iter().for_each(output::note);

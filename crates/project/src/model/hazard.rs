@@ -62,8 +62,6 @@ pub struct Hazard {
     pub id: String,
     pub service: String,
     pub text: String,
-    /// The damage does not depend on the application, so it needs consent even without `--safe`.
-    pub is_certain: bool,
     /// What the cluster records if the plan goes ahead.
     pub detached: Option<DataEntry>,
     /// The alias that would avoid the hazard.
@@ -77,7 +75,6 @@ impl Hazard {
             id: kind.id(subject),
             service: service.to_owned(),
             text: printable::one_line(text).into_owned(),
-            is_certain: false,
             detached: None,
             carry: None,
         }

@@ -18,16 +18,25 @@ pub struct Options {
     /// The variables whose values the services may lose.
     pub unset: Vec<String>,
     pub rehearsal: Rehearsal,
-    /// The caller would apply a plan without looking at its hazards, as with `--yes`.
-    pub skips_review: bool,
-    /// A person is there to decide about a change that has broken something.
-    pub can_ask: bool,
+    pub on_loss: OnLoss,
     /// The plan also lists defaults and internal labels.
     pub is_verbose: bool,
     /// No progress is reported.
     pub quiet: bool,
     /// The plan shows the addresses of the routed hosts, and new published ports are checked.
     pub resolves_hosts: bool,
+}
+
+/// What an operation does if the project no longer does something that it did before.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OnLoss {
+    /// Undoes the change if that is possible, and fails.
+    #[default]
+    Undo,
+    /// Like `Undo`, unless the person at the terminal chooses to keep the change.
+    Ask,
+    /// Only warns. This is for the steps of another operation, which reports the result itself.
+    Keep,
 }
 
 /// The options that apply to all builds.

@@ -39,8 +39,6 @@ pub enum Step {
     Point {
         /// It also covers unprotected volumes.
         copies_all: bool,
-        /// The deployment fails without it.
-        is_required: bool,
     },
     /// Takes a snapshot of this volume before a migration.
     Snapshot(String),
@@ -295,9 +293,7 @@ impl Step {
             Self::Store(kind, spec, Content::Replaced) => {
                 format!("Replace {} {}", kind.singular(), spec.name)
             }
-            Self::Point {
-                copies_all: true, ..
-            } => "Take a restore point of all volumes".to_owned(),
+            Self::Point { copies_all: true } => "Take a restore point of all volumes".to_owned(),
             Self::Point { .. } => "Take a restore point of the protected volumes".to_owned(),
             Self::Snapshot(volume) => format!("Take a snapshot of volume {volume}"),
             Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),

@@ -9,16 +9,11 @@ use crate::{
     error::{CliError, Result},
     model::{
         journal::Origin,
-        options::{Options, Rehearsal},
+        options::{OnLoss, Options, Rehearsal},
         step::Step,
         survey::{Survey, check_unchanged},
     },
-    plan::{
-        adjust,
-        evidence::{self, OnLoss},
-        proposal::Proposal,
-        safety::Safety,
-    },
+    plan::{adjust, evidence, proposal::Proposal, safety::Safety},
     run::{
         checks::Checker, context::Context, execute::Effects, lease::with_leases, new_ports,
         rehearsal, rollout::Rollout, submit::Submitter, survey::snapshot, transaction::Transaction,
@@ -72,7 +67,7 @@ impl Proposal {
                 ..self.origin.clone()
             },
             intent: evidence::request(consent, &self.hazards, self.origin.recipe.as_ref()),
-            on_loss: self.on_loss(consent),
+            on_loss: self.options.on_loss,
             needs_rollback: false.into(),
             quiet: self.options.quiet,
         };
@@ -108,8 +103,7 @@ impl Proposal {
                 Err(error.wrap("", format!("\nThe deployment failed. {end}")))
             }
             (Ok(()), _)
-                if consent.safe
-                    && self.options.resolves_hosts
+                if self.options.resolves_hosts
                     && survey.history.activity.is_some()
                     && survey.history.fork.is_none() =>
             {
@@ -127,6 +121,8 @@ impl Proposal {
     async fn return_to(&self, cx: &Context, number: u64) -> Result {
         let options = Options {
             quiet: self.options.quiet,
+            // There is no better state to return to.
+            on_loss: OnLoss::Keep,
             ..Options::default()
         };
         let proposal = rollback::plan(cx, &self.survey.name, Some(number), false, options).await?;
@@ -135,21 +131,7 @@ impl Proposal {
             proposal.summary().lines().join("\n  ")
         ));
 
-        // A loss that remains is a warning, because there is no better state to return to.
-        let strict = Safety {
-            accept: Vec::new(),
-            safe: true,
-        };
-        strict.check(&proposal.hazards)?;
         proposal.apply(cx, &Safety::default()).await
-    }
-
-    fn on_loss(&self, consent: &Safety) -> OnLoss {
-        match (consent.safe, self.options.can_ask) {
-            (true, _) => OnLoss::Undo,
-            (false, true) => OnLoss::Ask,
-            (false, false) => OnLoss::Report,
-        }
     }
 
     /// Nothing is recorded. Only a scaling has an earlier state that an undo could return to.
@@ -169,6 +151,7 @@ impl Proposal {
             evidence::request(consent, &self.hazards, None),
             self.options.quiet,
         );
+        checker.on_loss = self.options.on_loss;
         checker.way_back = (self.action == Action::Scale).then(|| {
             format!(
                 "To scale back: shoal project -p {} scale SERVICE=REPLICAS",
@@ -204,8 +187,7 @@ impl Proposal {
                 let mut caused = evidence.caused();
                 caused.retain(|loss| loss.kind != LossKind::FirstStart);
                 if self.action == Action::Scale
-                    && let Err(error) =
-                        Box::pin(checker.permit(&caused, self.on_loss(consent))).await
+                    && let Err(error) = Box::pin(checker.permit(&caused)).await
                 {
                     cx.note(format!("\n{error}\n"));
                     Box::pin(self.scale_back(cx)).await?;
@@ -215,7 +197,7 @@ impl Proposal {
                         "The scaling failed. The services have their previous number of replicas.",
                     ));
                 }
-                Box::pin(checker.conclude(&evidence.lost, consent.safe)).await?;
+                Box::pin(checker.conclude(&evidence.lost, true)).await?;
             }
             Ok(())
         })

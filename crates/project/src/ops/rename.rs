@@ -25,7 +25,7 @@ use crate::{
         survey::{Survey, check_unchanged},
     },
     plan::{
-        hazards::view::View,
+        hazards::{servers, view::View},
         rename::{
             facts::Facts,
             host_paths,
@@ -93,8 +93,11 @@ pub async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Renam
     let mut remaining = started.all_services.clone();
     remaining.retain(|service| stack_of(&service.spec.labels) != Some(stopped));
     view.all_services = &remaining;
-    let mut hazards = hazards::of(cx, &started.stack(), view).await?;
-    hazards.retain(|hazard| hazard.is_certain);
+    let mut hazards: Vec<_> = view
+        .after
+        .iter()
+        .filter_map(|new| servers::second(&view, new))
+        .collect();
     hazards.extend(vanished);
 
     Ok(Some(Rename {

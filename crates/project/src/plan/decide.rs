@@ -166,7 +166,6 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         &desired.edited,
         source.scope,
         can_capture,
-        safety.safe,
     );
     let following = recipe::change(history.recipe.as_ref(), &source.recipe);
     plan.notes
@@ -201,7 +200,7 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         );
     }
     if let Some(files) = &source.files {
-        hazards.extend(files.hazards(survey, &desired, &plan, safety)?);
+        hazards.extend(files.hazards(survey, &desired, &plan));
     }
     hazards.retain(|hazard| !recipe::is_return(hazard, &desired, history.recipe.as_ref()));
     for hazard in &mut hazards {
@@ -219,7 +218,7 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
                     .any(|other| other.alias == entry.alias)
         });
     }
-    migrated::check(options, safety, &desired, existing, &mut hazards)?;
+    migrated::check(options, &desired, existing, &mut hazards)?;
     if !supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
         notes.push(OLD_NODE.to_owned());
     }

@@ -11,14 +11,6 @@ use crate::{
     text::{printable::one_line, shell::quote_if_needed},
 };
 
-/// What a deployment does about a loss that it has caused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnLoss {
-    Undo,
-    Ask,
-    Report,
-}
-
 /// The result of the checks so far.
 #[derive(Debug, Default)]
 pub struct Evidence {

@@ -2,9 +2,8 @@
 
 use shoal_api_types::wire::DeploymentCommit;
 
-use super::safety::{self, Safety};
 use crate::{
-    error::{CliError, Result},
+    error::Result,
     model::{
         desired::Desired,
         existing::Existing,
@@ -25,33 +24,26 @@ pub fn commit(existing: &Existing) -> Option<DeploymentCommit> {
     })
 }
 
-fn record_of(hazard: &Hazard, existing: &Existing) -> Option<Record> {
-    Record::of(&existing.service(&hazard.service)?.spec)
+/// Adds the command that deploys a migrated service as Docker ran it. The usual cause of its
+/// hazards is a Compose file that the command lacks.
+pub(crate) fn advise(hazard: &mut Hazard, existing: &Existing) {
+    let service = existing.service(&hazard.service);
+    if let Some(record) = service.and_then(|old| Record::of(&old.spec)) {
+        let advice = match record.advice.as_str() {
+            "" => "with the same files",
+            advice => advice,
+        };
+        hazard.text = format!(
+            "{}. Unless that is intended, deploy this migrated service {}",
+            hazard.text,
+            printable::one_line(advice)
+        );
+    }
 }
 
-pub(crate) fn exposes_migrated(hazard: &Hazard, existing: &Existing) -> bool {
-    hazard.kind == Kind::Expose && record_of(hazard, existing).is_some()
-}
-
-pub fn refusal(hazard: &Hazard, existing: &Existing) -> CliError {
-    let record = record_of(hazard, existing).unwrap_or_default();
-    let advice = match record.advice.as_str() {
-        "" => "with the same files",
-        advice => advice,
-    };
-    CliError::message(format!(
-        "{}. If that is intended, pass {}. Otherwise deploy this migrated service {}",
-        hazard.text,
-        safety::flag(hazard),
-        printable::one_line(advice)
-    ))
-}
-
-/// Completes `hazards`, and fails if a migrated service would lose data, variables or protection.
-/// `--yes` does not accept that, because the usual cause is a Compose file that the command lacks.
+/// Completes `hazards`, and fails if a migrated service would lose variables.
 pub fn check(
     options: &Options,
-    safety: &Safety,
     desired: &Desired,
     existing: &Existing,
     hazards: &mut Vec<Hazard>,
@@ -85,18 +77,12 @@ pub fn check(
         }
     }
 
-    let refused = hazards.iter().filter(|hazard| {
-        options.skips_review
-            && (guarded.contains(&hazard.id) || exposes_migrated(hazard, existing))
-            && !safety.accepts(hazard)
-    });
-    let refused = refused.filter(|hazard| !options.carries_data || hazard.carry.is_none());
-    let mut errors: Vec<_> = refused.map(|hazard| refusal(hazard, existing)).collect();
-    errors.extend(
-        migration_record::check_variables(desired, existing, &options.unset, |_, key| {
-            format!("pass --unset {key}")
-        })
-        .err(),
-    );
-    CliError::all(errors)
+    for hazard in hazards {
+        if hazard.kind == Kind::Expose || guarded.contains(&hazard.id) {
+            advise(hazard, existing);
+        }
+    }
+    migration_record::check_variables(desired, existing, &options.unset, |_, key| {
+        format!("pass --unset {key}")
+    })
 }

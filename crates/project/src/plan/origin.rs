@@ -5,28 +5,17 @@ use std::collections::BTreeSet;
 use shoal_api_types::wire::{NetworkInspect, ServiceSpec};
 use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
 
-use super::safety::Safety;
-use crate::{
-    error::{CliError, Result},
-    model::{
-        desired::Desired,
-        files::Files,
-        hazard::{Hazard, Kind},
-        spec::{has_stopped, routes, runs_once},
-        step::{Content, Plan, Step},
-        survey::Survey,
-    },
+use crate::model::{
+    desired::Desired,
+    files::Files,
+    hazard::{Hazard, Kind},
+    spec::{has_stopped, routes, runs_once},
+    step::{Content, Plan, Step},
+    survey::Survey,
 };
 
 impl Files {
-    /// Fails if ciphertext would replace a secret or config without `consent`.
-    pub(crate) fn hazards(
-        &self,
-        survey: &Survey,
-        desired: &Desired,
-        plan: &Plan,
-        consent: &Safety,
-    ) -> Result<Vec<Hazard>> {
+    pub(crate) fn hazards(&self, survey: &Survey, desired: &Desired, plan: &Plan) -> Vec<Hazard> {
         let live = survey.history.sources();
         let changes = changes(plan, &survey.existing.networks);
         let mut idle = desired
@@ -37,7 +26,7 @@ impl Files {
             .find(|old| !runs_once(&old.spec) && !has_stopped(old))
             .map(|old| &old.spec.name);
 
-        let mut hazards = self.ciphertext(live.as_ref(), plan, consent)?;
+        let mut hazards = self.ciphertext(live.as_ref(), plan);
         if let Some(live) = &live {
             hazards.extend(self.forgotten(&live.selection, !changes.is_empty(), left_behind));
             hazards.extend(self.namesake(live, survey, desired));
@@ -50,7 +39,7 @@ impl Files {
             hazards.push(Hazard::new(Kind::Secret, path, "", &text));
         }
         if !self.is_takeover {
-            return Ok(hazards);
+            return hazards;
         }
 
         if let Some(name) = left_behind.filter(|_| hazards.is_empty()) {
@@ -92,7 +81,7 @@ impl Files {
                 ),
             ));
         }
-        Ok(hazards)
+        hazards
     }
 
     /// Recognises another project with the same name: it comes from other files, and has none of
@@ -215,12 +204,7 @@ impl Files {
     }
 
     /// An application may decrypt its own files, so ciphertext that was deployed before is accepted.
-    fn ciphertext(
-        &self,
-        live: Option<&SourceRecord>,
-        plan: &Plan,
-        consent: &Safety,
-    ) -> Result<Vec<Hazard>> {
+    fn ciphertext(&self, live: Option<&SourceRecord>, plan: &Plan) -> Vec<Hazard> {
         let mut hazards = Vec::new();
         for (path, tool) in &self.tools {
             let replaces = plan.steps.iter().any(|step| matches!(step, Step::Store(_, spec, Content::Replaced) if self.data.get(&spec.name) == Some(path)));
@@ -255,21 +239,9 @@ impl Files {
                     "{path} is encrypted with {tool}, so the services would get its ciphertext. {fix}"
                 ),
             );
-            // Unlike other hazards, this one is not covered by `--yes`.
-            if replaces
-                && !self.record.is_checkout
-                && (live.is_some() || *tool == GIT_CRYPT)
-                && !consent.accepts(&hazard)
-            {
-                return Err(CliError::message(format!(
-                    "{}, or pass {}. Nothing was deployed",
-                    hazard.text,
-                    super::safety::flag(&hazard)
-                )));
-            }
             hazards.push(hazard);
         }
-        Ok(hazards)
+        hazards
     }
 }
 

@@ -11,13 +11,11 @@ use crate::{
     text::shell::quote_if_needed,
 };
 
-/// The hazards that a caller consents to.
+/// The hazards that a caller consents to. Any other hazard refuses the plan.
 #[derive(Debug, Clone, Default)]
 pub struct Safety {
     /// The IDs of the accepted hazards.
     pub accept: Vec<String>,
-    /// Any other hazard refuses the plan.
-    pub safe: bool,
 }
 
 /// Returns the flag that accepts `hazard`, ready for a shell.
@@ -31,15 +29,22 @@ pub fn line(hazard: &Hazard) -> String {
 }
 
 impl Safety {
+    /// Returns the consent of a person who has agreed to each of `hazards`.
+    pub fn accepting(hazards: &[Hazard]) -> Self {
+        Self {
+            accept: hazards.iter().map(|hazard| hazard.id.clone()).collect(),
+        }
+    }
+
     pub fn accepts(&self, hazard: &Hazard) -> bool {
         self.accept.contains(&hazard.id)
     }
 
-    /// Fails unless each hazard is accepted. Without `--safe`, only certain damage needs that.
+    /// Fails unless each hazard is accepted.
     pub fn check(&self, hazards: &[Hazard]) -> Result {
         let mut flags: Vec<_> = hazards
             .iter()
-            .filter(|hazard| (self.safe || hazard.is_certain) && !self.accepts(hazard))
+            .filter(|hazard| !self.accepts(hazard))
             .map(flag)
             .collect();
         flags.dedup();

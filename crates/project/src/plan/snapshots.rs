@@ -20,7 +20,6 @@ pub(crate) fn add_point(
     edited: &Edited,
     scope: PointScope,
     has_protected_data: bool,
-    is_safe: bool,
 ) {
     let has_data = match scope {
         PointScope::None => false,
@@ -34,13 +33,10 @@ pub(crate) fn add_point(
             .iter()
             .any(|step| may_migrate(step) || changes_code(step, edited))
     {
-        // Scripts for release 0.4.0 can deploy while the home of a volume is down.
-        let is_required = is_safe || scope != PointScope::Unset;
         plan.steps.insert(
             0,
             Step::Point {
                 copies_all: scope == PointScope::All,
-                is_required,
             },
         );
     }

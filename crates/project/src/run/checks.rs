@@ -1,7 +1,11 @@
 //! Waits until a project is seen to do what it did before a change. The leader observes and
 //! compares; [`plan::evidence`](crate::plan::evidence) decides what follows.
 
-use std::{cell::RefCell, collections::BTreeSet, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    time::Duration,
+};
 
 use shoal_api_types::wire::{Checks, ChecksRequest, LostFact};
 use shoal_types::behavior::LossKind;
@@ -10,9 +14,9 @@ use tokio::time::Instant;
 use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
 use crate::{
     error::{CliError, Result, ServiceFailure},
-    model::{event::Channel, hazard::Hazard, history::History, stack::Stack},
+    model::{event::Channel, hazard::Hazard, history::History, options::OnLoss, stack::Stack},
     plan::{
-        evidence::{self, Evidence, OnLoss},
+        evidence::{self, Evidence},
         safety::Safety,
     },
     text::printable::one_line,
@@ -32,6 +36,9 @@ pub struct Checker<'a> {
     request: ChecksRequest,
     is_supported: bool,
     quiet: bool,
+    pub(crate) on_loss: OnLoss,
+    /// The user has chosen to keep a change despite its losses.
+    is_kept: Cell<bool>,
     /// Replaces the advice to roll back.
     pub(crate) way_back: Option<String>,
     /// The IDs of the losses that precede the change.
@@ -62,6 +69,8 @@ impl<'a> Checker<'a> {
             request,
             is_supported: history.activity.is_some(),
             quiet,
+            on_loss: OnLoss::default(),
+            is_kept: Cell::new(false),
             way_back: None,
             known,
             unanswered: RefCell::default(),
@@ -101,10 +110,11 @@ impl<'a> Checker<'a> {
         self.known.borrow_mut().retain(|id| id.ends_with(":task"));
     }
 
-    /// Returns once a database has failed its first start, or `with_data` has opened other data. It
+    /// Returns once a database has failed its first start, or has opened other data. It
     /// runs beside a rollout, so that few writes reach the wrong place.
-    pub(crate) async fn guard(&self, with_data: bool) -> Vec<LostFact> {
+    pub(crate) async fn guard(&self) -> Vec<LostFact> {
         let mut evidence = Evidence::after(self.known.borrow().clone());
+        let with_data = self.on_loss != OnLoss::Keep;
         let found = Wait::unlimited(self.cx).every(POLL / 2).until(async |_| {
             if !self.is_supported {
                 return Ok(None);
@@ -194,19 +204,20 @@ impl<'a> Checker<'a> {
     }
 
     /// Fails if a change must be undone for the losses that it has `caused`.
-    pub(crate) async fn permit(&self, caused: &[LostFact], on_loss: OnLoss) -> Result {
-        let is_kept = match on_loss {
+    pub(crate) async fn permit(&self, caused: &[LostFact]) -> Result {
+        let is_kept = match self.on_loss {
             _ if caused.is_empty() => true,
             _ if caused.iter().any(|loss| loss.kind == LossKind::FirstStart) => false,
             OnLoss::Undo => false,
-            OnLoss::Report => true,
+            OnLoss::Keep => true,
             OnLoss::Ask => {
                 let lines: Vec<_> = caused.iter().map(evidence::line).collect();
                 let question = format!(
                     "\n{}\nKeep this change instead of undoing it?",
                     lines.join("\n")
                 );
-                self.cx.caller.confirm(question).await
+                self.is_kept.set(self.cx.caller.confirm(question).await);
+                self.is_kept.get()
             }
         };
         if is_kept {
@@ -227,8 +238,11 @@ impl<'a> Checker<'a> {
         self.send(request).await.map(drop)
     }
 
-    /// Ends a change that stays in place. With `is_strict`, a loss is an error instead of a warning.
-    pub(crate) async fn conclude(&self, lost: &[LostFact], is_strict: bool) -> Result {
+    /// Ends a change that stays in place. If the exit status `vouches` for the project, a loss is an
+    /// error, unless the user has chosen to keep it. Otherwise it is a warning.
+    pub(crate) async fn conclude(&self, lost: &[LostFact], vouches: bool) -> Result {
+        let is_strict = vouches && self.on_loss != OnLoss::Keep && !self.is_kept.get();
+
         // The leader would learn this a moment later, but the user's next command may come first.
         let unanswered = self.unanswered.take();
         if unanswered.is_some()
@@ -296,5 +310,5 @@ pub(crate) async fn after_change(
     };
 
     let evidence = Box::pin(checker.settle()).await?;
-    Box::pin(checker.conclude(&evidence.lost, consent.safe)).await
+    Box::pin(checker.conclude(&evidence.lost, true)).await
 }

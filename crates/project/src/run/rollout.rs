@@ -25,7 +25,7 @@ use super::{
     watch::Watch,
 };
 use crate::{
-    error::{self, CliError, Result, failed},
+    error::{CliError, Result, failed},
     model::{
         changes,
         event::Channel,
@@ -158,10 +158,7 @@ impl<'a> Rollout<'a> {
                 let networks = self.cx.networks(&Default::default()).into_future();
                 self.variables = Some(tokio::try_join!(stored, networks)?);
             }
-            Step::Point {
-                copies_all,
-                is_required,
-            } => self.take_point(*copies_all, *is_required).await?,
+            Step::Point { copies_all } => self.take_point(*copies_all).await?,
             Step::Snapshot(volume) => self.snapshot(volume).await?,
             Step::PreStart(submission) => {
                 let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
@@ -300,21 +297,12 @@ impl<'a> Rollout<'a> {
         Ok(())
     }
 
-    async fn take_point(&self, copies_all: bool, is_required: bool) -> Result {
+    async fn take_point(&self, copies_all: bool) -> Result {
         let created = self.cx.create_restore_point(self.stack.0, copies_all).await;
-        let point = match created.map_err(CliError::from) {
-            Ok(point) => point,
-            Err(error) if is_required || error::is_transient(&error) => {
-                let advice = "\nTo deploy without one, set x-restore-points: none";
-                return Err(error.wrap("failed to take a restore point: ", advice));
-            }
-            Err(error) => {
-                self.cx.note(format!(
-                    "WARNING: deploying without a restore point: {error}"
-                ));
-                return Ok(());
-            }
-        };
+        let point = created.map_err(|error| {
+            let advice = "\nTo deploy without one, set x-restore-points: none";
+            CliError::from(error).wrap("failed to take a restore point: ", advice)
+        })?;
 
         for (volume, reason) in &point.missing {
             self.cx

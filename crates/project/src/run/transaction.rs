@@ -26,6 +26,7 @@ use crate::{
         existing::Snapshot,
         history::{History, Record},
         journal::{Mask, Origin},
+        options::OnLoss,
         sources,
         stack::Stack,
         step::{Content, Plan, Step},
@@ -33,7 +34,7 @@ use crate::{
         variables::Update,
     },
     plan::{
-        evidence::{self, OnLoss},
+        evidence,
         hazards::secrets::logins,
         mounted,
         undo::{redo, undo_losses},
@@ -142,8 +143,8 @@ impl Transaction<'_> {
             tokio::join!(self.commit(lease, &report), beside_record).0?;
 
             // An automatic update has succeeded if it is live. An earlier loss stays a problem.
-            let is_strict = self.on_loss == OnLoss::Undo && cx.caller.job().is_none();
-            checker.conclude(&report.lost.take(), is_strict).await
+            let vouches = cx.caller.job().is_none();
+            checker.conclude(&report.lost.take(), vouches).await
         };
         tokio::select! {
             result = Box::pin(finish) => result,
@@ -152,7 +153,9 @@ impl Transaction<'_> {
     }
 
     pub(super) fn checker<'c>(&self, cx: &'c Context, stack: &'c str) -> Checker<'c> {
-        Checker::new(cx, stack, self.history, self.intent.clone(), self.quiet)
+        let mut checker = Checker::new(cx, stack, self.history, self.intent.clone(), self.quiet);
+        checker.on_loss = self.on_loss;
+        checker
     }
 
     /// Returns whether the deployment changes a service, or completes an interrupted one.
@@ -167,8 +170,7 @@ impl Transaction<'_> {
     /// Returns whether the losses of an unfinished deployment count as those of this one. Otherwise
     /// an interruption would get a broken release past its checks.
     fn inherits_losses(&self) -> bool {
-        self.on_loss == OnLoss::Undo
-            && self.history.unfinished.is_some()
+        self.history.unfinished.is_some()
             && self.restored.is_none()
             && !self.history.records.is_empty()
     }
@@ -179,9 +181,9 @@ impl Transaction<'_> {
         checker: &Checker<'_>,
         report: &Report,
     ) -> Result<(), Failure> {
-        // The exit status of `--safe` vouches for the pages, even if nothing changes.
-        let checks_pages =
-            self.is_new() || (self.on_loss == OnLoss::Undo && cx.caller.job().is_none());
+        // Request the pages even if the plan is empty, because CI takes exit status 0 as proof
+        // that the site works.
+        let checks_pages = self.is_new() || cx.caller.job().is_none();
         let (before, stored, earlier) = tokio::try_join!(
             snapshot(cx, self.stack),
             self.stored(cx),
@@ -201,14 +203,13 @@ impl Transaction<'_> {
             let has_mounts = written.any(|new| !crate::model::spec::mounts(&new.spec).is_empty());
             tokio::select! {
                 result = Box::pin(self.execute(cx, self.plan, &before, &stored, report)) => result?,
-                lost = Box::pin(checker.guard(self.on_loss == OnLoss::Undo)), if has_mounts => {
+                lost = Box::pin(checker.guard()), if has_mounts => {
                     report.lost.replace(lost.clone());
                     return Err(checker.failure(&lost).await);
                 }
             }
 
-            let is_unseen = self.on_loss == OnLoss::Undo
-                && earlier.services.iter().any(|own| own.is_unreachable);
+            let is_unseen = earlier.services.iter().any(|own| own.is_unreachable);
             if self.is_new()
                 || is_unseen
                 || !earlier.losses.is_empty()
@@ -295,7 +296,7 @@ impl Transaction<'_> {
         let caused = evidence.caused();
         report.lost.replace(evidence.lost);
 
-        checker.permit(&caused, self.on_loss).await
+        checker.permit(&caused).await
     }
 
     /// Returns the stack's secrets and configs, if the plan keeps any of them.

@@ -1,6 +1,6 @@
 //! Applies random edits and mistakes to a project, among rollbacks, restarts and failed releases.
 //!
-//! After each `deploy --safe`, every service has its data, its own secrets and the intended image,
+//! After each `deploy --yes`, every service has its data, its own secrets and the intended image,
 //! or else nothing has changed. `SHOAL_SEEDS=0..20000` selects the seeds.
 
 pub(crate) mod application;
@@ -43,10 +43,7 @@ use crate::{
 };
 
 pub(crate) const STACK: Stack<'static> = Stack("shop");
-const SAFE: Safety = Safety {
-    accept: Vec::new(),
-    safe: true,
-};
+const SAFE: Safety = Safety { accept: Vec::new() };
 const STEPS: u32 = 6;
 
 pub(crate) struct World<'a> {
@@ -95,7 +92,7 @@ impl World<'_> {
         self.live = project;
     }
 
-    /// Plans `deploy --safe`, and adds `--carry-data` if `carries`.
+    /// Plans `deploy --yes`, and adds `--carry-data` if `carries`.
     fn plan(&mut self, file: &Path, mut options: Options, carries: bool) -> Result<Planned> {
         options.carries_data = carries;
         let planned = self.cluster.plan(file, STACK.0, &options)?;

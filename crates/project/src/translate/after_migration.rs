@@ -179,7 +179,7 @@ mod tests {
             hazard::{Hazard, Kind},
             options::ImageOptions,
         },
-        plan::migrated::{exposes_migrated, refusal},
+        plan::migrated::advise,
     };
 
     #[test]
@@ -213,24 +213,21 @@ mod tests {
     }
 
     #[test]
-    fn exposing_a_migrated_service_is_refused_with_the_recorded_command() {
+    fn exposing_a_migrated_service_names_the_recorded_command() {
         let mut existing = Existing {
             services: from_value(json!([{"Spec": {"Name": "s_db"}}])).unwrap(),
             ..Existing::default()
         };
-        let hazard = Hazard::new(Kind::Expose, "s_db:5432", "s_db", "open");
-        assert!(!exposes_migrated(&hazard, &existing));
+        let mut hazard = Hazard::new(Kind::Expose, "s_db:5432", "s_db", "open");
+        advise(&mut hazard, &existing);
+        assert_eq!(hazard.text, "open");
 
         let record = Record {
             advice: "-f prod.yaml".to_owned(),
             ..Record::default()
         };
         record.store(&mut existing.services[0].spec);
-        assert!(exposes_migrated(&hazard, &existing));
-        assert!(
-            refusal(&hazard, &existing)
-                .to_string()
-                .contains("-f prod.yaml")
-        );
+        advise(&mut hazard, &existing);
+        assert!(hazard.text.ends_with("-f prod.yaml"), "{}", hazard.text);
     }
 }

@@ -153,10 +153,7 @@ pub(super) async fn adjust(cx: &Context, run: &Run) -> Result {
             {
                 return Err(CliError::message("The project has no such service."));
             }
-            let command = format!(
-                "scale --safe {}={count}",
-                survey.stack().short_name(service)
-            );
+            let command = format!("scale --yes {}={count}", survey.stack().short_name(service));
             (
                 Adjustment::Scale([(service.to_owned(), count)].into()),
                 command,

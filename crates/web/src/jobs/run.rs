@@ -143,7 +143,7 @@ impl Run {
             result: None,
         });
         self.answer(Step::Started(id.clone()));
-        Ok(Safety { accept, safe: true })
+        Ok(Safety { accept })
     }
 
     fn objection(&self, review: &Review) -> Option<&'static str> {

@@ -36,7 +36,7 @@ pub(super) async fn newest_images(cx: &Context, run: &Run) -> Result {
         cx,
         &proposal,
         format!(
-            "shoal deploy -p {} --update-images --safe",
+            "shoal deploy -p {} --update-images --yes",
             quote_if_needed(name)
         ),
     )

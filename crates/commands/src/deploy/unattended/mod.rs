@@ -1,4 +1,4 @@
-//! Runs `shoal deploy --safe` for the leader, in a process that the daemon has confined.
+//! Runs `shoal deploy --yes` for the leader, in a process that the daemon has confined.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -95,7 +95,6 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
         &job.stack,
         &Safety {
             accept: job.accept.clone(),
-            safe: true,
         },
     );
     let options = Options {

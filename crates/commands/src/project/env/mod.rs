@@ -116,7 +116,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
     let (flags, mut consent) = (&flags.rollout, flags.rollout.safety.consent());
     let options = Options {
         quiet: flags.quiet,
-        can_ask: flags.confirmation.is_interactive(),
+        on_loss: flags.confirmation.on_loss(),
         ..Options::default()
     };
     let Some(proposal) = Box::pin(ops::variables::plan(
@@ -139,9 +139,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
         cx.endpoint()
     ))?;
     proposal.remarks.iter().for_each(output::note);
-    if !flags.confirmation.yes {
-        hazards::ask(&mut consent, &proposal.hazards)?;
-    }
+    hazards::settle(flags.confirmation, &mut consent, &proposal.hazards)?;
     proposal.apply(cx, &consent).await
 }
 

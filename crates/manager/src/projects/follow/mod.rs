@@ -1,7 +1,7 @@
 //! Automatic updates: projects that follow a Git repository or the tags of their images.
 //!
 //! 1. A poll stores the commit of the followed reference, if it has changed.
-//! 2. The leader stores an attempt, and then runs `shoal deploy --safe` as a confined child.
+//! 2. The leader stores an attempt, and then runs `shoal deploy --yes` as a confined child.
 //! 3. The child's report replaces the attempt. A new leader repeats an attempt that is still there.
 //!
 //! `run` and `requests` perform the IO, and the other modules are pure.

@@ -14,7 +14,11 @@ use shoal_types::object::Sensitive;
 use super::repository::Repository;
 use crate::{
     error::{CliError, Result},
-    model::{options::Options, step::Step, survey::Survey},
+    model::{
+        options::{OnLoss, Options},
+        step::Step,
+        survey::Survey,
+    },
     ops::variables,
     plan::{
         rehearsal::starts_tasks,
@@ -127,9 +131,10 @@ pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result 
 
     let options = Options {
         quiet: true,
+        on_loss: OnLoss::Keep,
         ..Options::default()
     };
-    let Some(proposal) = Box::pin(variables::plan(cx, survey, update, false, options, &|_| {
+    let Some(mut proposal) = Box::pin(variables::plan(cx, survey, update, false, options, &|_| {
         Ok(())
     }))
     .await?
@@ -146,5 +151,8 @@ pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result 
             lines.join("\n  ")
         )));
     }
+
+    // No task changes, so the stored values are those that are live.
+    proposal.hazards.clear();
     proposal.apply(cx, &Safety::default()).await
 }

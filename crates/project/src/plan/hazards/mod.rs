@@ -8,7 +8,7 @@ pub(crate) mod data;
 mod directory;
 pub mod images;
 pub mod secrets;
-mod servers;
+pub(crate) mod servers;
 #[cfg(test)]
 mod tests;
 pub mod view;

@@ -14,8 +14,8 @@ use crate::model::{
     stack::NAMESPACE,
 };
 
-/// Unlike the rules in [`super::data`], this does not guess, so its hazard is certain.
-pub(super) fn second(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
+/// Unlike the rules in [`super::data`], this does not guess.
+pub(crate) fn second(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
     let (place, path) = data_directory(view, new)?;
     let servers = |spec: &ServiceSpec| {
         // The same path of the host may be on another node for another project.
@@ -47,10 +47,7 @@ pub(super) fn second(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
             new.name
         ),
     };
-    Some(Hazard {
-        is_certain: true,
-        ..Hazard::new(Kind::Writers, &place.source, &new.name, &text)
-    })
+    Some(Hazard::new(Kind::Writers, &place.source, &new.name, &text))
 }
 
 /// An image that is built on a database's may have another default command.

@@ -35,11 +35,9 @@ pub(crate) fn hazards(
     let mut found = Vec::new();
     // An interrupted rename has already checked the services that it holds.
     for service in old.lasting().filter(|own| Hold::of(&own.spec).is_none()) {
-        let has_task = |state: TaskState| {
-            let mut own = tasks.iter().filter(|task| task.service_id == service.id);
-            own.any(|task| task.status.state == state)
-        };
-        let is_running = has_task(TaskState::Running);
+        let is_running = tasks
+            .iter()
+            .any(|task| task.service_id == service.id && task.status.state == TaskState::Running);
         let paths = if is_running {
             displaced_paths(&service.spec, usage)
         } else {
@@ -48,18 +46,13 @@ pub(crate) fn hazards(
             places.into_iter().map(|place| place.source).collect()
         };
 
-        // The directory of an idle service may always have been empty.
-        let is_certain = is_running || has_task(TaskState::Rejected);
         let name = &service.spec.name;
         found.extend(paths.iter().map(|path| {
             let text = format!(
                 "{name} would start without its files in {path}. If you have moved them, move \
                  them back first. If they are on a disk, mount it"
             );
-            Hazard {
-                is_certain,
-                ..Hazard::new(Kind::Detach, path, name, &text)
-            }
+            Hazard::new(Kind::Detach, path, name, &text)
         }));
     }
     found

@@ -1,4 +1,4 @@
-//! Deploys mechanical changes to projects of real programs with `--safe`. A client that knows
+//! Deploys mechanical changes to projects of real programs with `--yes`. A client that knows
 //! nothing of Shoal's rules decides which of them are harmful.
 //!
 //! `SHOAL_TEST_BINARY` tests another build, and `SHOAL_MUTATION_ONLY` selects the changes whose
@@ -152,13 +152,13 @@ impl Trial<'_> {
             && !(self.has_login && has_data(self.get("/", "nobody:")))
     }
 
-    /// Returns whether the change is harmful, and whether `--safe` has stopped it.
+    /// Returns whether the change is harmful, and whether `--yes` has stopped it.
     fn run(&self, change: &Change) -> (bool, bool) {
-        self.deploy(change, &change.before, "--safe").unwrap();
+        self.deploy(change, &change.before, "--yes").unwrap();
         let page = self.write("first");
         assert!(page.contains("row=first"), "{}: {page}", change.title);
 
-        let result = self.deploy(change, &change.after, "--safe");
+        let result = self.deploy(change, &change.after, "--yes");
         let (is_harmful, is_stopped) = match (&result, self.is_intact()) {
             (_, false) => (true, false),
             (Ok(()), true) => (false, false),
@@ -236,7 +236,7 @@ fn safe_stops_harmful_changes_and_admits_harmless_ones() {
             .map(|kind| results.iter().filter(|own| **own == kind).count());
     let (harmful, harmless) = (stopped + missed, alarms + admitted);
     println!(
-        "--safe stopped {stopped} of {harmful} harmful changes, and {alarms} of {harmless} harmless ones"
+        "--yes stopped {stopped} of {harmful} harmful changes, and {alarms} of {harmless} harmless ones"
     );
     assert!(stopped * 100 >= harmful * 95 && alarms * 100 <= harmless * 2);
 }

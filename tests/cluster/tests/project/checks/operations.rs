@@ -44,10 +44,10 @@ fn scaling_that_breaks_a_page_is_undone() {
 #[test]
 fn a_renamed_project_must_serve_the_pages_of_its_old_name() {
     let host = &shop_that_needs("timeout 3 nc shop_db 5432 -e true");
-    contains_all(
-        &run(host, "project rename --yes store"),
-        &[LOST_PAGE, "rename --undo store"],
-    );
+    let file = host.path("compose.yaml");
+    let renamed = try_shoal(host, &format!("project -f {file} rename --yes store"));
+    refused(&renamed, LOST_PAGE);
+    refused(&renamed, "rename --undo store");
     await_status(host, LOST_PAGE);
 
     run(host, "project rename --safe --undo store");

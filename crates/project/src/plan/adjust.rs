@@ -119,6 +119,12 @@ fn scale(survey: &Survey, counts: &[(String, u64)]) -> Result<Plan> {
             .existing
             .service(name)
             .ok_or_else(|| refusal("it is not deployed"))?;
+        if has_ended(survey, old) {
+            return Err(refusal(&format!(
+                "it is a one-time command that has ended, and a new replica would run it again. \
+                 To do that: shoal project restart {short}"
+            )));
+        }
         let is_repeated = plan.steps.iter().any(|step| step.service() == Some(name));
         if let Some(why) =
             scale_obstacle(old, *count).or_else(|| is_repeated.then_some("it is named twice"))

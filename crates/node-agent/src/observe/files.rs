@@ -20,7 +20,7 @@ use shoal_types::{
     spec::MountKind,
 };
 
-use super::processes::Program;
+use super::{processes::Program, stores::is_store};
 use crate::task::first_start;
 
 /// The most mounts of a task, and the most paths of each list, that are remembered.
@@ -47,6 +47,12 @@ pub(super) fn describe(
         .iter()
         .filter_map(|mount| Some((mount, source(task, mount)?)));
 
+    let stores: BTreeSet<PathBuf> = program
+        .iter()
+        .flat_map(|program| program.files.iter().filter(|path| is_store(program, path)))
+        .cloned()
+        .collect();
+
     for (mount, source) in lasting.take(MAX_MOUNTS) {
         let mut usage = MountUse {
             source,
@@ -54,7 +60,7 @@ pub(super) fn describe(
             ..MountUse::default()
         };
         if let Some(program) = program {
-            let [directories, files] = [&program.directories, &program.files].map(|paths| {
+            let [directories, files] = [&program.directories, &stores].map(|paths| {
                 let own = paths.iter().filter(|path| owner(path) == Some(mount));
                 own.filter_map(|path| path.strip_prefix(&mount.target).ok()?.to_str())
                     .collect::<Vec<_>>()
@@ -77,6 +83,7 @@ pub(super) fn describe(
     behavior.has_local_data = program.map(|_| others.clone().any(|path| may_be_data(path)));
 
     let others = others
+        .filter(|path| stores.contains(*path))
         .filter_map(|path| path.to_str())
         .filter(|path| is_stable(path.trim_start_matches("/tmp/")));
     behavior.other_files = others.take(MAX_PATHS).map(str::to_owned).collect();

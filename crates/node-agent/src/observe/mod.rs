@@ -3,6 +3,7 @@
 mod files;
 mod pages;
 mod processes;
+mod stores;
 
 use std::{collections::BTreeMap, time::Duration};
 

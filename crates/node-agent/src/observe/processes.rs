@@ -22,7 +22,7 @@ pub(super) struct Program {
     /// The working directories of its servers, or else of its first process. A wrapper stays where it
     /// has started, and a server's children may enter another directory for each request.
     pub(super) directories: BTreeSet<PathBuf>,
-    /// The files that are open for reading and writing. Uploads, dumps and logs are only written.
+    /// The files that are open for reading and writing. Logs are only written.
     pub(super) files: BTreeSet<PathBuf>,
 }
 
@@ -34,6 +34,16 @@ struct User {
 }
 
 impl Program {
+    #[cfg(test)]
+    pub(super) fn with_files(root: &Path, files: &[&str]) -> Self {
+        Self {
+            root: File::open(root).unwrap(),
+            users: Vec::new(),
+            directories: BTreeSet::new(),
+            files: files.iter().map(PathBuf::from).collect(),
+        }
+    }
+
     /// Opens a path of the container. Its symbolic links cannot lead to the host's files.
     pub(super) fn open(&self, path: &Path) -> nix::Result<File> {
         let how = OpenHow::new()

@@ -1,6 +1,6 @@
 //! The Compose key and the unit of each field of a service's spec, for plans and errors.
 
-use Unit::{Cpus, Digest, Duration, List, Map, Octal, Plain, Section, Size, Variables};
+use Unit::{Cpus, Digest, Duration, List, Map, Octal, Plain, Section, Size, Text, Variables};
 use shoal_compose::Service;
 
 /// How a Compose file writes a value.
@@ -13,7 +13,9 @@ pub(crate) enum Unit {
     Octal,
     /// A large value, of which only a digest is shown.
     Digest,
-    /// A mapping with the user's own keys.
+    /// Free text, which may contain a password. A plan only says that it changes.
+    Text,
+    /// A mapping with the user's own keys. Most values are [`Unit::Text`].
     Map,
     /// A list whose items are added and removed one by one.
     List,
@@ -142,8 +144,8 @@ const SPREAD: &[Key] = &[key("SpreadDescriptor", "spread", Plain)];
 const CONTAINER: &[Key] = &[
     key("Image", "image", Plain),
     key("Labels", "labels", Map),
-    key("Command", "entrypoint", Plain),
-    key("Args", "command", Plain),
+    key("Command", "entrypoint", Text),
+    key("Args", "command", Text),
     key("Hostname", "hostname", Plain),
     key("Env", "environment", Variables),
     key("Dir", "working_dir", Plain),
@@ -181,7 +183,7 @@ const PRIVILEGES: &[Key] = &[
 const PROFILE: &[Key] = &[key("Mode", "", Plain), key("Profile", "profile", Digest)];
 
 const HEALTH: &[Key] = &[
-    key("Test", "test", Plain),
+    key("Test", "test", Text),
     key("Interval", "interval", Duration),
     key("Timeout", "timeout", Duration),
     key("StartPeriod", "start_period", Duration),

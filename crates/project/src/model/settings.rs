@@ -81,6 +81,14 @@ fn compare(key: &str, unit: Unit, before: &[String], after: &[String]) -> Vec<St
                 .collect();
             vec![Vec::from_iter(names).join(", ")]
         }
+        Unit::Text => {
+            let change = match (before, after) {
+                ([], _) => "added",
+                (_, []) => "removed",
+                _ => "changed",
+            };
+            vec![change.to_owned()]
+        }
         _ => {
             let [before, after] =
                 [before, after].map(|texts| match (key, texts.last().map(String::as_str)) {
@@ -161,7 +169,12 @@ impl Settings {
                 (Unit::Section, _) => self.add_fields(&key, value, below),
                 (Unit::Map, Value::Object(entries)) => {
                     for (name, value) in entries.iter().filter(|(name, _)| *name != NAMESPACE) {
-                        self.push(&join(&key, name), Unit::Plain, text(value, Unit::Plain));
+                        let unit = if is_shown(&key, name) {
+                            Unit::Plain
+                        } else {
+                            Unit::Text
+                        };
+                        self.push(&join(&key, name), unit, text(value, Unit::Plain));
                     }
                 }
                 (Unit::List | Unit::Variables, Value::Array(items)) => {
@@ -196,9 +209,8 @@ impl Settings {
         short.extend(options.take("read_only").map(|_| "ro".to_owned()));
 
         let mut words = vec![short.join(":")];
-        for (name, (_, texts)) in options.0 {
-            // The options of a network share hold its password.
-            let text = if name == "driver_opts.o" {
+        for (name, (unit, texts)) in options.0 {
+            let text = if unit == Unit::Text {
                 digest(&texts.concat())
             } else {
                 texts.concat()
@@ -208,6 +220,15 @@ impl Settings {
         words.retain(|word| !word.is_empty() && !DEFAULTS.contains(&word.as_str()));
         self.push(key, Unit::List, words.join(", "));
     }
+}
+
+/// Returns whether the entry `name` of the mapping `key` is known to have no password. Other labels
+/// and options may have one, such as the options of a network share or the URL of a log server.
+fn is_shown(key: &str, name: &str) -> bool {
+    key == "sysctls"
+        || name.starts_with("shoal.")
+        || name.starts_with("shoal-stack.")
+        || ["type", "device", "size", "max-size", "max-file"].contains(&name)
 }
 
 fn text(value: &Value, unit: Unit) -> String {
@@ -320,8 +341,26 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_shows_no_value_that_may_have_a_password() {
+        for (template, key) in [
+            ("command: serve --password X", "command"),
+            ("entrypoint: serve X", "entrypoint"),
+            ("healthcheck: {test: ping -a X}", "healthcheck.test"),
+            ("labels: {backup.password: X}", "labels.backup.password"),
+            ("deploy: {labels: {auth: X}}", "deploy.labels.auth"),
+            ("logging: {options: {url: X}}", "logging.options.url"),
+        ] {
+            let [old, new] = ["first", "second"].map(|value| template.replace('X', value));
+            assert_eq!(lines(&old, &new), format!("{key}: changed"));
+            assert_eq!(lines("", &new), format!("{key}: added"));
+            assert_eq!(lines(&old, ""), format!("{key}: removed"));
+        }
+    }
+
+    #[test]
     fn a_long_value_is_shown_where_it_differs() {
-        let [old, new] = ["old", "new"].map(|end| format!("command: {} {end}", "x".repeat(99)));
+        let [old, new] =
+            ["old", "new"].map(|end| format!("working_dir: /{}/{end}", "x".repeat(99)));
         let line = lines(&old, &new);
         assert!(
             line.contains("old") && line.contains("new") && line.len() < 120,

@@ -217,6 +217,39 @@ pub(crate) fn service_opened(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Hazard
     hazards
 }
 
+/// Finds the ports of a database that would start to accept connections from everywhere, although
+/// the file names no address. Files for development publish them to reach a local database.
+pub(super) fn database_opened(
+    view: &View<'_>,
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+) -> Vec<Hazard> {
+    let is_open = |target: u32| {
+        old.is_some_and(|old| {
+            let mut ports = old.ports().iter();
+            ports.any(|port| port.target_port == target && reach(old, port) == Reach::AllAddresses)
+        })
+    };
+    let opened = new.ports().iter().filter(|port| {
+        port_addresses(new, port).is_empty() && !is_open(port.target_port) && view.is_database(new)
+    });
+
+    let hazards = opened.map(|port| {
+        let (name, target) = (&new.name, port.target_port);
+        let number = match port.published_port {
+            0 => target,
+            number => number,
+        };
+        let text = format!(
+            "port {target} of the database {name} would accept connections from any machine. \
+             Other services do not need it published. Remove it, or name an address: \
+             127.0.0.1:{number}:{target} for the nodes only, or 0.0.0.0:{number}:{target} for all"
+        );
+        Hazard::new(Kind::Expose, &format!("{name}:{target}"), name, &text)
+    });
+    hazards.collect()
+}
+
 /// Finds the published ports that would start to bypass a login.
 pub(crate) fn logins_bypassed(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Vec<Hazard> {
     let (name, known) = (&new.name, old.map(bypassing_ports).unwrap_or_default());

@@ -132,14 +132,16 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
     for new in &view.after {
         let old = lineage
             .iter()
-            .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name));
-        hazards.extend(access::logins_bypassed(old.map(|(old, _)| *old), new));
-        hazards.extend(data::split(view, old.map(|(old, _)| *old), new));
+            .find(|(_, heir)| heir.is_some_and(|heir| heir.name == new.name))
+            .map(|(old, _)| *old);
+        hazards.extend(access::logins_bypassed(old, new));
+        hazards.extend(access::database_opened(view, old, new));
+        hazards.extend(data::split(view, old, new));
         hazards.extend(data::intruder(view, new));
         hazards.extend(data::claimed_twice(view, new));
         hazards.extend(data::forgotten(view, new));
         hazards.extend(secrets::reverted_logins(view, new));
-        hazards.extend(images::mismatch(view, old.map(|(old, _)| *old), new));
+        hazards.extend(images::mismatch(view, old, new));
     }
     hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {
         let text = format!("this checkout ({checkout}) lacks the live commit {live}, so it would revert that release. Pull or merge it first");

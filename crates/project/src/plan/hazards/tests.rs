@@ -335,3 +335,22 @@ fn a_replaced_path_stays_a_hazard_while_its_node_does_not_answer() {
         assert_eq!(found.join(" "), expected);
     }
 }
+
+#[test]
+fn a_database_port_without_an_address_is_a_hazard_when_it_opens() {
+    let with = |image: &str, ports: &str| format!("db: {{image: '{image}', ports: [{ports}]}}");
+    for (image, ports, expected) in [
+        ("postgres:15", "'5432:5432'", "expose:s_db:5432"),
+        ("redis:7", "6379", "expose:s_db:6379"),
+        ("postgres:15", "'127.0.0.1:5432:5432'", ""),
+        ("postgres:15", "'0.0.0.0:5432:5432'", ""),
+        ("app", "'5432:5432'", ""),
+    ] {
+        let (closed, open) = (with(image, ""), with(image, ports));
+        assert_eq!(hazards(&[&open], false), expected, "{open}");
+        assert_eq!(hazards(&[&closed, &open], false), expected, "{open}");
+
+        let changed = open.replace("ports", "user: other, ports");
+        assert_eq!(hazards(&[&open, &changed], false), "", "{open}");
+    }
+}

@@ -8,7 +8,6 @@ use super::{
     node::{Data, Entry, Node},
     project_keys,
 };
-use crate::syntax::port;
 
 /// Warnings about a file: for each subject and message, the lines that it applies to.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,26 +56,6 @@ fn walk(node: &mut Node, path: &str, is_project: bool, warnings: &mut Warnings) 
         _ => {}
     }
     faults
-}
-
-/// Removes the host addresses of short-syntax ports, and warns about them.
-fn remove_addresses(ports: &mut Node, warnings: &mut Warnings) {
-    let Data::List(items) = &mut ports.data else {
-        return;
-    };
-    for item in items {
-        if let Some(text) = item.as_text()
-            && port::on_address(text).is_ok_and(|(ip, _)| !ip.is_empty())
-        {
-            warnings.add(
-                text,
-                "is published on all addresses of all nodes; the host address is ignored",
-                item.line,
-            );
-            let start = text.rmatch_indices(':').nth(1).map_or(0, |(at, _)| at + 1);
-            item.data = Data::Text(text[start..].to_owned());
-        }
-    }
 }
 
 /// Removes the texts of a list that are `useless`, with a warning. Earlier releases accepted them.
@@ -311,8 +290,6 @@ fn visit(
         Role::Works => {
             if FILE_MODES.contains(&path) {
                 file_mode(&mut entry.value, warnings);
-            } else if path == "services.*.ports" && !is_project {
-                remove_addresses(&mut entry.value, warnings);
             }
             faults.add(walk(&mut entry.value, path, is_project, warnings).under(&entry.key));
             true

@@ -274,10 +274,7 @@ pub const KEYS: &[(&str, Role)] = &[
         "services.*.ports.app_protocol",
         Ignored("has no effect: published ports forward any application protocol"),
     ),
-    (
-        "services.*.ports.host_ip",
-        Ignored("has no effect: the port is published on all addresses of all nodes"),
-    ),
+    ("services.*.ports.host_ip", Works),
     ("services.*.ports.mode", Works),
     (
         "services.*.ports.name",

@@ -29,7 +29,7 @@ const IN_SWARM_SCHEMA: [&str; 9] = [
 ];
 
 /// The service keys that only `shoal deploy` implements, and that `docker stack` does not know.
-const ONLY_IN_COMPOSE: [&str; 12] = [
+const ONLY_IN_COMPOSE: [&str; 11] = [
     "cgroup",
     "cpu_period",
     "cpu_quota",
@@ -38,7 +38,6 @@ const ONLY_IN_COMPOSE: [&str; 12] = [
     "deploy.resources.reservations.devices",
     "gpus",
     "platform",
-    "ports.host_ip",
     "runtime",
     "uts",
     "volumes_from",

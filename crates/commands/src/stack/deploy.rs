@@ -13,7 +13,7 @@ use shoal_project::{
     run::{
         dry_run, outside::Deployment, rollout::Rollout, submit::Submitter, survey::read_existing,
     },
-    translate::{migrated, migration_record, route_order, traefik::completed},
+    translate::{isolation, migrated, migration_record, route_order, traefik::completed},
 };
 use shoal_types::object::project::Action;
 
@@ -73,6 +73,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let session = &session.for_stack(&name);
     let stack = Stack(&name);
     complete_stack(&session.api, &mut loaded).await;
+    limit_ports(&session.api, &mut loaded, &stack).await?;
     let desired = Desired::of(&mut loaded, &stack)?;
     compose::print_warnings(&loaded);
     if !session.api.info().await?.swarm.control_available {
@@ -155,6 +156,26 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
             "Tasks start in the background. With --detach=false, this command waits for them.",
         );
     }
+    Ok(())
+}
+
+/// Limits each published port to the host address that the file gives it.
+async fn limit_ports(api: &Client, loaded: &mut Loaded, stack: &Stack<'_>) -> Result {
+    let mut services = loaded.project.services.0.values();
+    if !services.any(isolation::has_private_ports) {
+        return Ok(());
+    }
+
+    // Docker lacks this route, and would open the ports on all addresses.
+    let supports_options = match api.check_deployment(&DeploymentCheck::default()).await {
+        Err(error) if error.is_not_found() => false,
+        features => features?.supports_projects,
+    };
+    let facts = isolation::Facts {
+        supports_options,
+        ..isolation::Facts::default()
+    };
+    isolation::apply_port_addresses(loaded, stack, &facts);
     Ok(())
 }
 

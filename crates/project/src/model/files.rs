@@ -20,6 +20,8 @@ pub(crate) struct Files {
     pub stale: Vec<String>,
     /// The stored plain values that take precedence over another local value, each with that value.
     pub overridden: Vec<(String, String)>,
+    /// The variables that the files use without a default, although they are not set.
+    pub unset: BTreeSet<String>,
     /// For a preview, the stack that its environment takes the data from.
     pub data_stack: Option<String>,
     /// The plan decides whether a deployed project starts to follow its repository.

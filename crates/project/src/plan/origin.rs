@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use shoal_api_types::wire::{NetworkInspect, ServiceSpec};
 use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
 
+use super::hazards::secrets;
 use crate::model::{
     desired::Desired,
     files::Files,
@@ -32,6 +33,14 @@ impl Files {
             hazards.extend(self.namesake(live, survey, desired));
         }
         hazards.extend(self.foreign_preview(live.as_ref(), survey));
+        let undefined = desired
+            .specs()
+            .flat_map(|new| secrets::undefined(survey, new, &self.unset));
+        for hazard in undefined {
+            if hazards.iter().all(|other| other.id != hazard.id) {
+                hazards.push(hazard);
+            }
+        }
         for path in &self.stale {
             let text = format!(
                 "the stored {path} differs from the one that was deployed manually. To keep that one, run in its checkout: shoal project follow --store {path} --yes"

@@ -39,6 +39,12 @@ pub(crate) fn read(
     let mut files = Files {
         data_stack: sources.data_stack().map(str::to_owned),
         overridden: overridden(loaded),
+        unset: loaded
+            .report
+            .unset_variables()
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         ..Files::default()
     };
     files.record.preview_of = sources.preview_of().unwrap_or_default().into();

@@ -1,9 +1,9 @@
-//! Finds the secrets that would return to a value of an earlier deployment.
+//! Finds the secrets that would be empty, or return to a value of an earlier deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{client::DataKind, wire::ServiceSpec};
-use shoal_compose::variables::{Uses, uses::environment};
+use shoal_compose::variables::{Uses, find, text, uses::environment};
 use shoal_types::variable::{PLACEHOLDER, TARGET};
 
 use super::view::View;
@@ -12,6 +12,7 @@ use crate::model::{
     hazard::{Hazard, Kind},
     history::Record,
     spec,
+    survey::Survey,
 };
 
 const SECRET_WORDS: [&str; 9] = [
@@ -162,14 +163,55 @@ fn values(spec: &ServiceSpec) -> BTreeMap<String, &str> {
     values
 }
 
+/// Finds the passwords and keys that `new` would get as empty strings, because their variables are
+/// among `unset`. A variable that a running service already uses was accepted before.
+pub(crate) fn undefined(
+    survey: &Survey,
+    new: &ServiceSpec,
+    unset: &BTreeSet<String>,
+) -> Vec<Hazard> {
+    let (uses, stack) = (Uses::of(new), survey.stack());
+    let is_secret = |name: &str| {
+        let mut entries = uses.computed.iter();
+        is_secret_name(name)
+            || entries.any(|(key, tokens)| {
+                is_secret_name(key) && text::expressions(tokens).any(|used| used.name == name)
+            })
+    };
+    let is_new = |name: &String| {
+        let mut running = survey.existing.services.iter();
+        running.all(|old| !Uses::of(&old.spec).references().contains(name))
+    };
+
+    let used = uses.references();
+    let names = used.intersection(unset).filter(|name| {
+        is_secret(name)
+            && find(survey.stored(), stack.short_name(&new.name), name).is_none()
+            && is_new(name)
+    });
+    let hazards = names.map(|name| {
+        let text = format!(
+            "{name} is not set, so {} would get an empty password or key. Set it with shoal project \
+             env set {name}, or write ${{{name}:-}} if it may be empty",
+            new.name
+        );
+        Hazard::new(Kind::Secret, name, &new.name, &text)
+    });
+    hazards.collect()
+}
+
+fn is_secret_name(name: &str) -> bool {
+    let name = name.to_uppercase();
+    SECRET_WORDS.iter().any(|word| name.ends_with(word)) || name.contains("SECRET")
+}
+
 /// Returns the part of a variable's value that may be a secret.
 pub(crate) fn secret_in<'a>(key: &str, value: &'a str, is_outside_file: bool) -> Option<&'a str> {
     if let Some((_, rest)) = value.split_once("://") {
         return Some(rest.rsplit_once('@')?.0.split_once(':')?.1);
     }
 
-    let key = key.to_uppercase();
-    let is_named = SECRET_WORDS.iter().any(|word| key.ends_with(word)) || key.contains("SECRET");
+    let (is_named, key) = (is_secret_name(key), key.to_uppercase());
     let is_opaque = value.len() >= 12
         && !value.contains([' ', ',', '.'])
         && !PUBLIC_WORDS.iter().any(|word| key.ends_with(word));

@@ -5,6 +5,7 @@ use std::{
     path::PathBuf,
 };
 
+use shoal_compose::input_files;
 use shoal_image_name::digest::Digest;
 
 /// The number of connections that a build uses: one for its session, and one to control it.
@@ -33,6 +34,14 @@ pub struct BuildSpec {
     pub dockerfile: Option<String>,
     /// The content of each secret, by ID.
     pub secrets: HashMap<String, Vec<u8>>,
+}
+
+impl BuildSpec {
+    /// Returns an empty text if the Dockerfile is remote or unreadable.
+    pub(crate) fn dockerfile_text(&self) -> String {
+        let read = || input_files::read_file(self.file.as_ref()?).ok();
+        self.dockerfile.clone().or_else(read).unwrap_or_default()
+    }
 }
 
 /// The local files that a build has read.

@@ -2,6 +2,7 @@
 
 pub mod build;
 pub mod changes;
+pub(crate) mod credentials;
 pub mod desired;
 pub mod event;
 pub mod existing;

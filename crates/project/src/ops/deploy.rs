@@ -189,11 +189,17 @@ async fn from_files(
     if let Some(files) = &mut source.files {
         files.tools.extend(
             prepared
+                .doubts
                 .locked
                 .iter()
                 .map(|path| (relative(path, &source.directory), GIT_CRYPT)),
         );
         files.record.encrypted = files.tools.keys().cloned().collect();
+        let copied = prepared.doubts.copied.iter();
+        files
+            .record
+            .copied
+            .extend(copied.map(|path| relative(path, &source.directory)));
         files.record.mounted = mounted::record(&prepared.desired, &prepared.survey.history);
         if prepared.survey.history.follows_git && cx.caller.job().is_none() {
             let stored = cx

@@ -33,7 +33,7 @@ use crate::{
         step::{Plan, Step},
         survey::Survey,
     },
-    translate::{migration_record, platforms::Architectures, route_order},
+    translate::{build_inputs::Doubts, migration_record, platforms::Architectures, route_order},
 };
 
 const OLD_NODE: &str = "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service";
@@ -71,8 +71,7 @@ pub(crate) struct Prepared {
     /// The existing volumes that support snapshots.
     pub snapshot_volumes: Vec<String>,
     pub has_protected_data: bool,
-    /// The files that a build has read while git-crypt had them locked.
-    pub locked: Vec<PathBuf>,
+    pub doubts: Doubts,
     /// The services whose `pull_policy` asks for a lookup that has failed.
     pub unpulled: BTreeSet<String>,
     /// The services that may not take the digest which the others have for their tag.

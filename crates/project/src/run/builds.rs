@@ -1,29 +1,24 @@
 //! Builds a project's images, and pins the services to them.
 
-use std::{
-    path::{Path, PathBuf},
-    rc::Rc,
-};
-
-use shoal_types::selection::GIT_CRYPT;
+use std::{path::PathBuf, rc::Rc};
 
 use super::{build_recipe::Recipe, context::Context};
 use crate::{
     error::{CliError, Result},
     model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
     plan::provenance::Provenance,
-    translate::{builds::Request, origin},
+    translate::{build_inputs::Doubts, builds::Request},
 };
 
 /// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
-/// Returns those references, and adds the inputs that git-crypt has locked to `locked`.
+/// Returns those references, and adds the inputs of the builds to `doubts`.
 pub(crate) async fn build(
     cx: &Context,
     requests: Vec<Request>,
     stack: &Stack<'_>,
     desired: &mut Desired,
     provenance: &mut Provenance,
-    locked: &mut Vec<PathBuf>,
+    doubts: &mut Doubts,
 ) -> Result<Vec<String>> {
     let tagged = |image: &str| {
         reference::parse(image).map(shoal_image_name::reference::Reference::with_default_tag)
@@ -54,14 +49,7 @@ pub(crate) async fn build(
             let hint = cx.caller.job().filter(|_| matches!(error, CliError::Stopped { .. })).map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
             error.wrap("", after + hint)
         })?;
-        if cx.caller.job().is_some()
-            || Path::new(&request.args.path)
-                .ancestors()
-                .any(|parent| parent.join(".gitattributes").exists())
-        {
-            let read = inputs.files().into_iter().flatten().map(|(.., path)| path);
-            locked.extend(read.filter(|path| origin::encryption(path) == Some(GIT_CRYPT)));
-        }
+        doubts.add(&request.args, &*inputs);
         recipe.inputs.get_or_init(|| inputs);
         let digest = id.parse().map_err(|_| {
             CliError::message(format!("the build of {name} returned no valid image ID"))

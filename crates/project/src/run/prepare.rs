@@ -31,6 +31,7 @@ use crate::{
     },
     plan::{decide::Prepared, provenance::Provenance},
     translate::{
+        build_inputs::Doubts,
         isolation::facts,
         paths::updates,
         platforms::Architectures,
@@ -150,14 +151,14 @@ pub(crate) async fn run(
             )
             .await?;
     }
-    let mut locked = Vec::new();
+    let mut doubts = Doubts::new(&loaded, is_unattended);
     let built = builds::build(
         cx,
         builds,
         &deployment.stack,
         &mut deployment.desired,
         &mut provenance,
-        &mut locked,
+        &mut doubts,
     )
     .await?;
     // The stack may have changed during a build, unless its result came from the cache.
@@ -190,7 +191,7 @@ pub(crate) async fn run(
         survey: Survey { existing, ..survey },
         desired: deployment.desired,
         is_unattended,
-        locked,
+        doubts,
         unpulled,
         architectures,
         forecast,

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, mem::take};
 
-use shoal_compose::{Loaded, input_files};
+use shoal_compose::Loaded;
 use shoal_types::fork::Fork;
 
 use super::{
@@ -195,13 +195,8 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
 /// Marks the services with built images. A database also gets its base image, which has its version.
 fn mark_builds(desired: &mut Desired, builds: &[builds::Request]) {
     for build in builds {
-        let text = build
-            .args
-            .dockerfile
-            .clone()
-            .or_else(|| input_files::read_file(build.args.file.as_ref()?).ok());
         let base = program::base_database(
-            &text.unwrap_or_default(),
+            &build.args.dockerfile_text(),
             &build.args.target,
             &build.args.build_arg,
         );

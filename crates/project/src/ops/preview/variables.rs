@@ -13,10 +13,10 @@ use shoal_types::{object::Sensitive, variable::PLACEHOLDER};
 
 use crate::{
     model::{
+        credentials::secret_in,
         stack::Stack,
         variables::bind::{DEFAULT_FILE, Layout},
     },
-    plan::hazards::secrets::secret_in,
     translate::forked,
 };
 
